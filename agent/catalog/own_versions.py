@@ -4,6 +4,7 @@ Sites accept different candidates, so ``Rollout.previous`` is only where a new s
 document of its own version, because the catalog or a job may forget a version that most sites have left behind.
 
 After a switch, a site *looks back*: it goes on comparing with the version before, and returns to it if that is better.
+With a loss budget, it always looks back at the first version that it has left.
 """
 
 from collections.abc import Collection, Iterable
@@ -20,7 +21,7 @@ from agent.wire.messagepack_codec import omitted, pack
 OWN_VERSION_KEY = "own version "
 """Start of the keys in the table ``meta``; the model's name follows."""
 DECIDED = (Comparison.BETTER, Comparison.NOT_BETTER)
-RETURNED = "it has returned to it, because the new one proved worse after the switch; see atoll learning status"
+RETURNED = "it has returned to it, because the new one was worse after the switch; see atoll learning status"
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +142,11 @@ class OwnVersions:
         if (own := self.of(deployment)) is None or own.has_passed == has_passed:
             return
         if own.served.version != own.candidate.version:
-            own = replace(own, switch=Switch(own.rollout, own.served) if has_passed and was_compared else None)
+            switch = Switch(own.rollout, own.served) if has_passed and was_compared else None
+            if own.switch and deployment.rollout and deployment.rollout.loss_budget:
+                first, chosen = own.switch.previous, own.candidate if has_passed else own.served
+                switch = None if first.version == chosen.version else Switch(own.rollout, first)
+            own = replace(own, switch=switch)
         self.by_model[deployment.model] = replace(own, has_passed=has_passed)
 
     def stay(self, model: str) -> None:

@@ -29,8 +29,11 @@ PICKS_MAX: Final = 500
 """Bounds a labeller's work for one comparison."""
 PICKS_MAX_IF_LEADING: Final = 2000
 """A candidate that is better by the metric is worth more work: a class in doubt takes about a hundred labels."""
+LEAD_DISPUTES_MIN: Final = 20
+"""Labelled disputes before a lead counts. With fewer, even a version that is far worse is often ahead."""
 FEEDBACK_MIN: Final = 50
 """Fewer labels from applications do not count, because it cannot be told yet whether they are one-sided."""
+ON_A_LEAD: Final = "it leads, and the loss budget lets the site switch without proof"
 
 
 class Decision(NamedTuple):
@@ -38,13 +41,16 @@ class Decision(NamedTuple):
 
     verdict: Comparison
     reason: str = ""
-    """Why the candidate is declined, or what keeps one that leads from being accepted."""
+    """Why the candidate is declined or accepted without proof, or what keeps one that leads from being accepted."""
     picks_max: int = PICKS_MAX
     """How many labels the site may ask for in all."""
 
 
-def decide(metric: str, evidence: Evidence, classes: Collection[str] = ()) -> Decision:
-    """Return the verdict so far. Its reason names only the declared ``classes``, as others come from samples."""
+def decide(metric: str, evidence: Evidence, classes: Collection[str] = (), *, is_lead_enough: bool = False) -> Decision:
+    """Return the verdict so far. Its reason names only the declared ``classes``, as others come from samples.
+
+    ``is_lead_enough``: the gain need not be beyond chance, because ``loss_account`` limits what a mistake costs.
+    """
     if 2 * evidence.traffic < min(evidence.labelled.total(), ROWS_MIN):
         return Decision(Comparison.RUNNING, "it waits for requests, which tell how much each label weighs")
     doubt = ""
@@ -53,7 +59,7 @@ def decide(metric: str, evidence: Evidence, classes: Collection[str] = ()) -> De
         if is_proved:
             return Decision(Comparison.NOT_BETTER, f"{subject} collapses")
         doubt = f"more requests and labels must show that {subject} holds"
-    low, high = _gain_bounds(metric, evidence)
+    low, gain, high = _gain_bounds(metric, evidence)
     if high < 0:
         return Decision(Comparison.NOT_BETTER, f"its {metric} is worse")
     has_boxes = "pictures" in evidence.known[0]
@@ -65,11 +71,12 @@ def decide(metric: str, evidence: Evidence, classes: Collection[str] = ()) -> De
     elif not (has_boxes or is_error(metric)) and sum(recalls(evidence.totals[1]).values()) <= 1:
         # If two classes are listed in the wrong order, the worse version leads.
         doubt = doubt or "it is no better than guessing; check that `classes` are in the model's order and spelling"
-    if low > 0 and not doubt:
-        return Decision(Comparison.BETTER)
+    is_ahead = low > 0 or (is_lead_enough and gain > 0 and evidence.disputes >= LEAD_DISPUTES_MIN)
+    if is_ahead and not doubt:
+        return Decision(Comparison.BETTER, "" if low > 0 else ON_A_LEAD)
     if evidence.disputes >= DISPUTES_MAX:
         return Decision(Comparison.NOT_BETTER, f"{DISPUTES_MAX} labelled disputes have not shown that it is better")
-    return Decision(Comparison.RUNNING, doubt, PICKS_MAX_IF_LEADING) if low > 0 else Decision(Comparison.RUNNING)
+    return Decision(Comparison.RUNNING, doubt, PICKS_MAX_IF_LEADING) if is_ahead else Decision(Comparison.RUNNING)
 
 
 def _rows_needed(metric: str, evidence: Evidence, *, knows_classes: bool) -> int:
@@ -80,8 +87,8 @@ def _rows_needed(metric: str, evidence: Evidence, *, knows_classes: bool) -> int
     return ROWS_MIN if 2 * candidate < served else ROWS_MIN_OF_NUMBERS
 
 
-def _gain_bounds(metric: str, evidence: Evidence) -> tuple[float, float]:
-    """Return bounds of the gain, summed over the metric's ratios."""
+def _gain_bounds(metric: str, evidence: Evidence) -> tuple[float, float, float]:
+    """Return the gain between its lower and upper bound, summed over the metric's ratios."""
     slopes = _slopes(metric, evidence)
 
     def term(case: Case) -> float:
@@ -109,6 +116,7 @@ def _gain_bounds(metric: str, evidence: Evidence) -> tuple[float, float]:
     errors = boundary(evidence.disputes)
     return (
         gain - errors * math.sqrt(squares + unseen(disputes) ** 2),
+        gain,
         gain + errors * math.sqrt(squares + unseen(case.swapped for case in disputes) ** 2),
     )
 

@@ -227,6 +227,9 @@ class Rollout:
     """The conditions that the user has set to their default value. Like all that she sets, they must be measured."""
     waived: Annotated[bytes, AtMost(8)] = omitted(b"")
     """The id of the one attempt that may pass with conditions that no site has measured."""
+    loss_budget: Annotated[float, Range(0.0, 100.0)] = omitted(0.0)
+    """With ``better_on``, a site switches on a mere lead until its answers have lost so many points of a year against
+    its first version. 0: it needs proof, as older sites always do."""
 
 
 IDLE_S = 3600.0

@@ -16,7 +16,9 @@ def list_beginnings():
         elif isinstance(node, ast.keyword) and node.arg == "step":
             found.append(node.value)
         elif isinstance(node, ast.arguments):
-            found += [value for name, value in zip(node.kwonlyargs, node.kw_defaults, strict=True) if name.arg == "step"]
+            found += [
+                value for name, value in zip(node.kwonlyargs, node.kw_defaults, strict=True) if name.arg == "step"
+            ]
     return [node.value for node in found if isinstance(node, ast.Constant)]
 
 

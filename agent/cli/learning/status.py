@@ -117,6 +117,8 @@ def _notes(row: Json) -> Iterator[str]:
     yield from row.get("problems") or ()
     if row.get("bias"):
         yield row["bias"]
+    if account := row.get("account"):
+        yield from _describe_account(account)
     if row.get("waiting"):
         yield f"rows that wait for feedback: {row['waiting']}"
     for alert in (row.get("quality") or {}).get("alerts", ()):
@@ -124,6 +126,20 @@ def _notes(row: Json) -> Iterator[str]:
         what = metric if alert["kind"] == "metric" else f"the {alert['kind']} of {alert['name']}"
         change = f"from {_figure(alert['before'])} to {_figure(alert['now'])}"
         yield f"{what} went {change} since {utc(alert['since_s'])}{_source(alert)}"
+
+
+def _describe_account(account: Json) -> Iterator[str]:
+    side = "behind" if account["gain"] < 0 else "ahead of"
+    if account["labels"]:
+        yield (
+            f"since {utc(account['opened_s'])}, the answers to {account['labels']} labelled requests are"
+            f" {abs(account['gain']):.1f} points {side} the first model, version {account['first']}"
+        )
+    spent = f"{account['loss']:.2f} of the loss budget of {account['budget']:g} points are spent"
+    if account["obstacle"]:
+        yield f"{spent}; a new version needs proof, because the account cannot be kept: {account['obstacle']}"
+    else:
+        yield f"{spent}; a new version needs {'proof' if account['is_spent'] else 'only a lead'}"
 
 
 def _source(figures: Json) -> str:

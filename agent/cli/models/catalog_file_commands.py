@@ -394,7 +394,9 @@ def _check_accuracy_terms(model: str, terms: Rollout) -> None:
         )
 
 
-def _check_metric(model: str, terms: Rollout) -> None:
+def _check_comparison(model: str, terms: Rollout) -> None:
+    if terms.loss_budget and not terms.better_on:
+        raise UsageError(f"the rollout of {model} has a loss_budget, and compares nothing", mend="add better_on")
     if not terms.metric:
         return
     if terms.metric not in (known := sorted({name for names in METRICS.values() for name in names})):
@@ -433,7 +435,7 @@ def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
             )
         if isinstance(body, Deployment) and body.rollout is not None:
             _check_accuracy_terms(body.model, body.rollout)
-            _check_metric(body.model, body.rollout)
+            _check_comparison(body.model, body.rollout)
         if isinstance(body, Deployment) and body.is_active:
             key = Key("model", f"{body.model}:{body.version}")
             version = wanted.get(key, present.get(key))

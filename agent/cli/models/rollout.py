@@ -213,6 +213,8 @@ def _conditions(row: Mapping[str, Any]) -> str:
     if terms.get("better_on"):
         metric = f" by {clean(terms['metric'])}" if terms.get("metric") else ""
         conditions.append(f"better than the site's own version on {clean(terms['better_on'])}{metric}")
+    if terms.get("loss_budget"):
+        conditions.append(f"a lead is enough within a loss budget of {terms['loss_budget']:g} points")
     if terms["requests_min"]:
         conditions.append(f"{terms['requests_min']} requests in each wave")
     return ", ".join(conditions)

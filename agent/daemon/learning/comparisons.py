@@ -13,7 +13,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.site.site_events_and_effects import Compared, LookedBack
 from agent.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion, Rollout
-from agent.wire.internal.learning_messages import Candidate, CaseCounts, Watched
+from agent.wire.internal.learning_messages import Candidate, CaseCounts, LossBudget, Watched
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin
 
@@ -63,7 +63,13 @@ def follow_comparisons(
     switching = {terms.better_on for terms, own in compared_here(core) if _is_switching(own)}
     return tuple(
         Watched(
-            name, " ".join(versions), candidates.get(name), _metric(core, name), previous.get(name), name in switching
+            name,
+            " ".join(versions),
+            candidates.get(name),
+            _metric(core, name),
+            previous.get(name),
+            name in switching,
+            _loss_budget(core, name),
         )
         for name, versions in serving(core).items()
     )
@@ -116,11 +122,29 @@ def _look_back(core: Core, status: Json, terms: Rollout, own: OwnVersion) -> Can
     version, rollout = own.switch.previous, own.switch.rollout
     previous = replace(_candidate(core, terms, version, own.chosen, rollout), is_previous=True)
     verdict, _ = _verdict(status, terms.better_on, previous)
+    if terms.loss_budget and verdict is not Comparison.BETTER:  # the account has no end
+        verdict = Comparison.BETTER if _has_lost_budget(status, terms.better_on, previous) else Comparison.RUNNING
     stays = verdict is Comparison.NOT_BETTER or _obstacle(core, terms, version)
     if stays or (verdict is Comparison.BETTER and previous.is_ready):
         core.driver.feed(LookedBack(version.name, rollout, not stays))
         return None
     return previous
+
+
+def _loss_budget(core: Core, dataset: str) -> LossBudget | None:
+    """A data set keeps the account of one model."""
+    for terms, own in compared_here(core):
+        if terms.better_on == dataset and terms.loss_budget and not _obstacle(core, terms, own.chosen):
+            first = own.switch.previous if own.switch else own.chosen
+            return LossBudget(first.name, first.version, own.chosen.version, terms.loss_budget, terms.metric)
+    return None
+
+
+def _has_lost_budget(status: Json, dataset: str, first: Candidate) -> bool:
+    account = status["datasets"].get(dataset, {}).get("account")
+    if not (account and account["must_return"]):
+        return False
+    return (account["model"], account["first"], account["served"]) == (first.model, first.version, first.served)
 
 
 def _candidate(core: Core, terms: Rollout, version: ModelVersion, served: ModelVersion, rollout: bytes) -> Candidate:

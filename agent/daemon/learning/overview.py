@@ -171,6 +171,7 @@ def shown(status: Json, *, has_figures: bool) -> Json:
     return {
         "model": status["model"],
         **figures(status, "samples", "labelled", "model_labelled", "drift", "quality", "bias", "waiting", "problems"),
+        **figures(status, "account"),
         "comparisons": [
             {key: one[key] for key in ("model", "version", "served", "begun_s")}
             | {"verdict": _VERDICTS.get(one["verdict"], "undecided"), "is_previous": bool(one.get("is_previous"))}
@@ -209,6 +210,15 @@ def _troubles(name: str, status: Json) -> Iterator[tuple[str, str, str]]:
         yield "drift", f"{model} drifts on data set {name}: its confidence is not as usual at this site", remedy
     if status.get("bias"):
         yield "label-bias", f"data set {name}: {status['bias']}", "see docs/train/learning.md"
+    if account := status.get("account"):
+        subject = f"model {account['model']} on data set {name}"
+        if account["is_spent"]:
+            evidence = (
+                f"{subject} has lost its budget of {account['budget']:g} points against version {account['first']}"
+            )
+            yield "loss-budget", evidence, f"new versions now need proof; {look}, and check the job and its labels"
+        elif account["obstacle"] and account["served"] != account["first"]:
+            yield "loss-budget", f"the losses of {subject} are not measured: {account['obstacle']}", look
     alerts = status.get("quality", {}).get("alerts", ())
     if fall := next((alert for alert in alerts if alert["kind"] != "share"), None):
         what = fall.get("metric", status["quality"]["metric"]) if fall["kind"] == "metric" else "the recall of a class"

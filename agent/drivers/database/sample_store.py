@@ -73,6 +73,10 @@ create table if not exists scores (sample text primary key, answer text) without
 create trigger if not exists forget_score after delete on samples begin
     delete from scores where sample = old.id;
 end;
+create table if not exists first_answers (sample text primary key, answer text) without rowid;
+create trigger if not exists forget_first_answer after delete on samples begin
+    delete from first_answers where sample = old.id;
+end;
 """
 """Earlier releases open the same file, and only they fill ``disputes``.
 The triggers make them erase a request and the keys with a sample.
@@ -419,6 +423,25 @@ class SampleStore:
     def clear_scores(self) -> None:
         """Delete the answers of all candidates."""
         self._db.execute("delete from scores")
+
+    def first_answers(self, sample_ids: Sequence[str] | None = None) -> dict[str, Label]:
+        """Return what ``set_first_answers`` has stored for these samples, or for all."""
+        if sample_ids is None:
+            rows = self._db.execute("select sample, answer from first_answers")
+        else:
+            query = "select sample, answer from first_answers where sample in (select value from json_each(?))"
+            rows = self._db.execute(query, (_dumped(sample_ids),))
+        return {sample_id: orjson.loads(answer) for sample_id, answer in rows}
+
+    def set_first_answers(self, answers: Mapping[str, Label]) -> None:
+        """Store the answers of the model against which the loss account is kept, by the samples' ids."""
+        with self.transaction():
+            query = "replace into first_answers select id, ? from samples where id = ?"
+            self._db.executemany(query, [(_dumped(answer), sample_id) for sample_id, answer in answers.items()])
+
+    def clear_first_answers(self) -> None:
+        """Delete them all."""
+        self._db.execute("delete from first_answers")
 
     def has_readings(self) -> bool:
         """Whether any sample is the reading of a device."""

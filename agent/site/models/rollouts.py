@@ -383,7 +383,7 @@ class Rollouts:
         if part.state.stage not in GONE_BACK:
             self.parts[model] = SiteRollout(part.me, part.id, part.version)
         self._stored.pop(model, None)
-        return f"model {model}: this site returns to version {previous}, which proved better than {own.chosen.version}"
+        return f"model {model}: this site returns to version {previous}, which was better than {own.chosen.version}"
 
     def check(self, placed: Sequence[Placement], now: float) -> list[Write]:
         """Advance every rollout; returns the rows to store before anything takes effect.

@@ -109,6 +109,7 @@ class RolloutTable:
     better_on: Annotated[str, IS_NAME_OR_EMPTY] = ""
     answer_field: Annotated[str, LengthLimit(COLUMN_CHARS_MAX)] = ""
     metric: Annotated[str, IS_NAME_OR_EMPTY] = ""
+    loss_budget: Annotated[float, Between(0.0, 100.0)] = 0.0
 
 
 @dataclass(frozen=True, slots=True)

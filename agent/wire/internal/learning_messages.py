@@ -151,6 +151,18 @@ class Candidate:
 
 
 @dataclass(frozen=True, slots=True)
+class LossBudget:
+    """What the served versions of a model may lose against its first one (``learning/loss_account.py``)."""
+
+    model: str
+    first: str
+    served: str
+    points: float
+    metric: str = ""
+    """As in ``Candidate``."""
+
+
+@dataclass(frozen=True, slots=True)
 class Watched:
     """The versions that matter to one data set."""
 
@@ -164,6 +176,7 @@ class Watched:
     """The version before the last switch. It is compared beside ``candidate``, so that neither has to wait."""
     is_switching: bool = False
     """A candidate is accepted, and has not passed the rollout's other checks yet."""
+    budget: LossBudget | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -72,7 +72,7 @@ class Collector:
         """Samples that gave way to newer ones or found no room, since the worker's start."""
         self.problems: dict[str, str] = {}
         """What does not work now, by its cause. Every member may read the texts."""
-        self.on_evict: Callable[[Sequence[Sample]], None] = lambda _: None
+        self.on_evict: list[Callable[[Sequence[Sample]], None]] = []
         self.on_forget: list[Callable[[], None]] = []
         """For what is to outlive eviction, but not forgetting."""
         self._sources: tuple[Origin, ...] = ()
@@ -529,7 +529,8 @@ class Collector:
             self.thinned_until = max(self.thinned_until, *times)
             self.store.set_fact("thinned_until", self.thinned_until)
         if gone:
-            self.on_evict(gone)
+            for keep_totals in self.on_evict:
+                keep_totals(gone)
             self.store.remove(gone)
         self.dropped += len(gone)
         return {sample.id for sample in gone}

@@ -1,4 +1,4 @@
-"""Watches the model of one collecting data set: its drift, and the comparisons with its candidates."""
+"""Watches the model of one collecting data set: its drift, its loss account, and the comparisons of its versions."""
 
 import math
 from collections.abc import Sequence
@@ -11,6 +11,7 @@ from agent.foundation.errors import UsageError
 from agent.learning.drift import Drift
 from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
+from agent.workers.learning.account_keeper import AccountKeeper
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Observation
@@ -31,6 +32,7 @@ class Monitor:
         self.collector, self._models, self._store = collector, models, collector.store
         self.drift = Drift(**{"earlier": self._store.fact("drift_earlier") or []} | (self._store.fact("drift") or {}))
         self.quality = QualityWatch(collector)
+        self._account = AccountKeeper(collector, models, self.quality.is_fair)
         self._results: list[dict[str, Any]] = self._store.fact("comparisons") or []
         self._shadows: dict[str, Shadow] = {}
         self._reserve = Reserve(collector)
@@ -53,8 +55,10 @@ class Monitor:
         if watched != self._watched:
             self._change(watched)
             self._watched = watched
+        self.quality.follow(watched, now_s)
+        self._account.follow(watched.budget, now_s)
         for shadow in self._shadows.values():
-            shadow.count(now_s)
+            shadow.count(now_s, is_lead_enough=self._is_lead_enough(shadow.candidate, watched))
         self._keep_reports()
         self._free_scored_labels(watched, now_s)
         verdicts = (result["verdict"] for result in self._results if not result.get("is_previous"))
@@ -69,13 +73,13 @@ class Monitor:
             self._store.set_fact("drift_earlier", drift.pop("earlier"))  # an older release would refuse the key
             self._store.set_fact("drift", drift)
             self._saved = state
-        self.quality.follow(watched, now_s)
 
     async def compare_next(self) -> bool:
-        """See ``Shadow.compare_next``."""
+        """See ``Shadow.compare_next``; the account takes its turn too."""
         if self.collector.awaits_release:
             return False
-        return True in [await shadow.compare_next() for shadow in [*self._shadows.values()]]
+        has_compared = True in [await shadow.compare_next() for shadow in [*self._shadows.values()]]
+        return await self._account.answer_next() or has_compared
 
     def status(self) -> dict[str, Any]:
         """Return the comparisons, the newest first, and the state of the drift test."""
@@ -84,6 +88,7 @@ class Monitor:
             "comparisons": sorted(self._results, key=lambda result: result.get("is_previous", False)),
             "drift": {"level": drift.level, "since_s": int(drift.since_s), "hours_lacking": drift.windows_lacking},
             "quality": self.quality.status(),
+            "account": self._account.status(),
         }
 
     def review(self) -> dict[str, Any]:
@@ -110,6 +115,10 @@ class Monitor:
             shadow.overrule(is_accepted=is_accepted)
             self._keep_reports()
         return {"model": candidate.model, "version": candidate.version, "served": candidate.served}
+
+    def _is_lead_enough(self, candidate: Candidate, watched: Watched) -> bool:
+        is_covered = watched.budget is not None and watched.budget.model == candidate.model
+        return is_covered and not candidate.is_previous and self._account.is_lead_enough
 
     def _of_candidate(self) -> Shadow | None:
         return next((shadow for shadow in self._shadows.values() if not shadow.candidate.is_previous), None)

@@ -64,7 +64,7 @@ class QualityWatch:
         self._collector = collector
         self._store = collector.store
         self._load()
-        collector.on_evict = self._keep_totals
+        collector.on_evict.append(self._keep_totals)
         collector.on_forget.append(self._forget)
 
     def _load(self) -> None:
@@ -131,6 +131,12 @@ class QualityWatch:
             self._counted = (*state[:-1], now_s < self._open_until)
             self._counted_at = now_s
 
+    def is_fair(self, sample: Sample) -> bool:
+        """Whether a labelled sample tells how good the served answers are."""
+        # A disputed input is a hard one. It counts only if it would have got its label without being kept.
+        is_usual = sample.reason != "disputed" or (sample.labeller == "application" and self._has_feedback)
+        return is_usual and sample.answer is not None
+
     def status(self) -> dict[str, Any]:
         """Return the latest versions' figures, the newest first, and the alerts."""
         found = ((False, self._falls[False]), (True, self._falls[True]), (False, self._moves))
@@ -177,7 +183,7 @@ class QualityWatch:
         kept_cells = _grouped(self._cells(weighted, period_s))
         cells = _grouped([*self._evicted.items(), *kept_cells.items()])
 
-        self._mistyped = _find_mistyped_samples(samples)
+        self._mistyped = find_mistyped_samples(samples)
         views = [cells]
         if self._mistyped:
             trusted = self._cells((pair for pair in weighted if pair[0].id not in self._mistyped), period_s)
@@ -254,9 +260,7 @@ class QualityWatch:
 
     def _cells(self, counted: Iterable[tuple[Sample, float]], period_s: int) -> Iterator[tuple[_Cell, Totals]]:
         for sample, weight in counted:
-            # A disputed input is a hard one. It counts only if it would have got its label without being kept.
-            is_fair = sample.reason != "disputed" or (sample.labeller == "application" and self._has_feedback)
-            if is_fair and weight and sample.label is not None and sample.answer is not None:
+            if self.is_fair(sample) and weight and sample.label is not None:
                 cell = _Cell(_start(sample.at, period_s), self._version(sample), sample.labeller == "model")
                 yield cell, quality_of(sample.answer, sample.label, weight) | {"samples": 1}
 
@@ -311,8 +315,8 @@ def _choose_history_step_s(span_s: float) -> int:
     return PERIODS_S[-1]
 
 
-def _find_mistyped_samples(samples: Sequence[Sample]) -> set[str]:
-    """Return their ids."""
+def find_mistyped_samples(samples: Sequence[Sample]) -> set[str]:
+    """Return the ids of the samples whose labels are probably slips of the hand."""
     judged = [
         (sample.id, sample.label, sample.answer)
         for sample in sorted(samples, key=lambda sample: sample.at)

@@ -1,8 +1,10 @@
 """Asks two versions the same, and checks that the candidate keeps the served version's contract."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
 
+from agent.drivers.database.sample_store import Sample
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.learning.contract import difference
 from agent.learning.labels import Label, label_of
@@ -59,6 +61,26 @@ async def replay(
                 raise BrokenContract("it gives no usable answer for a row that the served version answers")
             answers[row] = before, after
     return answers
+
+
+async def answer_samples(
+    samples: Sequence[Sample], version: str, collector: Collector, models: LocalModels
+) -> dict[str, Label]:
+    """Return the answers of a ``MODEL:VERSION`` to samples of one request, by their ids; raises its ``AtollError``."""
+    terms = collector.terms
+    results: dict[str, Result] = {}
+    if (request := collector.store.request_of(samples[0])) is not None:
+        rows = await models.replay(request, (version,), terms.answer_field, terms.classes)
+        results = {sample.id: rows[sample.row] for sample in samples if sample.row < len(rows)}
+    else:
+        for sample in samples:
+            try:
+                given = collector.input_of(collector.store.sample(sample.id))
+            except (NotFound, FileNotFoundError):  # evicted meanwhile
+                continue
+            results[sample.id] = await models.ask(terms.model, given, (version,), terms.answer_field, terms.classes)
+    answers = {sample_id: label_of(result, collector.classes) for sample_id, result in results.items()}
+    return {sample_id: answer for sample_id, answer in answers.items() if answer is not None}
 
 
 async def ask_version(

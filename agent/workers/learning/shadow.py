@@ -179,7 +179,7 @@ class Shadow:
             return False
         return True
 
-    def count(self, now_s: float) -> None:
+    def count(self, now_s: float, *, is_lead_enough: bool = False) -> None:
         """Take the labels that have come, decide, and renew ``report``."""
         if not self.is_running:
             return
@@ -200,10 +200,11 @@ class Shadow:
                 metric,
                 self._revision,
                 self.candidate.elsewhere,
+                is_lead_enough,
                 *map(len, (self._cases, self._live, self._is_new)),
             )
         ) != self._decided_by:
-            self._decide(metric, now_s)
+            self._decide(metric, now_s, is_lead_enough=is_lead_enough)
             self._decided_by = state
         held = [*map(self._store.sample, self._store.held(self.candidate.holder))]
         unlabelled = [sample for sample in held if sample.label is None]
@@ -339,7 +340,7 @@ class Shadow:
     def _may_repeat(self, sample: Sample) -> bool:
         return bool(sample.file) and (_row(sample) in self._labelled or sample.id in self._picked)
 
-    def _decide(self, metric: str, now_s: float) -> None:
+    def _decide(self, metric: str, now_s: float, *, is_lead_enough: bool) -> None:
         scored = self._scored()
         if self._collector.normal_class:
             fresh = [(sample, case) for sample, _, _, case in scored if self._is_unread(sample)]
@@ -347,7 +348,7 @@ class Shadow:
             (decision, evidence, *_), figures = self._failures.compare(metric, self.candidate, fresh, inherited)
         else:
             evidence, figures = self._weigh(scored)
-            decision = decide(metric, evidence, self._collector.classes)
+            decision = decide(metric, evidence, self._collector.classes, is_lead_enough=is_lead_enough)
         if decision.verdict is not self._decision.verdict:
             self._decided_s = now_s
         self._decision = decision

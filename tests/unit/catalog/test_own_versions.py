@@ -264,3 +264,25 @@ def test_the_previous_version_is_unloaded_when_the_look_back_ends(three, end):
     end(three)
     three.world.run(5)
     assert (three.loaded(), three.nodes[0].stage("2"), three.own().switch) == ("3", "", None)
+
+
+def test_with_a_loss_budget_a_site_returns_to_its_first_version_after_several_switches(three):
+    for version in "34":
+        three.publish(version, replace(TERMS, loss_budget=0.5))
+        three.find(BETTER)
+    three.restart()
+    assert three.loaded() == "(1)4"
+    three.look_back()
+    assert (three.serving(), three.loaded()) == ("111", "1")
+
+
+def test_with_a_loss_budget_a_version_that_fails_elsewhere_does_not_change_the_first_one(three):
+    for version in "34":
+        three.publish(version, replace(TERMS, loss_budget=0.5))
+        three.find(BETTER)
+    three.find(BETTER, RUNNING)
+    three.world.feed(three.nodes[1], Compared("m", three.own().rollout, BETTER, ""))
+    three.world.run(1)
+    three.world.feed(three.nodes[1], ModelFailed(model_key("m", "4"), "it crashed", is_crash=True))
+    three.world.run(15)
+    assert three.loaded() == "(1)3"

@@ -106,6 +106,17 @@ function qualityPanel() {
   return { element: panel, update };
 }
 
+function accountFacts(account) {
+  if (!account) return [];
+  const lead = `${Math.abs(account.gain).toFixed(1)} points ${account.gain < 0 ? "behind" : "ahead of"} version ${account.first}`;
+  const needs = account.obstacle ? `proof, because the account cannot be kept: ${account.obstacle}` : account.is_spent ? "proof" : "only a lead";
+  return [
+    ["Against the first model", account.labels ? `${lead}, on ${plural(account.labels, "label")}` : "no labels yet"],
+    ["Loss budget", `${account.loss.toFixed(2)} of ${account.budget} points are spent`],
+    ["A new version needs", needs],
+  ];
+}
+
 /** Calls `show(rows, answer)` now and then, and writes a failure into `note`: `{read, end}`. */
 function reader(site, query, note, show) {
   let latest = 0;
@@ -220,6 +231,7 @@ function showOne(place, site, item) {
       ["Metric", latestQuality(row)],
       ["Quality", qualityBadge(row)],
       ["Drift", driftBadge(row.drift)],
+      ...accountFacts(row.account),
     ]);
     list.update(row.comparisons);
     const points = row.drift?.history ?? [];

@@ -180,6 +180,7 @@ function conditions(terms) {
   if (terms.p99_ratio_max) told.push(`p99 at most ${number(terms.p99_ratio_max)} times the previous version's`);
   if (terms.accuracy_min) told.push(`accuracy at least ${percent(terms.accuracy_min)} on ${terms.holdout}${terms.target ? `, column ${terms.target}` : ""}`);
   if (terms.better_on) told.push(`better than the site's own version on ${terms.better_on}${terms.metric ? ` by ${terms.metric}` : ""}`);
+  if (terms.loss_budget) told.push(`a lead is enough within a loss budget of ${terms.loss_budget} points`);
   if (terms.requests_min) told.push(`${terms.requests_min} requests in each wave`);
   return told.join(", ");
 }

@@ -10,18 +10,19 @@ from agent.daemon.learning.comparisons import follow_comparisons, may_look_back
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.site.site_events_and_effects import ModelFailed
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.internal.learning_messages import LossBudget
 from tests.unit.catalog.test_own_versions import BETTER, NOT_BETTER, TERMS, Three
 
 COLLECTS = '[datasets.door]\ncollect = "m"\n'
 
 
 class Follower(Three):
-    def follow(self, *verdicts, settings=COLLECTS):
+    def follow(self, *verdicts, settings=COLLECTS, account=None):
         node = self.nodes[0]
         driver = SimpleNamespace(feed=lambda event: self.world.feed(node, event))
         self.core = SimpleNamespace(site=node.site, driver=driver, settings=parse_own(settings).settings)
         results = [{"holder": of.holder, "verdict": verdict, "reason": "recall fell"} for of, verdict in verdicts]
-        watched = follow_comparisons(self.core, {"datasets": {"door": {"comparisons": results}}})
+        watched = follow_comparisons(self.core, {"datasets": {"door": {"comparisons": results, "account": account}}})
         self.world.run(5)
         return watched[0] if watched else None
 
@@ -75,3 +76,16 @@ def test_a_site_that_no_longer_collects_unloads_the_previous_version(sites):
     assert may_look_back(sites.core)
     sites.follow(settings="")
     assert (sites.loaded(), may_look_back(sites.core)) == ("2", False)
+
+
+def test_a_site_with_a_loss_budget_keeps_its_first_version_loaded_until_the_budget_is_lost(sites):
+    sites.publish("2", replace(TERMS, loss_budget=0.5))
+    assert sites.follow().budget == LossBudget("m", first="1", served="1", points=0.5)
+    sites.find(BETTER)
+    watched = sites.follow((sites.follow().previous, NOT_BETTER))
+    assert (watched.budget.served, sites.loaded()) == ("2", "(1)2")
+    lost = {"model": "m", "first": "1", "served": "2", "must_return": True}
+    sites.follow(account=lost | {"served": "an earlier one"})
+    assert sites.serving() == "211"
+    sites.follow(account=lost)
+    assert sites.serving() == "111"
