@@ -64,6 +64,7 @@ def wait_until_served(site, version):
     def serves():
         dataset = learning(site)
         assert dataset["serving"] == [f"risk:{version}"], dataset
+        assert site.model("risk", str(version))["state"] == "ready"
         return site.get("/1/rollouts")["rollouts"][0]["here"]["stage"] in ("ended", "declined")
 
     wait_for(serves, 120, f"version {version} serves", [site])
