@@ -6,7 +6,7 @@ once, however long it lasts, and so does a false alarm.
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import compress, pairwise
+from itertools import compress, pairwise, takewhile
 from typing import Final, NamedTuple
 
 from agent.learning.sampling import DAY_S
@@ -83,11 +83,34 @@ def _episodes_of_device(series: Sequence[Reading], normal: str) -> Iterator[Epis
     for start, end in failures:
         yield _episode(series[start:end], normal)
     edges = [0, *(edge for failure in failures for edge in failure), len(series)]
+    series = _without_margins(series, failures, normal)
     for first, last in zip(edges[::2], edges[1::2], strict=True):
         healthy = series[first:last]
         has_alarm = [reading.answers.count(normal) < len(reading.answers) for reading in healthy]
         for start, end in _runs(healthy, has_alarm, FALSE_ALARMS_APART_S):
             yield _episode(healthy[start:end], normal)
+
+
+def _without_margins(series: Sequence[Reading], failures: Sequence[tuple[int, int]], normal: str) -> list[Reading]:
+    """Clear the ends of each alarm that begins a little before its failure, or ends a little after it.
+
+    A log's times are rough, and an early warning is no false alarm. A margin is shorter than the failure itself.
+    """
+    cleared = [*series]
+    for start, end in failures:
+        for edge, beyond in ((start, range(start - 1, -1, -1)), (end - 1, range(end, len(series)))):
+            for version in (version for version, answer in enumerate(series[edge].answers) if answer != normal):
+                margin = _find_margin(series, beyond[: end - start], version, normal)
+                for place in margin if len(margin) < end - start else ():
+                    answers = cleared[place].answers
+                    cleared[place] = cleared[place]._replace(
+                        answers=(*answers[:version], normal, *answers[version + 1 :])
+                    )
+    return cleared
+
+
+def _find_margin(series: Sequence[Reading], places: range, version: int, normal: str) -> list[int]:
+    return [*takewhile(lambda place: series[place].label == normal != series[place].answers[version], places)]
 
 
 def _runs(series: Sequence[Reading], marks: Sequence[bool], apart_s: float) -> list[tuple[int, int]]:

@@ -20,6 +20,8 @@ from agent.learning.labels import Task
 
 NAMED_MAX = 10
 """Devices or lines in a message: enough to show what is wrong."""
+PERIODS_SENT = 5000
+"""The site keeps them for readings that come late. So many fit into one request, and older ones get no readings."""
 NIGHT_SHIFT_S = 12 * 3600
 """22:00 to 02:00 ends on the next day, but 14:00 to 13:00 is more likely a mistake."""
 AHEAD_S_MAX = 25 * 3600
@@ -211,6 +213,16 @@ class DeviceLog:
                 found[*address] = periods[place]
         labels = self._parse_labels({period.line for period in found.values()}, task)
         return [[*address, period.line, labels[period.line]] for address, period in found.items()]
+
+    def list_periods(self, devices: Collection[str]) -> list[tuple[str, float, float, str]]:
+        """Return device, start, end and label of the latest lines, with the names that the site has for the devices."""
+        names = {plain_cell(device): device for device in devices}
+        listed = [
+            (names.get(device, device), period.start - (self._form.before or 0), period.end, period.label)
+            for device, periods in self._periods.items()
+            for period in periods
+        ]
+        return sorted(listed, key=lambda period: period[2])[-PERIODS_SENT:]
 
     def _period(self, line: int, cells: Mapping[str, str], label: str) -> _Period:
         period = _Period(*self._form.period(cells), line, label)

@@ -2,7 +2,7 @@
 
 import argparse
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -14,6 +14,7 @@ from agent.cli.learning.labelled_export import write_export
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
+from agent.cli.shared.removal_warnings import warn_first
 from agent.cli.shared.text_files import read_spreadsheet_text, unwritable
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
@@ -148,7 +149,10 @@ def _import_table(args: argparse.Namespace, text: str, dataset: Mapping[str, Any
 def import_log(args: argparse.Namespace) -> int:
     """Label the readings in the periods of a log; none if any line is unclear."""
     client, path = admin_client(args), f"/1/samples/{args.dataset}"
-    dataset, page = client.get(path), client.get(f"{path}/readings")
+    source = args.source or "*"
+    dataset, page = client.get(path), client.get(f"{path}/readings", source=source)
+    if args.source and "sources" not in page:
+        raise UsageError("the agent is older than this command, and knows no --source", mend="restart or upgrade it")
     if args.complete_until and not page["silence"]:
         mend = "set its `silence` to that label, and run atoll reload"
         raise UsageError(f"data set {args.dataset} has no label for readings that nobody reports", mend=mend)
@@ -157,18 +161,26 @@ def import_log(args: argparse.Namespace) -> int:
         read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, wall_s(), dataset["label_column"]
     )
     complete_until = form.end_of_log(args.complete_until) if args.complete_until else 0.0
-    readings = [*page["rows"]]
+    readings, sources = [*page["rows"]], [*page.get("sources", ())]
     while page["next"] is not None:
-        page = client.get(f"{path}/readings", after=str(page["next"]))
+        page = client.get(f"{path}/readings", after=str(page["next"]), source=source)
         readings += page["rows"]
-    renamed = log.match_devices({device for device, *_ in readings}, skip_unknown=args.skip_unknown)
-    labels = log.joined(readings, dataset["task"])
+        sources += page.get("sources", ())
+    devices = {device for device, *_ in readings}
+    renamed = log.match_devices(devices, skip_unknown=args.skip_unknown)
+    labels, periods = log.joined(readings, dataset["task"]), log.list_periods(devices)
+    shared = {} if args.source else _find_shared_names(sources, {device for device, *_ in periods})
+    warn_first(args, [_describe_shared_name(*named) for named in [*shared.items()][:NAMED_MAX]])
     count, unknown = _send_feedback(client, path, labels), sorted(log.lines - {line for *_, line, _ in labels})
+    if periods and page["silence"] and dataset["task"] == "class" and "sources" in page:
+        client.post(f"{path}/periods", {"periods": periods, "source": source})
     due = [sample_id for _, at, sample_id, *_ in readings if sample_id and at < complete_until]
     bodies = [{"ids": ids, "until": complete_until} for ids in _batches(due)] if args.complete_until else []
     settled = sum(client.post(f"{path}/settle", body)["settled"] for body in bodies)
     if args.json:
-        print_json({"labelled": count, "unknown": len(unknown), "settled": settled, "renamed": renamed})
+        print_json(
+            {"labelled": count, "unknown": len(unknown), "settled": settled, "renamed": renamed, "shared": shared}
+        )
         return int(not (count or settled))
     print(f"Labelled {count} readings of {args.dataset} from {len(log.lines) - len(unknown)} lines.")
     for written, device in renamed.items():
@@ -181,6 +193,22 @@ def import_log(args: argparse.Namespace) -> int:
     elif page["silence"]:
         print("Jobs get new readings after feedback_days, or at once with --complete-until.")
     return int(not (count or settled))
+
+
+def _find_shared_names(sources: Iterable[Sequence[str]], devices: Collection[str]) -> dict[str, list[str]]:
+    """Return those of the devices whose name several sources have. ``sources`` has pairs of device and source."""
+    found: dict[str, set[str]] = {}
+    for device, source in sources:
+        if device in devices:
+            found.setdefault(device, set()).add(source)
+    return {device: sorted(names) for device, names in found.items() if len(names) > 1}
+
+
+def _describe_shared_name(device: str, sources: Sequence[str]) -> str:
+    return (
+        f"the sources {' and '.join(sources)} each have a device {device!r:.80}, and its lines label the readings of"
+        " all of them; give --source NAME for the log of one source, or --source '*' if it is the same device"
+    )
 
 
 def _send_feedback(client: AdminClient, path: str, labels: list[list[Any]]) -> int:

@@ -52,6 +52,7 @@ class AdminSamples:
             SampleRoute.KEYS: self._read,
             SampleRoute.FEEDBACK: self._label,
             SampleRoute.READINGS: self._read,
+            SampleRoute.PERIODS: self._keep_periods,
             SampleRoute.SETTLE: self._settle,
             SampleRoute.FORGET: self._forget,
             SampleRoute.RELEASE: self._release,
@@ -210,6 +211,12 @@ class AdminSamples:
             require_collecting(self._core.settings, name)
         await self._access.record(await requester_of(request), name, action)
         return answer({})
+
+    async def _keep_periods(self, request: web.Request) -> web.Response:
+        name, requester = await self._admit(request)
+        body = await read_object(request, ("periods", "source"))
+        await self._access.record(requester, name, "labelled", "the readings that come after their log")
+        return answer(await self._supervisor.call("POST", request.raw_path, body))
 
     async def _settle(self, request: web.Request) -> web.Response:
         name, requester = await self._admit(request)

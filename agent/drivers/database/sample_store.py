@@ -109,6 +109,8 @@ REPEATED: Final = "repeated erasures"
 """The fact with the times of the journal's entries whose persons a backup had brought back."""
 BACKUPS: Final = "backups"
 """A fact of locked samples: the era of each backup that they are from, and the time of its newest sample."""
+LOGGED_PERIODS: Final = "logged periods"
+"""The fact with the lines of imported logs. It names devices, which may be persons, so each erasure deletes it."""
 _CALL_NUMBERS: Final = re.compile(r"(\.\d+)+$")
 RESERVE: Final = "reserve"
 """In ``Sample.held_for``: no job has read the label, and it is kept for later candidates."""
@@ -387,6 +389,7 @@ class SampleStore:
         """Erase samples and requests; with ``is_by_cell`` also the requests with rows that could not be searched."""
         with self.transaction():
             self.remove(samples)
+            self._db.execute("delete from facts where name = ?", (LOGGED_PERIODS,))
             for origin in origins:
                 self._erase("origin = ?", origin)
             if is_by_cell:

@@ -41,7 +41,12 @@ class SampleRoute(Enum):
     FEEDBACK = "POST", "/feedback", None
     """``{"labels": [[*ADDRESS, LINE, LABEL]]}`` from a table, in order."""
     READINGS = "GET", "/readings", None
-    """``?after=NEXT``: what a log may label, as ``[DEVICE, TIME, ID, *ADDRESS]``; only waiting readings have an id."""
+    """``?after=NEXT``: what a log may label, as ``[DEVICE, TIME, ID, *ADDRESS]``; only waiting readings have an id.
+
+    ``?source=PATTERN``: only of these sources. ``sources`` has the page's pairs of device and source.
+    """
+    PERIODS = "POST", "/periods", None
+    """``{"periods": [[DEVICE, START, END, LABEL]], "source": PATTERN}``: a log, for the readings that come later."""
     SETTLE = "POST", "/settle", None
     """``{"ids": [ID], "until": TIME}``: the log is complete up to that time, so these become samples now."""
     FORGET = "POST", "/forget", "admin"

@@ -39,8 +39,8 @@ class FailureScoring:
 
     def note_trained(self, sample: Sample) -> None:
         """Take a reading whose label a job could read before the candidate appeared."""
-        device, at = sample.keys.device, sample.keys.measured_at
-        if device and at >= self._last_trained.get(device, (at,))[0]:
+        device, at = _device_of(sample), sample.keys.measured_at
+        if sample.keys.device and at >= self._last_trained.get(device, (at,))[0]:
             self._last_trained[device] = at, sample.label
 
     def compare(
@@ -68,9 +68,10 @@ class FailureScoring:
     def list_disputes(self) -> list[dict[str, Any]]:
         """Return the failures and false alarms on which the versions differ, the newest first."""
         normal = self._collector.normal_class
+        names = _name_devices(episode.readings[0].device for episode in self._episodes)
         return [
             {
-                "device": episode.readings[0].device,
+                "device": names[episode.readings[0].device],
                 "start_s": episode.readings[0].at,
                 "end_s": episode.readings[-1].at,
                 "readings": len(episode.readings),
@@ -110,10 +111,21 @@ class FailureScoring:
         return kept
 
 
-def _reading(sample: Sample, case: Case) -> Reading:
+def _device_of(sample: Sample) -> str:
     """An application's request is independent of the others, so it is a device of its own."""
+    return f"{sample.source} {sample.keys.device}" if sample.keys.device else f" {sample.id}"
+
+
+def _name_devices(devices: Iterable[str]) -> dict[str, str]:
+    """Return the name to show for each result of ``_device_of``. It has the source only if that is needed."""
+    parts = {device: device.partition(" ") for device in devices}
+    counts = Counter(name for _, _, name in parts.values())
+    return {device: f"{name} at {source}" if counts[name] > 1 else name for device, (source, _, name) in parts.items()}
+
+
+def _reading(sample: Sample, case: Case) -> Reading:
     answers = str(case.served), str(case.candidate)
-    return Reading(sample.keys.device or sample.id, sample.keys.measured_at or sample.at, str(sample.label), answers)
+    return Reading(_device_of(sample), sample.keys.measured_at or sample.at, str(sample.label), answers)
 
 
 def _is_disputed(episode: Episode) -> bool:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
+from fnmatch import fnmatchcase
 from itertools import groupby, islice
 from typing import Any, Final, get_args
 
@@ -14,12 +15,14 @@ from agent.drivers.database.sample_store import Sample
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.learning.labels import Label, Labeller
+from agent.learning.sampling import DAY_S
 from agent.streams.answers import scaled
 from agent.streams.previews import LARGE, SMALL, preview
 from agent.wire.internal.learning_routes import SampleRoute
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import checked_feedback, copies_of, store_feedback
 from agent.workers.learning.forgetting import CONDITIONS, Forgetting
+from agent.workers.learning.logged_periods import LoggedPeriod, remember_periods
 from agent.workers.learning.waiting import SETTLED_BYTES_MAX, RecentRequests, end_wait, silent_label
 
 LISTED_MAX: Final = 100
@@ -50,6 +53,7 @@ class SampleRoutes:
             SampleRoute.KEYS: self._keys,
             SampleRoute.FEEDBACK: self._feedback,
             SampleRoute.READINGS: self._readings,
+            SampleRoute.PERIODS: self._periods,
             SampleRoute.SETTLE: self._settle,
             SampleRoute.FORGET: self._forget,
             SampleRoute.RELEASE: self._release,
@@ -150,12 +154,27 @@ class SampleRoutes:
         rows, last = waiting.page(int(request.query.get("after", 0)), KEYS_MAX)
         if last is None:
             rows = [row for row in collector.store.labelled() if row.is_settled or row.labeller == "application"]
+        rows = [row for row in rows if row.keys.device and fnmatchcase(row.source, request.query.get("source", "*"))]
         listed = [
             (row.keys.device, row.keys.measured_at, last and row.id, row.application, row.request, row.digest, row.row)
             for row in rows
-            if row.keys.device
         ]
-        return answer({"rows": listed, "next": last, "silence": collector.terms.silence})
+        sources = sorted({(row.keys.device, row.source) for row in rows})
+        return answer({"rows": listed, "next": last, "silence": collector.terms.silence, "sources": sources})
+
+    async def _periods(self, request: web.Request) -> web.Response:
+        collector, body = self._collector(request), await read_object(request, ("periods", "source"))
+        # A reading that comes so many days late waits for as many again.
+        kept_until = wall_s() + 2 * collector.terms.feedback_days * DAY_S
+        try:
+            periods = [
+                LoggedPeriod(str(device), float(start), float(end), str(label), str(body["source"]), kept_until)
+                for device, start, end, label in body["periods"]
+            ]
+        except (KeyError, TypeError, ValueError):
+            raise UsageError("expected source, and periods as [DEVICE, START, END, LABEL]") from None
+        remember_periods(collector.store, periods)
+        return answer({})
 
     async def _settle(self, request: web.Request) -> web.Response:
         collector, due = self._collector(request), list[Sample]()

@@ -118,6 +118,8 @@ class Shadow:
         self._decided_by: object = None
         self._decision, self._decided_s, self._labelled_s = Decision(Comparison.RUNNING), 0.0, 0.0
         self._obstacle, self._room, self._knows_contract = "", 0, candidate.is_previous
+        self._partial = "its labels are still being read"
+        """Why the figures show only a part of the evidence."""
         self.report: dict[str, Any] = {
             **{key: getattr(candidate, key) for key in ("model", "version", "served", "holder", "is_previous")},
             **dict.fromkeys(("wins", "losses", "ties", "labels", "model_labelled", "unlabelled"), 0),
@@ -215,7 +217,8 @@ class Shadow:
         doubt = lasting_doubt or (self._last_checks(len(stored)) if verdict is Comparison.BETTER else doubt)
         self._note_scored(now_s, is_closing=verdict is Comparison.BETTER and self._knows_contract and not lasting_doubt)
         locked = f"the restored samples wait for `atoll dataset release {collector.name}`" * collector.awaits_release
-        obstacle = locked or self._obstacle or collector.bias() or doubt
+        self._partial = _describe_partial(sum(map(len, labelled)), len(self._labelled))
+        obstacle = locked or self._obstacle or collector.bias() or self._partial or doubt
         self.report = self.report | {"unlabelled": len(unlabelled), "obstacle": obstacle}
         has_gaps = collector.normal_class and len(labelled) > UNSCORED_SHARE_MAX * len(self._labelled)
         has_stood = now_s >= self._decided_s + STANDING_S and not has_gaps
@@ -239,7 +242,7 @@ class Shadow:
         """Say why a person cannot accept the candidate now; empty if that is possible."""
         if not (self.candidate.is_ready and self._knows_contract):
             return "it has not answered a request of this site yet"
-        return self._checks.veto(self.candidate)
+        return self._partial or self._checks.veto(self.candidate)
 
     def overrule(self, *, is_accepted: bool) -> None:
         """End the comparison with a person's verdict."""
@@ -465,6 +468,12 @@ class Shadow:
         if not (isinstance(given, Picture) and case.is_disputed):
             return True
         return self._repeats.admit(await asyncio.to_thread(_thumbnail, given), source, case.served, case.candidate)
+
+
+def _describe_partial(unscored: int, labels: int) -> str:
+    if unscored <= UNSCORED_SHARE_MAX * labels:
+        return ""
+    return f"its figures are incomplete: both versions have yet to answer {unscored} of {labels} labelled inputs"
 
 
 def _row(sample: Sample) -> _Row:

@@ -16,11 +16,13 @@ from typing import Final
 import orjson
 
 from agent.drivers.database.sample_store import WAITING, Draft, Sample, SampleStore
+from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.learning.labels import Label
 from agent.learning.sampling import DAY_S
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.former_limits import FORMER_LIMITS, FormerLimits
+from agent.workers.learning.logged_periods import LoggedLabels
 from agent.workers.learning.observations import Observation
 
 RECENT_S: Final = 3600.0
@@ -183,8 +185,17 @@ def end_wait(collector: Collector, due: Sequence[Sample], silence: Label | None)
     if (waiting := collector.waiting) is None:
         return
     drafts = []
-    for draft in waiting.drafts(due) if silence is not None else ():
-        label = silence if draft.sample.label is None else draft.sample.label
-        drafts.append(draft._replace(sample=replace(draft.sample, label=label, is_settled=True)))
+    if due and silence is not None:
+        logged = LoggedLabels(collector.store, wall_s())
+        drafts = [
+            draft._replace(sample=_settled(collector, draft.sample, logged, silence)) for draft in waiting.drafts(due)
+        ]
     collector.add(drafts)  # first: after a kill, adding them again changes nothing
     waiting.remove(due)
+
+
+def _settled(collector: Collector, row: Sample, logged: LoggedLabels, silence: Label) -> Sample:
+    if row.label is None and (reported := logged.label_of(row)) is not None:
+        with suppress(UsageError):  # the data set's classes have changed since the import
+            row = replace(row, label=collector.checked(row, reported), labeller="application")
+    return replace(row, label=silence if row.label is None else row.label, is_settled=True)

@@ -41,6 +41,8 @@ def decided(fresh, inherited=(), elsewhere=None, metric="f1"):
         pytest.param("..........", "x.x.x...xx", (0, 0, 2), id="a flickering alarm counts once"),
         pytest.param("..xxxx....", "..yyyx....", (1, 0, 0), id="the alarm must name the failure"),
         pytest.param("...xxx....", "xxxxxxxxxx", (1, 1, 2), id="an alarm that never ends is false outside"),
+        pytest.param("....xxxx....", "...xxxxxxx..", (1, 1, 0), id="an alarm may begin early and end late"),
+        pytest.param("....xxxx....", "...x.xxx....", (1, 1, 1), id="an alarm that ends before the failure is false"),
     ],
 )
 def test_readings_are_grouped_into_failures_and_false_alarms(labels, answers, expected):

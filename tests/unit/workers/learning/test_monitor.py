@@ -284,3 +284,16 @@ async def test_a_person_sees_both_answers_to_each_labelled_dispute(rig):
     await rig.send()
     (dispute,) = rig.monitor.review()["disputes"]
     assert dispute.items() >= {"served": "low", "candidate": "high", "label": "high", "outcome": "win"}.items()
+
+
+async def test_figures_on_a_part_of_the_labels_say_so_and_nobody_can_accept_by_them(rig):
+    await rig.send(1)
+    await rig.feed_back(traffic(100), high_from=150)
+    rig.follow()
+    for _ in range(10):
+        await rig.monitor.compare_next()
+    assert "yet to answer 90 of 100" in rig.follow()["obstacle"]
+    with pytest.raises(UsageError, match="cannot be accepted now"):
+        rig.monitor.decide("100", is_accepted=True, is_trial=True)
+    assert "incomplete" not in (await rig.send())["obstacle"]
+    rig.monitor.decide("100", is_accepted=True, is_trial=True)

@@ -17,6 +17,7 @@ from agent.wire.internal.learning_messages import CollectionTerms
 from agent.wire.origin import Origin
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import take_feedback
+from agent.workers.learning.logged_periods import LoggedPeriod, remember_periods
 from agent.workers.learning.pictures import Picture
 from agent.workers.learning.sample_routes import SampleRoutes
 from agent.workers.learning.waiting import RecentRequests, settle, wait_on_disk
@@ -310,3 +311,16 @@ async def test_readings_that_arrived_late_are_forgotten_by_their_own_time(tmp_pa
         await site.read("pump", 3600 * hour, hour)
     await site.forget(since=2 * 3600, before=3 * 3600)
     assert [row.cells["x_0"] for row in site.collector.waiting.samples()] == [1, 3]
+
+
+async def test_a_log_labels_the_readings_that_arrive_after_it_and_an_erasure_deletes_it(tmp_path):
+    site = Site(tmp_path, feedback_days=7, silence="no", samples_per_day=24)
+    until = wall_s() + DAY_S
+    remember_periods(site.store, [LoggedPeriod("pump-7", 2 * 3600, 6 * 3600, "yes", "pumps", until)])
+    corrections = [("pump-7", 4 * 3600, 5 * 3600, "no", "*", until), ("pump-7", 0, 9 * 3600, "yes", "fans", until)]
+    remember_periods(site.store, [LoggedPeriod(*period) for period in corrections])
+    for hour in range(1, 8):
+        await site.read("pump-7", 3600 * hour, hour)
+    assert [hour for hour, label in site.labels(8).items() if label == "yes"] == [2, 3, 5]
+    await site.forget(all=True)
+    assert not site.has(b"pump-7")
