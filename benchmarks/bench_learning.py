@@ -7,7 +7,8 @@ each is compared with 200 seeds. A broken one may lead in the metric. Atoll's ow
 what a person labels, weighs the labels and decides. The *sign test* is the rule of earlier releases, on the same
 requests. Requests are independent, and most sites have no earlier samples, which is the harder case. A comparison lasts
 for 400 to 20,000 requests. It is looked at whenever they have grown by a fifth and by 25, which is less often than at a
-site. One-sided labels cannot show that a candidate is better, so it should not be accepted then.
+site. One-sided labels cannot show that a candidate is better, so it should not be accepted then. Where a class has
+*many false alarms*, the broken candidate drops most of them, so that the class's F1 holds with half the recall.
 
 **Failures.** Devices report every four hours, and a complete log arrives each week, for eight weeks. A failure lasts 8
 to 48 hours and a false alarm 4 to 24, and a version sees all of it or nothing. Atoll's own code groups the readings,
@@ -45,7 +46,7 @@ from statistics import fmean
 import harness  # noqa: F401 - makes the tests' helpers importable
 import numpy as np
 from learning_failures import failure_situations
-from learning_situations import by_person, situations
+from learning_situations import by_person, near_limit, situations
 from PIL import Image
 from report import Row, publish, row
 from threadpoolctl import threadpool_limits
@@ -235,7 +236,8 @@ def main() -> None:
         return
     train, test = fashion("train"), fashion("t10k")
     with threadpool_limits(1):
-        publish("learning", situations() | retraining(train, test) | {"Drift": drift_alarms(train, test)})
+        known_truth = situations() | near_limit()
+        publish("learning", known_truth | retraining(train, test) | {"Drift": drift_alarms(train, test)})
 
 
 if __name__ == "__main__":

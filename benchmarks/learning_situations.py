@@ -59,11 +59,15 @@ def numbers(rare=0.0, spread=0.5):
     return [[*population(factor)] for factor in (1.02, 2, 0.7)]
 
 
-def scenes():
-    """Two people in each picture, a bicycle in a tenth, and sometimes a false box."""
+def scenes(mistaken, served, *candidates):
+    """Two people in each picture, and a bicycle in a tenth.
+
+    A version is its chances of finding the second person, of finding the bicycle, and of a false box of the class
+    ``mistaken``.
+    """
 
     def boxes(people, bicycles, false):
-        found = [("person", 0), ("person", 20)][:people] + [("bicycle", 40)] * bicycles + [("person", 60)] * false
+        found = [("person", 0), ("person", 20)][:people] + [("bicycle", 40)] * bicycles + [(mistaken, 60)] * false
         return [{"label": name, "box": [left, 0, left + 10, 10]} for name, left in found]
 
     def answers(bicycles, second, bicycle, false):
@@ -76,9 +80,9 @@ def scenes():
         [
             (share * first * second, old, new, boxes(2, bicycles, 0))
             for bicycles, share in enumerate((0.9, 0.1))
-            for (first, old), (second, new) in product(answers(bicycles, 0.5, 0.8, 0.3), answers(bicycles, *candidate))
+            for (first, old), (second, new) in product(answers(bicycles, *served), answers(bicycles, *candidate))
         ]
-        for candidate in ((0.48, 0.8, 0.3), (0.9, 0.4, 0.1), (0.8, 0.9, 0.15))
+        for candidate in candidates
     ]
 
 
@@ -111,6 +115,12 @@ FORGETFUL = classes([0.9, 0.1], [0.9, 0.6], [0.99, 0.5], [0.999, 0.3], [0.97, 0.
 THIRD = classes([0.49, 0.49, 0.02], [0.7, 1, 0.8], [0.8, 1, 0.68], [0.95, 1, 0.4], [0.95, 1, 0.85])
 TEN = classes([0.1] * 10, [0.7] * 10, [0.695] * 10, [0.85] * 9 + [0.35], [0.85] * 10)
 HUNDRED = classes([0.01] * 100, [0.7] * 100, [0.69] * 100, [0.35] * 100, [0.85] * 100)
+# In these two, the served version gives the last class to many inputs of the one before it. The broken candidate does
+# not, so the last class gains in precision what it loses in recall, and its F1 holds.
+OVERUSED = classes([0.1] * 10, [0.6] * 8 + [0.2, 0.8], [0.595] * 8 + [0.2, 0.8], [0.85] * 8 + [0.99, 0.4], [0.85] * 10)
+SCARCE = classes([0.11] * 9 + [0.01], [0.5] * 9 + [0.8], [0.51] * 9 + [0.66], [0.9] * 9 + [0.4], [0.9] * 10)
+FALSE_PEOPLE = scenes("person", (0.5, 0.8, 0.3), (0.48, 0.8, 0.3), (0.9, 0.4, 0.1), (0.8, 0.9, 0.15))
+FALSE_BICYCLES = scenes("bicycle", (0.5, 0.8, 0.3), (0.48, 0.8, 0.3), (0.9, 0.4, 0.02), (0.8, 0.9, 0.15))
 SITUATIONS = {
     "two even classes": Situation(EVEN),
     "ten classes, of which one may fail": Situation(TEN),
@@ -138,13 +148,23 @@ SITUATIONS = {
     ),
     "a person labels, ten classes": Situation(TEN, earlier=2000, is_picked=True),
     "a person labels, 2 % fraud": Situation(RARE, requests=20_000, earlier=2000, is_picked=True),
+    "a person labels, a class of 10 % with many false alarms": Situation(OVERUSED, requests=10_000, is_picked=True),
+    "a person labels, a class of 1 % with many false alarms": Situation(SCARCE, requests=10_000, is_picked=True),
     "numbers": Situation(numbers(), "mae", 1000),
     "numbers with heavy tails": Situation(numbers(spread=2), "mae", 1000),
     "huge errors in 2 % of rows": Situation(numbers(0.02), "mae", 1000),
     "huge errors in 1 % of rows": Situation(numbers(0.01), "mae", 1000),
     "the same at a site with 2,000 samples": Situation(numbers(0.01), "mae", 1000, earlier=2000),
-    "boxes with a rare class": Situation(scenes(), "f1", 1000),
+    "boxes with a rare class": Situation(FALSE_PEOPLE, "f1", 1000),
+    "boxes with a rare class that has many false alarms": Situation(FALSE_BICYCLES, "f1", 1000),
 }
+NEAR_LIMIT = {
+    "a person labels, ten classes": classes([0.1] * 10, [0.7] * 10, [0.85] * 9 + [0.385])[0],
+    "a person labels, a class of 10 % with many false alarms": classes(
+        [0.1] * 10, [0.6] * 8 + [0.2, 0.8], [0.85] * 8 + [0.99, 0.44]
+    )[0],
+}
+"""Further candidates for two situations. They keep 55 % of the last class's recall, which is still a collapse."""
 
 
 def sign_test(gains) -> bool:
@@ -284,3 +304,12 @@ def situations(seeds=SEEDS, chosen=SITUATIONS) -> dict[str, list[Row]]:
                 needed = sorted(labels[accepted == 1].tolist())[math.ceil(0.8 * len(seeds)) - 1 :][:1]
                 tables["Labels needed"].append(row(f"{name}: until 80 % of the better ones are accepted", needed))
     return tables
+
+
+def near_limit() -> dict[str, list[Row]]:
+    """Measure the candidates that a looser veto lets through before it lets one with half the recall through."""
+    rows = []
+    for name, population in NEAR_LIMIT.items():
+        accepted, _, former = np.array([*map(Trial(SITUATIONS[name], population).run, SEEDS)]).T
+        rows.append(row(name, float(100 * accepted.mean()), "%", others={"sign test": float(100 * former.mean())}))
+    return {"A candidate with 55 % of a class's recall is accepted": rows}
