@@ -21,6 +21,10 @@ FIRST_STEPS: Final = (16, 64)
 PROBES_PER_STEP: Final = 3
 UNUSUAL: Final = 3.0
 """A real reading has a symptom from this many standard deviations."""
+HEALTHY_MIN, HEALTHY_MAX = 20, 2000
+"""Readings that show what is usual."""
+WITNESSES_MIN, WITNESSES_MAX = 2, 20
+"""Labelled readings that decide about a symptom. A single one may be mistyped."""
 DEVIATIONS_PER_MEDIAN: Final = 1.4826
 """Turns the median absolute deviation of a normal distribution into its standard deviation."""
 
@@ -69,7 +73,7 @@ class UsualReading:
         """Return those of one column."""
         return [(Shift(column, sign),) for column in self._spreads for sign in (1, -1)]
 
-    def make_probes(self, symptom: Symptom, steps: Iterable[int], random: Random) -> list[Cells]:
+    def make_probes(self, symptom: Symptom, steps: Iterable[float], random: Random) -> list[Cells]:
         """Return a probe for each step. Its other numbers vary as they usually do."""
         probes = []
         for step in steps:

@@ -19,6 +19,7 @@ from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns, NotationBits
+from agent.wire.internal.learning_messages import TAUGHT_BYTES_MAX
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
@@ -188,6 +189,8 @@ class PrepareRequest:
     """The number of additional descriptors: a file for the list of the job's rows, and the list from an earlier reading
     (``agent.workers.data.job_rows``).
     """
+    alarms: Annotated[bytes, AtMost(2 * TAUGHT_BYTES_MAX)] = omitted(b"")
+    """The learning worker's answer at ``ALARMS_PATH``, if the job is to keep the served version's alarms."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,20 +1,15 @@
 """``atoll learning review``, ``accept`` and ``decline``: a person decides while the evidence does not suffice."""
 
 import argparse
-import json
-from pathlib import Path
 
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table, utc
-from agent.cli.shared.text_files import unwritable
-from agent.foundation.errors import UsageError
 
 
 def review(args: argparse.Namespace) -> int:
     """Print how both versions have done, and each case on which they differ."""
     found = admin_client(args).get(f"/1/samples/{args.dataset}/review")
-    saved = _save_alarms(found, args.save_alarms) if args.save_alarms else 0
     if args.json:
         print_json(found)
         return 0
@@ -32,10 +27,6 @@ def review(args: argparse.Namespace) -> int:
         print(clean(f"Only version {served} raises an alarm when {alarm['symptom']}, and no label refutes that."))
     if found["is_checking"]:
         print("The site is still checking which alarms the candidate keeps, and the required cases.")
-    if saved:
-        print(f"Wrote {saved} made-up readings to {args.save_alarms}. Jobs learn them if that is the data set's path.")
-    elif found["lost_alarms"]:
-        print("To teach the next candidate these alarms, add --save-alarms FILE.")
     if note := found["problem"] or comparison["obstacle"]:
         print(_as_sentence(f"no verdict yet: {note}"))
     print(clean(f"To decide now: atoll learning accept {args.dataset} {version}, or decline in place of accept."))
@@ -94,17 +85,3 @@ def _label(label: object) -> str:
 
 def _as_sentence(text: str) -> str:
     return clean(f"{text[0].upper()}{text[1:]}.")
-
-
-def _save_alarms(found: Json, file: Path) -> int:
-    """JSON Lines keeps texts as texts, also in a spreadsheet."""
-    probes = [probe for alarm in found["lost_alarms"] for probe in alarm["probes"]]
-    if not probes:
-        raise UsageError("the site has found no alarm that the candidate lacks", mend="leave out --save-alarms")
-    lines = (json.dumps(probe["cells"] | {found["label_column"]: probe["label"]}) + "\n" for probe in probes)
-    try:
-        with file.open("x") as written:
-            written.writelines(lines)
-    except OSError as error:
-        raise unwritable(file, error, "name a new file") from None
-    return len(probes)

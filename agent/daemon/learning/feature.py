@@ -17,6 +17,7 @@ from agent.daemon.learning.holdings import learning_holdings
 from agent.daemon.learning.journal_keeping import JournalKeeper
 from agent.daemon.learning.overview import VIEW, LearningOverview
 from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.daemon.learning.taught_alarms import find_alarms
 from agent.drivers.database.audit_log import AuditLog
 from agent.wire.questions import LEARNING, PERSON_DATASETS, SAMPLES, VERDICTS
 
@@ -38,6 +39,7 @@ async def wire_learning(core: Core, audit: AuditLog) -> Learning:
     access = AccessLog(core.site, audit)
     samples, reviews = AdminSamples(core, supervisor, access), AdminReviews(core, supervisor, access)
     core.sample_origins = overview.origins
+    core.trainers.find_alarms = partial(find_alarms, core, supervisor)
     core.site.site_blobs.rollouts.is_verdict_public = lambda name: is_verdict_public(core, supervisor.status, name)
 
     return Learning(

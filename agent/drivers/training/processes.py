@@ -37,7 +37,15 @@ from agent.drivers.training.isolated_training import READER, WEIGHT, IsolatedRou
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.secure_sums import SecureSums
 from agent.drivers.training.sum_secrets import SumSecrets
-from agent.drivers.training.trainer_client import PREPARE_S_MAX, JobFiles, JobTrainer, OwnCode, do_nothing, read_code
+from agent.drivers.training.trainer_client import (
+    PREPARE_S_MAX,
+    JobFiles,
+    JobTrainer,
+    OwnCode,
+    do_nothing,
+    no_alarms,
+    read_code,
+)
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.errors import Busy, Malformed
@@ -212,6 +220,8 @@ class Trainers:
         """The job of each running ``try_rows``, by the id of the trial."""
         self.on_failed_parts: Callable[[Job, int], object] = lambda _job, _failed: None
         """See ``IsolatedRound.note_failed``."""
+        self.find_alarms: Callable[[Job], Awaitable[bytes]] = no_alarms
+        """See ``JobTrainer.prepare``; set by the feature ``learning``."""
         self._uses = 0
         self._freed = asyncio.Event()
         """Set when a trainer becomes idle or ends."""
@@ -715,7 +725,10 @@ class Trainers:
             slot.used = self._uses
             try:
                 trainer = await self._trainer(slot, job, data, await self._own_code(code))
-                await trainer.prepare(job, self._secret, is_loaded=not job.privacy.is_enforced, before_use=before_use)
+                is_loaded = not job.privacy.is_enforced
+                await trainer.prepare(
+                    job, self._secret, is_loaded=is_loaded, before_use=before_use, find_alarms=self.find_alarms
+                )
                 yield trainer
             except AttemptFailed as error:
                 is_stopped = self._is_closed or self._slots.get(job.id) is not slot

@@ -126,6 +126,11 @@ async def do_nothing(_: object) -> None:
     """The default of a callback."""
 
 
+async def no_alarms(_: Job) -> bytes:
+    """The default of ``find_alarms``."""
+    return b""
+
+
 class JobTrainer:
     """One trainer: a process, or several for own code."""
 
@@ -178,12 +183,13 @@ class JobTrainer:
         is_loaded: bool = True,
         before_use: Callable[[int], Awaitable[None]] = do_nothing,
         outline: DataOutline | None = None,
+        find_alarms: Callable[[Job], Awaitable[bytes]] = no_alarms,
     ) -> None:
         """Read the data and load the job's code, unless that was done; ``site_secret``: see ``job_secret``.
 
         ``is_loaded``: False leaves own code to the next request. ``before_use`` gets the number of rows to train on
         before any code sees them, or 0 before the error of unreadable data is raised. ``outline``: for a trainer
-        without data.
+        without data. ``find_alarms`` returns ``PrepareRequest.alarms``.
 
         Raises:
             AttemptFailed: the data or the code is unusable, or this site cannot confine the code.
@@ -195,7 +201,8 @@ class JobTrainer:
         for one in self.workers if self.code else ():
             check_confined(one.sandbox)
         files = (self.code.files.code, self.code.files.base) if self.code else ()
-        self.prepared = request = PrepareRequest(job, self.data, job_secret(site_secret, job), outline)
+        alarms = await find_alarms(job)
+        self.prepared = request = PrepareRequest(job, self.data, job_secret(site_secret, job), outline, alarms=alarms)
         with ExitStack() as opening:
             given = [opening.enter_context(opened(one)) for one in files if one is not None]
             try:

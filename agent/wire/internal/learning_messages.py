@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from functools import cached_property
 from hashlib import sha256
-from typing import Annotated
+from typing import Annotated, Any
 
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost, Range
@@ -19,6 +19,8 @@ PERSONS_MAX = 100
 QUARTERS = ("lowest quarter", "second quarter", "third quarter", "highest quarter")
 TAPPED_BYTES_MAX = 32 << 20
 """Largest request with its answer that is passed on; a frame of 4096 x 2304 pixels fits."""
+TAUGHT_BYTES_MAX = 4 << 20
+"""Of the alarms that one trainer gets, as JSON: about 400 of a model with 20 columns."""
 
 
 @dataclass(frozen=True)
@@ -148,6 +150,19 @@ class Candidate:
     """The file that the data set's setting names."""
     elsewhere: tuple[CaseCounts, ...] = ()
     """Of each other site that compares the same two versions."""
+
+
+@dataclass(frozen=True, slots=True)
+class TaughtAlarm:
+    """Made-up readings with one symptom at which the served version alarms. Columns have the names that jobs see."""
+
+    rows: list[dict[str, Any]]
+    """Mild and strong ones take turns."""
+    label_column: str
+    """It has the class of the alarm."""
+    begins_above: dict[str, float]
+    begins_below: dict[str, float]
+    """For each column of the symptom, a value that is a little milder than in all these rows."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """Reads tables from JSON: one object a line, or a list of objects."""
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain
 from pathlib import Path
@@ -44,6 +44,15 @@ def read_json(path: Path, *, is_lenient: bool = False) -> Cells:
                 cells.add([_cell(found.get(name)) for name in names], line)
         except RecursionError:  # orjson reads deeper nesting than Python writes
             raise _bad(path, f"{'item' if is_list else 'line'} {line}", "it is nested too deep") from None
+    cells.pack()
+    return cells
+
+
+def cells_of_objects(objects: Sequence[Object]) -> Cells:
+    """Return the cells of objects that all have the same names."""
+    cells = Cells("the made-up readings", [*objects[0]], "item")
+    for number, found in enumerate(objects, start=1):
+        cells.add([*map(_cell, found.values())], number)
     cells.pack()
     return cells
 

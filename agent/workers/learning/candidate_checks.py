@@ -63,10 +63,7 @@ class CandidateChecks:
 
     def details(self, candidate: Candidate) -> dict[str, Any]:
         """Return what a person should know before deciding."""
-        lost = [
-            {"symptom": describe(symptom), "probes": [{"cells": cells, "label": label} for cells, label in probes]}
-            for symptom, probes in (self._alarms.lost or ())[:SYMPTOMS_SHOWN]
-        ]
+        lost = [{"symptom": describe(symptom)} for symptom in (self._alarms.lost or ())[:SYMPTOMS_SHOWN]]
         required = {"required_cases": self._required.count, "problem": self._required.problem}
         return {"lost_alarms": lost, **required, "is_checking": self.is_due(candidate)}
 

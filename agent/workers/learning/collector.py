@@ -211,6 +211,34 @@ class Collector:
         labelled = () if self.awaits_release else self.store.labelled()
         return ((sample, weight) for sample in labelled if (weight := self.weight(sample)))
 
+    def for_jobs(self) -> Iterator[Sample]:
+        """Jobs and statistics are checked against the data set's terms, so they get only samples that these protect."""
+        terms, begin = self.terms, f"jobs do not get some samples of data set {self.name}"
+        for cause in ("residency", "person", RESTORED):
+            self.problems.pop(cause, None)
+        if self.awaits_release:
+            self.problems[RESTORED] = (
+                f"the samples of data set {self.name} are locked, because a backup may have brought forgotten persons"
+                f" back; if that lasts, forget them again, then run `atoll dataset release {self.name}`"
+            )
+            return
+        if not terms.train_on_samples:
+            return
+        labels = (origin.residency for origin in self.store.origins())
+        stricter = {label for label in labels if not stays_within(terms.residency, label, self._groups)}
+        for sample, _ in self.weigh_labelled():
+            if label := next((origin.residency for origin in sample.derives_from if origin.residency in stricter), ()):
+                self.problems["residency"] = (
+                    f"{begin}, which must stay in {', '.join(label)}; give the data set a `residency` within that,"
+                    " or set `train_on_samples = false` if they only measure the model"
+                )
+            elif terms.person and len(sample.persons(terms.person)) != 1:
+                self.problems["person"] = (
+                    f"{begin}, which do not name one person; send `{terms.person}` or the header Atoll-Person"
+                )
+            elif not sample.held_for and (sample.labelled_at or 0) <= self.scored_until:
+                yield sample
+
     def declare_complete(self, until: float) -> None:
         """Trust silence for the readings up to this time, even if that makes all of the model's alarms false."""
         if until <= self._complete_until:
@@ -476,7 +504,7 @@ class Collector:
         has_other_marks = add_marks(copy, marks)
         may_remove |= has_other_marks  # the residency may have changed while no worker ran
         may_remove |= not self.terms.train_on_samples
-        if is_written := write_labelled(self.store, self._for_jobs(), *columns, may_remove=may_remove):
+        if is_written := write_labelled(self.store, self.for_jobs(), *columns, may_remove=may_remove):
             if has_other_marks:
                 write_marks(copy, marks)
             self._written = self._fingerprint_copy()
@@ -490,34 +518,6 @@ class Collector:
             return content, copy.exists()
         status = copy.stat()
         return content, status.st_size, status.st_mtime_ns
-
-    def _for_jobs(self) -> Iterator[Sample]:
-        """Jobs and statistics are checked against the data set's terms, so they get only samples that these protect."""
-        terms, begin = self.terms, f"jobs do not get some samples of data set {self.name}"
-        for cause in ("residency", "person", RESTORED):
-            self.problems.pop(cause, None)
-        if self.awaits_release:
-            self.problems[RESTORED] = (
-                f"the samples of data set {self.name} are locked, because a backup may have brought forgotten persons"
-                f" back; if that lasts, forget them again, then run `atoll dataset release {self.name}`"
-            )
-            return
-        if not terms.train_on_samples:
-            return
-        labels = (origin.residency for origin in self.store.origins())
-        stricter = {label for label in labels if not stays_within(terms.residency, label, self._groups)}
-        for sample, _ in self.weigh_labelled():
-            if label := next((origin.residency for origin in sample.derives_from if origin.residency in stricter), ()):
-                self.problems["residency"] = (
-                    f"{begin}, which must stay in {', '.join(label)}; give the data set a `residency` within that,"
-                    " or set `train_on_samples = false` if they only measure the model"
-                )
-            elif terms.person and len(sample.persons(terms.person)) != 1:
-                self.problems["person"] = (
-                    f"{begin}, which do not name one person; send `{terms.person}` or the header Atoll-Person"
-                )
-            elif not sample.held_for and (sample.labelled_at or 0) <= self.scored_until:
-                yield sample
 
     def _evict(self) -> set[str]:
         """Delete samples until the rest is within the limits, and return their ids."""

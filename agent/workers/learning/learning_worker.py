@@ -34,6 +34,7 @@ from agent.wire.internal.learning_messages import (
 )
 from agent.wire.internal.learning_routes import DRIFT_PATH, FEEDBACK_PATH, REQUESTS_PATH
 from agent.wire.messagepack_codec import unpack
+from agent.workers.learning.alarm_teaching import alarms_route
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.device_readings import device_route
 from agent.workers.learning.erasure_routes import ErasureRoutes
@@ -110,7 +111,7 @@ class LearningWorker:
             *erasures.routes(),
             *ReviewRoutes(self._monitors).routes(),
         ]
-        return [_in_turn(route, self._turn) for route in routes]
+        return [*(_in_turn(route, self._turn) for route in routes), alarms_route(self.collectors, self.models)]
 
     def status(self) -> Json:
         """Return the counts and the problems of the data sets."""

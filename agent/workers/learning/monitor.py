@@ -92,7 +92,7 @@ class Monitor:
         found |= {"lost_alarms": [], "required_cases": 0, "problem": "", "is_checking": False}
         if shadow := self._running():
             found |= shadow.review()
-        return found | {"label_column": self.collector.label_column}
+        return found
 
     def decide(self, version: str, *, is_accepted: bool, is_trial: bool) -> dict[str, str]:
         """Store a person's verdict, and return the two versions; raises ``UsageError`` if it cannot be taken."""

@@ -83,6 +83,7 @@ from agent.training.trainer_messages import (
 from agent.wire.catalog_documents import Job
 from agent.wire.data_minimum import NO_MINIMUM
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
+from agent.wire.internal.learning_messages import TaughtAlarm
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.aggregation.parameter_files import FILE_BYTES_MAX, Parameters, check_finite, mapped, read, write
 from agent.workers.aggregation.training_request_loop import serve_requests
@@ -91,6 +92,7 @@ from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.data.persons import count_units, require_minimum, rows_by_person
 from agent.workers.data.samples import count_samples
+from agent.workers.data.taught_alarms import read_alarms, with_alarms
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX
 from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.freed_memory_wiping import overwritten
@@ -205,6 +207,8 @@ class Trainer:
         """A few rows as they were before ``load``, for the names of the exported model."""
         self._held_out: ColumnTable | None = None
         """The held-out rows as they were before ``load``, for ``predict``."""
+        self._alarms: Sequence[TaughtAlarm] = ()
+        """Of the served version, which the job is to keep."""
         self._outline: DataOutline | None = None
         """The outline of the site's data, in a process that must not have the data."""
         self._use = DataUse()
@@ -314,10 +318,11 @@ class Trainer:
                 self._held_out.is_by_person = self._tables[1].is_by_person
         self._make_up_rows(prepare.outline, self._bundle)
         self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
+        self._alarms = read_alarms(prepare.alarms)
         if trees:
             tables = self._tables or ()
             self._require_minimum(len(rows_of_trees(table, trees).targets) for table in tables)
-            self._trees = TreesTrainer(self._job, trees, tables, self._place, self._report_progress)
+            self._trees = TreesTrainer(self._job, trees, tables, self._place, self._report_progress, self._alarms)
         if self._tables is None:
             return PrepareReply(0, 0)
         trained, held_out = self._tables
@@ -354,18 +359,21 @@ class Trainer:
         if self._tables is not None and job.privacy.is_dp_sgd:
             self._samples = self._row_samples(code, self._tables, self._bundle)
         elif self._tables is not None:
+            table = self._with_alarms(self._tables[0], self._bundle)
             if (load := code.function("load")) is None:
-                self._loaded = self._tables
+                self._loaded = table, self._tables[1]
             else:
                 self._seed("load")
                 try:
                     with code.reported():
-                        trained, is_evaluated = load(self._tables[0]), not job.privacy.is_enforced
+                        trained, is_evaluated = load(table), not job.privacy.is_enforced
                         self._loaded = trained, load(self._tables[1]) if is_evaluated else None
                 except AttemptFailed:
                     _explain_classes(self._tables[0], [one.column for one in self._bundle.classes])
                     raise
-                self._require_minimum(map(count_samples, self._loaded))
+                kept, held_out = map(count_samples, self._loaded)
+                made_up = table.count - self._tables[0].count
+                self._require_minimum([kept and max(0, kept - made_up), held_out])
         self._code = code
         model = self._initial_for_privacy() if job.privacy.epsilon else self._initial()[0]
         reply = self._describe_model(model)
@@ -377,6 +385,10 @@ class Trainer:
             # Free the columns: ``load`` has taken what the code needs.
             self._tables = (ColumnTable({}, self._tables[0].count), ColumnTable({}, self._tables[1].count))
         return reply
+
+    def _with_alarms(self, table: ColumnTable, bundle: CodeBundle) -> ColumnTable:
+        """Code that orders or groups its rows may combine neighbours, among which a made-up reading has no place."""
+        return table if bundle.time_column or bundle.group_column else with_alarms(table, self._alarms, bundle)
 
     def _row_samples(self, code: JobCode, tables: Sequence[ColumnTable], bundle: CodeBundle) -> list[RowSamples]:
         load = code.function("load")

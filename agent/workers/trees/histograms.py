@@ -1,6 +1,7 @@
 """What a site computes from its rows: the model's outputs, and its part of a round's sums."""
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -13,6 +14,8 @@ from agent.workers.trees.forest import BY_TREE, SUMS, Floats, Forest, Integers, 
 
 SUM_MAX: Final = 7.5
 """A secure sum takes changes of up to 8."""
+SEPARATOR_BINS: Final = 1.5
+"""A separator counts as the rows of so many bins. More than one, because a bin may have more than its share."""
 
 
 class Rows:
@@ -21,6 +24,8 @@ class Rows:
     def __init__(self, inputs: Reals, targets: Reals) -> None:
         """``inputs``: by feature and row; a class is its number, and a missing value NaN."""
         self.inputs, self.targets = inputs, targets
+        self.separators: Mapping[str, Sequence[float]] = {}
+        """By feature: values that fill a bin each, so that rare values beyond them share none with the usual ones."""
         self._bins: NDArray[np.uint8] = np.zeros((0, 0), np.uint8)
         self._leaves: Reals = np.zeros((0, 0))
         """The sum of the leaves, by output and row."""
@@ -74,9 +79,11 @@ class Rows:
         counts = np.zeros((len(trees.features) + 1, CELLS))
         names = (*trees.features, trees.target)
         ranges = forest.edges if forest.is_fine else np.zeros(0)
-        for at, (name, values) in enumerate(zip(names, (*self.inputs, self.targets), strict=True)):
+        rows_of_a_bin = math.ceil(SEPARATOR_BINS * len(self.targets) / trees.bins)
+        for at, (name, column) in enumerate(zip(names, (*self.inputs, self.targets), strict=True)):
             if name in trees.listed:
                 continue
+            values = np.append(column, np.repeat(self.separators.get(name, ()), rows_of_a_bin))
             if name == trees.target or not forest.is_fine:
                 own = quantiles[-1 if name == trees.target else at]
                 edges = finer_cells(own) if forest.rounds else fixed_cells()

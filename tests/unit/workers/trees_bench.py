@@ -62,13 +62,15 @@ def aggregate(job: Job, base: Path, updates: Sequence[tuple[Path, int]], out: Pa
 class Sites:
     """A trainer for each file."""
 
-    def __init__(self, job: Job, files: Sequence[Path], folder: Path, holdout: float = 0.0) -> None:
+    def __init__(
+        self, job: Job, files: Sequence[Path], folder: Path, holdout: float = 0.0, alarms: Sequence[bytes] = ()
+    ) -> None:
         folder.mkdir(exist_ok=True)
         self.job, self.folder = job, folder
         self.trainers = [Trainer(folder) for _ in files]
         self.samples = [
-            ask(trainer, PrepareRequest(job, LocalData(str(file), holdout=holdout))).samples
-            for trainer, file in zip(self.trainers, files, strict=True)
+            ask(trainer, PrepareRequest(job, LocalData(str(file), holdout=holdout), alarms=taught)).samples
+            for trainer, file, taught in zip(self.trainers, files, alarms or [b""] * len(files), strict=True)
         ]
         for trainer in self.trainers:
             ask(trainer, LoadRequest())

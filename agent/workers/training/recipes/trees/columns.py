@@ -1,5 +1,7 @@
 """Takes the features and the target of a job with trees from a site's table."""
 
+from collections.abc import Sequence
+
 import numpy as np
 from numpy.typing import NDArray
 from torch import Tensor
@@ -8,6 +10,7 @@ from agent.bundles.code_bundle import Classes, CodeBundle
 from agent.bundles.column_kinds import DATES, EXACT, TEXT, listed_columns
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.boosted_trees import Trees
+from agent.wire.internal.learning_messages import TaughtAlarm
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.trees.histograms import Rows
 
@@ -61,6 +64,16 @@ def rows_of(table: ColumnTable, trees: Trees) -> Rows:
         is_known = targets < len(trees.target_classes)
     features = np.stack([one[is_known] for one in inputs], dtype=np.float64)
     return Rows(features, targets[is_known].astype(np.float64))
+
+
+def separators_of(alarms: Sequence[TaughtAlarm], trees: Trees) -> dict[str, list[float]]:
+    """Return for each feature the values that lie between the usual ones and those of the mildest alarms."""
+    separators = {}
+    for name in trees.features:
+        above = [alarm.begins_above[name] for alarm in alarms if name in alarm.begins_above]
+        below = [alarm.begins_below[name] for alarm in alarms if name in alarm.begins_below]
+        separators[name] = sorted(above)[:1] + sorted(below)[-1:]
+    return separators
 
 
 def dates_of(table: ColumnTable, trees: Trees) -> NDArray[np.bool_]:

@@ -30,14 +30,16 @@ from agent.training.trainer_messages import (
 from agent.wire.boosted_trees import TREES, Trees
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import ColumnInfo
+from agent.wire.internal.learning_messages import TaughtAlarm
 from agent.workers.aggregation.parameter_files import Parameters, read, write
 from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.taught_alarms import with_alarms
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.training.answers.answer_numbers import shortened, unpacked
 from agent.workers.training.export import ERROR_MAX, OnnxModel
 from agent.workers.training.metric_counting import count_classes, count_values
 from agent.workers.training.metrics_validation import as_logits
-from agent.workers.training.recipes.trees.columns import bundle_of, dates_of, rows_of
+from agent.workers.training.recipes.trees.columns import bundle_of, dates_of, rows_of, separators_of
 from agent.workers.trees.fine_binning import MOST
 from agent.workers.trees.forest import SUMS, Forest
 from agent.workers.trees.histograms import Rows
@@ -56,20 +58,22 @@ class TreesTrainer:
         tables: Sequence[ColumnTable],
         place: Callable[[str], Path],
         advanced: Callable[[float], object],
+        alarms: Sequence[TaughtAlarm] = (),
     ) -> None:
         """``tables``: the rows to train on and those held out; none without data.
 
-        ``place`` returns the path of a result. ``advanced`` is called with the progress of a round.
+        ``place`` returns the path of a result. ``advanced`` is called with the progress of a round. ``alarms``: of
+        the served version, which the trees are to keep.
         """
         self._job, self._trees, self._tables = job, trees, tables
-        self._place, self._advanced = place, advanced
+        self._place, self._advanced, self._alarms = place, advanced, alarms
         self._rows: Sequence[Rows] = ()
 
     def answer(self, message: object, descriptors: list[int]) -> object:
         """As ``Trainer.answer``, for the requests after ``PrepareRequest``."""
         match message, descriptors:
             case LoadRequest(), []:
-                self._rows = [rows_of(one, self._trees) for one in self._tables]
+                self._rows = self._load(*self._tables) if self._tables else ()
                 return LoadReply()
             case InitialiseRequest(file=file, cycle=cycle), [*start]:
                 # Else a site without new rows would repeat its updates, which an audit reports as counted twice.
@@ -84,6 +88,15 @@ class TreesTrainer:
                 return self._export(self._forest(parameters), file, columns)
             case _:
                 raise AssertionError(f"{type(message).__name__} for trees")
+
+    def _load(self, trained: ColumnTable, held_out: ColumnTable) -> tuple[Rows, Rows]:
+        trees = self._trees
+        alarms = [alarm for alarm in self._alarms if alarm.label_column == trees.target]
+        taught = with_alarms(trained, alarms, bundle_of(trees))
+        rows = rows_of(taught, trees)
+        if taught is not trained:
+            rows.separators = separators_of(alarms, trees)
+        return rows, rows_of(held_out, trees)
 
     def _forest(self, descriptor: int) -> Forest:
         return Forest(self._trees, read(descriptor).tensors)
