@@ -157,12 +157,12 @@ class TaughtAlarm:
     """Made-up readings with one symptom at which the served version alarms. Columns have the names that jobs see."""
 
     rows: list[dict[str, Any]]
-    """Mild and strong ones take turns."""
+    """Mild, strong and harmless ones take turns."""
     label_column: str
-    """It has the class of the alarm."""
+    """It has the served version's answer."""
     begins_above: dict[str, float]
     begins_below: dict[str, float]
-    """For each column of the symptom, a value that is a little milder than in all these rows."""
+    """For each column of the symptom, a value that is a little milder than in the mildest alarm."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 from heapq import nsmallest
+from itertools import zip_longest
 from typing import Final
 
 import orjson
@@ -21,7 +22,6 @@ from agent.learning.labels import label_of
 from agent.learning.probes import (
     HEALTHY_MAX,
     HEALTHY_MIN,
-    STEPS,
     UNUSUAL,
     WITNESSES_MAX,
     WITNESSES_MIN,
@@ -33,19 +33,23 @@ from agent.wire.internal.learning_messages import TAUGHT_BYTES_MAX, TaughtAlarm
 from agent.wire.internal.learning_routes import ALARMS_PATH
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels
-from agent.workers.learning.probed_version import ProbedVersion, seeded
+from agent.workers.learning.probed_version import Alarm, ProbedVersion, seeded
 from agent.workers.learning.replay import NOT_NOW
 
 TEACHING_S_MAX: Final = 45.0
 """A trainer waits so long, and then gets the alarms that were found. A table of ten columns takes a few seconds."""
 BUSY_PAUSE_S: Final = 1.0
-STEPS_TAUGHT: Final = 3
-"""The mildest at which the version alarms. Models extend an alarm outwards, and huge numbers would spoil a scaling."""
-READINGS_PER_STEP: Final = 8
+STRENGTHS: Final = tuple(6 * 1.125**number for number in range(21))
+"""From 6 to 64 standard deviations, finely enough to find where an alarm begins. Milder ones teach false alarms."""
+STRENGTHS_TAUGHT, STRENGTHS_APART = 3, 1.4
+"""Only the mildest are taught: models extend an alarm outwards, and huge numbers would spoil a scaling."""
+READINGS_PER_STRENGTH: Final = 8
+HARMLESS: Final = (UNUSUAL, 2.5) * 6
+"""Strengths of normal readings. Without these, a model would begin to alarm right at the edge of the usual ones."""
 SIMILAR: Final = 1.5
 """A real reading can refute a made-up one if their symptoms differ in strength by this factor at most."""
 BEFORE_MILDEST: Final = 0.8
-"""Between the mildest step and the one before it."""
+"""Where an alarm is to begin, as a share of the mildest strength that is taught."""
 
 _log = logging.getLogger("atoll.learning")
 
@@ -83,7 +87,7 @@ async def teach_alarms(collector: Collector, models: LocalModels) -> list[Taught
     try:
         async with asyncio.timeout(TEACHING_S_MAX):
             async for symptom in served.find_symptoms(usual):
-                if alarm := await _teach(symptom, usual, served, readings, collector.label_column):
+                if alarm := await _Lesson(symptom, usual, served, readings).make(normal, collector.label_column):
                     if (room := room - len(orjson.dumps(alarm))) < 0:
                         break
                     taught.append(alarm)
@@ -97,33 +101,57 @@ async def teach_alarms(collector: Collector, models: LocalModels) -> list[Taught
     return taught
 
 
-async def _teach(
-    symptom: Symptom, usual: UsualReading, served: ProbedVersion, readings: Sequence[Sample], label_column: str
-) -> TaughtAlarm | None:
-    strengths = ((usual.strength(symptom, sample.cells or {}), sample) for sample in readings)
-    unusual = [(strength, sample) for strength, sample in strengths if strength >= UNUSUAL]
-    random = seeded(symptom, "teaching")  # a candidate is checked on other probes than it has learned
-    rows_by_step: dict[int, list[Cells]] = {}
-    for step in STEPS:
-        if len(rows_by_step) == STEPS_TAUGHT or await _is_refuted(step, unusual, served):
-            continue
-        probes = usual.make_probes(symptom, [step] * READINGS_PER_STEP, random)
-        if rows := [probe | {label_column: alarm} for probe in probes if (alarm := await served.alarm(probe))]:
-            rows_by_step[step] = [{column_name(name): cell for name, cell in row.items()} for row in rows]
-    if not rows_by_step:
-        return None
-    (milder,) = usual.make_probes(symptom, [BEFORE_MILDEST * min(rows_by_step)], random)
-    return TaughtAlarm(
-        rows=[rows[place] for place in range(READINGS_PER_STEP) for rows in rows_by_step.values() if rows[place:]],
-        label_column=column_name(label_column),
-        begins_above={column_name(column): milder[column] for column, sign in symptom if sign > 0},
-        begins_below={column_name(column): milder[column] for column, sign in symptom if sign < 0},
-    )
+class _Lesson:
+    """The made-up readings of one symptom."""
 
+    def __init__(
+        self, symptom: Symptom, usual: UsualReading, served: ProbedVersion, readings: Sequence[Sample]
+    ) -> None:
+        self._symptom, self._usual, self._served = symptom, usual, served
+        self._random = seeded(symptom, "teaching")  # a candidate is checked on other probes than it has learned
+        strengths = ((usual.strength(symptom, sample.cells or {}), sample) for sample in readings)
+        self._unusual = [(strength, sample) for strength, sample in strengths if strength >= UNUSUAL]
 
-async def _is_refuted(step: int, unusual: Sequence[tuple[float, Sample]], served: ProbedVersion) -> bool:
-    """Whether the version raises false alarms on real readings with about so strong a symptom."""
-    similar = (pair for pair in unusual if step / SIMILAR <= pair[0] <= step * SIMILAR)
-    witnesses = [sample for _, sample in nsmallest(WITNESSES_MAX, similar, key=lambda pair: abs(pair[0] - step))]
-    are_false = [await served.alarm(sample.cells or {}) not in ("", sample.label) for sample in witnesses]
-    return sum(are_false) >= WITNESSES_MIN
+    async def make(self, normal: str, label_column: str) -> TaughtAlarm | None:
+        """Return None if labels refute the alarm at every strength."""
+        if not (by_strength := await self._find_alarms()):
+            return None
+        turns = zip_longest(*by_strength.values(), await self._find_harmless(normal))
+        rows = (probe | {label_column: label} for turn in turns for probe, label in filter(None, turn))
+        (milder,) = self._make_probes([BEFORE_MILDEST * min(by_strength)])
+        return TaughtAlarm(
+            rows=[{column_name(name): cell for name, cell in row.items()} for row in rows],
+            label_column=column_name(label_column),
+            begins_above={column_name(column): milder[column] for column, sign in self._symptom if sign > 0},
+            begins_below={column_name(column): milder[column] for column, sign in self._symptom if sign < 0},
+        )
+
+    async def _find_alarms(self) -> dict[float, list[Alarm]]:
+        found: dict[float, list[Alarm]] = {}
+        for strength in STRENGTHS:
+            if len(found) == STRENGTHS_TAUGHT or strength < STRENGTHS_APART * max(found, default=0):
+                continue
+            if not await self._served.alarms_at_step(self._usual, self._symptom, strength):
+                continue
+            probes = self._make_probes([strength] * READINGS_PER_STRENGTH)
+            refuted = await self._find_refuted(strength)
+            alarms = await self._served.alarms_caused(self._usual, self._symptom, probes)
+            if standing := [(probe, alarm) for probe, alarm in alarms if alarm not in refuted]:
+                found[strength] = standing
+        return found
+
+    async def _find_harmless(self, normal: str) -> list[tuple[Cells, str]]:
+        if normal in await self._find_refuted(UNUSUAL):
+            return []
+        return [(probe, normal) for probe in self._make_probes(HARMLESS) if await self._served.answer(probe) == normal]
+
+    async def _find_refuted(self, strength: float) -> list[object]:
+        """Return the answers that the served version wrongly gives to real readings with about so strong a symptom."""
+        similar = (pair for pair in self._unusual if strength / SIMILAR <= pair[0] <= strength * SIMILAR)
+        nearest = nsmallest(WITNESSES_MAX, similar, key=lambda pair: abs(pair[0] - strength))
+        answers = [(await self._served.answer(sample.cells or {}), sample.label) for _, sample in nearest]
+        wrong = [given for given, label in answers if given != label]
+        return [given for given in wrong if wrong.count(given) >= WITNESSES_MIN]
+
+    def _make_probes(self, strengths: Sequence[float]) -> list[Cells]:
+        return self._usual.make_probes(self._symptom, strengths, self._random)

@@ -13,7 +13,6 @@ from agent.drivers.database.sample_store import Sample
 from agent.learning.probes import (
     HEALTHY_MAX,
     HEALTHY_MIN,
-    PROBES_PER_STEP,
     STEPS,
     UNUSUAL,
     WITNESSES_MAX,
@@ -24,7 +23,7 @@ from agent.learning.probes import (
 from agent.wire.internal.learning_messages import Candidate
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels
-from agent.workers.learning.probed_version import ProbedVersion, seeded
+from agent.workers.learning.probed_version import ProbedVersion
 from agent.workers.learning.replay import ask_version
 
 KEPT_SHARE: Final = 0.75
@@ -69,8 +68,7 @@ class KeptAlarms:
     async def _find_lost(self, usual: UsualReading, readings: Sequence[Sample]) -> list[Symptom]:
         lost = []
         async for symptom in self._served.find_symptoms(usual):
-            probes = usual.make_probes(symptom, sorted(STEPS * PROBES_PER_STEP), seeded(symptom))
-            alarms = [(probe, alarm) for probe in probes if (alarm := await self._served.alarm(probe))]
+            alarms = [alarm for step in STEPS for alarm in await self._served.alarms_at_step(usual, symptom, step)]
             kept = [await self._candidate.alarm(probe) == alarm for probe, alarm in alarms]
             if sum(kept) < KEPT_SHARE * len(kept) and not await self._is_settled(usual, symptom, readings):
                 lost.append(symptom)

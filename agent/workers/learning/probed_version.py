@@ -1,18 +1,20 @@
 """Asks one version of a model about readings, and finds the symptoms at which it raises an alarm."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from itertools import islice
 from random import Random
-from typing import Final
+from typing import Final, TypeAlias
 
 import orjson
 
 from agent.foundation.errors import AtollError
-from agent.learning.probes import FIRST_STEPS, Cells, Symptom, UsualReading, pair_up
+from agent.learning.probes import FIRST_STEPS, PROBES_PER_STEP, Cells, Symptom, UsualReading, pair_up
 from agent.workers.learning.replay import NOT_NOW
 
 SYMPTOMS_MAX: Final = 1000
 """Of one column, and as many of two: all of 500 columns, and all pairs of 22. Each takes two requests or more."""
+Alarm: TypeAlias = tuple[Cells, str]
+"""A probe, and the class that a version gives it."""
 
 
 class ProbedVersion:
@@ -53,8 +55,20 @@ class ProbedVersion:
             if await self._alarms_at(usual, symptom):
                 yield symptom
 
+    async def alarms_caused(self, usual: UsualReading, symptom: Symptom, probes: Iterable[Cells]) -> list[Alarm]:
+        """Return the alarms that end when the symptom is taken away. The others come from a probe's other numbers."""
+        cured = {shift.column: usual.cells[shift.column] for shift in symptom}
+        alarms = [(probe, alarm) for probe in probes if (alarm := await self.alarm(probe))]
+        return [(probe, alarm) for probe, alarm in alarms if await self.alarm(probe | cured) != alarm]
+
+    async def alarms_at_step(self, usual: UsualReading, symptom: Symptom, step: float) -> list[Alarm]:
+        """Return the alarms that a symptom of this strength causes; none unless it does so in most of its probes."""
+        probes = usual.make_probes(symptom, [step] * PROBES_PER_STEP, seeded(symptom, step))
+        alarms = await self.alarms_caused(usual, symptom, probes)
+        return alarms if 2 * len(alarms) > len(probes) else []
+
     async def _alarms_at(self, usual: UsualReading, symptom: Symptom) -> bool:
-        return any([await self.alarm(probe) for probe in usual.make_probes(symptom, FIRST_STEPS, seeded(symptom))])
+        return bool(await self.alarms_caused(usual, symptom, usual.make_probes(symptom, FIRST_STEPS, seeded(symptom))))
 
 
 def seeded(*purpose: object) -> Random:
