@@ -6,7 +6,7 @@ sample from jobs, or deletes it, therefore applies to them too.
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from heapq import nsmallest
 from itertools import zip_longest
 from typing import Final
@@ -134,20 +134,27 @@ class _Lesson:
             if not await self._served.alarms_at_step(self._usual, self._symptom, strength):
                 continue
             probes = self._make_probes([strength] * READINGS_PER_STRENGTH)
-            refuted = await self._find_refuted(strength)
+            refuted = await self._find_refuted(strength, self._unusual)
             alarms = await self._served.alarms_caused(self._usual, self._symptom, probes)
             if standing := [(probe, alarm) for probe, alarm in alarms if alarm not in refuted]:
                 found[strength] = standing
         return found
 
     async def _find_harmless(self, normal: str) -> list[tuple[Cells, str]]:
-        if normal in await self._find_refuted(UNUSUAL):
+        """A failure that shows far more clearly in another column does not refute these."""
+        symptoms = self._usual.list_symptoms()
+        alike = (
+            (strength, sample)
+            for strength, sample in self._unusual
+            if all(self._usual.strength(other, sample.cells or {}) <= SIMILAR * strength for other in symptoms)
+        )
+        if normal in await self._find_refuted(UNUSUAL, alike):
             return []
         return [(probe, normal) for probe in self._make_probes(HARMLESS) if await self._served.answer(probe) == normal]
 
-    async def _find_refuted(self, strength: float) -> list[object]:
+    async def _find_refuted(self, strength: float, unusual: Iterable[tuple[float, Sample]]) -> list[object]:
         """Return the answers that the served version wrongly gives to real readings with about so strong a symptom."""
-        similar = (pair for pair in self._unusual if strength / SIMILAR <= pair[0] <= strength * SIMILAR)
+        similar = (pair for pair in unusual if strength / SIMILAR <= pair[0] <= strength * SIMILAR)
         nearest = nsmallest(WITNESSES_MAX, similar, key=lambda pair: abs(pair[0] - strength))
         answers = [(await self._served.answer(sample.cells or {}), sample.label) for _, sample in nearest]
         wrong = [given for given, label in answers if given != label]
