@@ -6,6 +6,7 @@ sample from jobs, or deletes it, therefore applies to them too.
 
 import asyncio
 import logging
+import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from heapq import nsmallest
 from itertools import zip_longest
@@ -60,7 +61,10 @@ def alarms_route(collectors: Mapping[str, Collector], models: LocalModels) -> we
     async def show(request: web.Request) -> web.Response:
         if (collector := collectors.get(request.match_info["name"])) is None:
             raise Busy("the data set is not open", mend="try again; if it lasts, see atoll doctor")
-        return answer({"alarms": await teach_alarms(collector, models)})
+        try:
+            return answer({"alarms": await teach_alarms(collector, models)})
+        except (OSError, sqlite3.Error) as error:
+            raise Busy("the samples cannot be read", why=str(error), mend="see atoll doctor") from None
 
     return web.get(ALARMS_PATH, show)
 

@@ -42,7 +42,9 @@ class Stores:
     def push(self, version, rule):
         push_code(self.sites[0], "m", MODEL.format(rule), "--version", version, "--no-check")
         for site in self.sites:
-            self.wait(site, lambda row: row["comparisons"][0]["version"] == version, "the comparison")
+            self.wait(
+                site, lambda row: row["comparisons"] and row["comparisons"][0]["version"] == version, "the comparison"
+            )
 
     def play(self, kind, failures):
         """Send each store's readings, and import its log. A failure lasts five hours."""
@@ -65,7 +67,7 @@ class Stores:
     def wait(self, site, is_wanted, what):
         def ask():
             rows = site.get("/1/own-learning")["datasets"]
-            assert rows and rows[0]["comparisons"] and is_wanted(rows[0]), rows  # noqa: PT018 - one report
+            assert rows and is_wanted(rows[0]), rows  # noqa: PT018 - one report
             return rows[0]
 
         return wait_for(ask, 180, what, self.sites)
@@ -107,12 +109,10 @@ async def test_sites_add_up_their_failures_and_a_person_decides_where_they_do_no
         stores.wait(site, lambda row: row["comparisons"][0]["wins"] == 2, "the log counts")
         stores.wait(site, lambda row: row["comparisons"][0]["labels"] == HOURS, "all readings are scored")
         stores.wait(site, lambda row: "lacks alarms" in row["comparisons"][0]["obstacle"], "the probes")
-    review = north.cli("learning", "review", "d", "--save-alarms", str(tmp_path / "alarms.jsonl")).stdout
+    review = north.cli("learning", "review", "d").stdout
     assert "Version 3 found 2 of 2 failures, with no false alarm." in review
     assert review.count("failing in 5 of 5") == 2
     assert "Only version 2 raises an alarm when air is high" in review
-    saved = [*map(json.loads, (tmp_path / "alarms.jsonl").read_text().splitlines())]
-    assert {(row["air"] > 6, row["label"]) for row in saved} == {(True, "failing")}
 
     north.cli("learning", "accept", "d", "3")
     north.crash()

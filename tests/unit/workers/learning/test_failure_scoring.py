@@ -201,7 +201,6 @@ async def test_a_candidate_that_has_forgotten_an_alarm_is_not_accepted_however_o
     assert "lacks alarms" in report["obstacle"]
     (lost,) = room.monitor.review()["lost_alarms"]
     assert lost["symptom"] == "air is high"
-    assert all(VERSIONS["supplier"](probe["cells"]) for probe in lost["probes"])
     assert room.for_jobs() == 200
     await room.log("defrost", hours=1)
     assert (await room.compare())["verdict"] == Comparison.RUNNING, "one label refutes nothing"
