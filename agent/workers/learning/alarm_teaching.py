@@ -37,8 +37,8 @@ from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.probed_version import Alarm, ProbedVersion, seeded
 from agent.workers.learning.replay import NOT_NOW
 
-TEACHING_S_MAX: Final = 45.0
-"""A trainer waits so long, and then gets the alarms that were found. A table of ten columns takes a few seconds."""
+TEACHING_S_MAX: Final = 90.0
+"""A trainer waits so long, and then gets the alarms that were found. Ten columns take about a thousand requests."""
 BUSY_PAUSE_S: Final = 1.0
 STRENGTHS: Final = tuple(6 * 1.125**number for number in range(21))
 """From 6 to 64 standard deviations, finely enough to find where an alarm begins. Milder ones teach false alarms."""

@@ -63,11 +63,12 @@ class Stores:
             lines = "".join(f"room-1,{iso(start)},{iso(start + 5)}\n" for start in starts)
             (log := site.folder / "log.csv").write_text("machine,start,end\n" + lines)
             site.cli("dataset", "import-log", "d", str(log), "--all-as", "failing", "--complete-until", iso(self.hour))
+            self.wait(site, lambda row: not row["waiting"], "the log has settled them")
 
     def wait(self, site, is_wanted, what):
         def ask():
             rows = site.get("/1/own-learning")["datasets"]
-            assert rows and is_wanted(rows[0]), rows  # noqa: PT018 - one report
+            assert rows and is_wanted(rows[0]), json.dumps(rows)  # noqa: PT018 - one report
             return rows[0]
 
         return wait_for(ask, 180, what, self.sites)

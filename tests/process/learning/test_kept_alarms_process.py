@@ -60,11 +60,11 @@ def test_a_retrained_version_keeps_the_alarm_of_the_first_and_is_accepted_by_its
             row = stores.wait(site, lambda row: row["comparisons"], "the candidate")
             candidate = f"m:{row['comparisons'][0]['version']}"
             for _ in range(2):
-                stores.play("ice", failures=9)
+                stores.play("ice", failures=10)
             row = stores.wait(site, lambda row: row["serving"] == [candidate], "the switch")
 
             assert "person" not in row["comparisons"][0]["reason"]
             assert row["labelled"] == 3 * HOURS
-            with Client(site.config, quiet=True) as client:
-                answers = [client.ask(candidate, {"air": air, "coil": coil}) for air, coil in READINGS]
-            assert [answer["label"] for answer in answers] == ["ok", "failing", "failing"]
+            client = Client(site.config, quiet=True)
+            answers = [client.ask(candidate, {"air": air, "coil": coil}) for air, coil in READINGS]
+            assert [answer["class"] for answer in answers] == ["ok", "failing", "failing"]
