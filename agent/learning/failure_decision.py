@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, TypeAlias
 from agent.learning.decision import ROWS_MIN_OF_KNOWN_CLASSES, Decision, decide
 from agent.learning.disputes import gain
 from agent.learning.evidence import Case, Evidence, case_of
-from agent.learning.failures import Episode, Reading, find_episodes
+from agent.learning.failures import Episode, Reading, find_episodes, score
 from agent.learning.metrics import added, totals_of, value
 from agent.wire.internal.learning_messages import CaseCounts
 from agent.wire.membership_records import Comparison
@@ -28,6 +28,7 @@ LEADS_ONLY_BY_CASES: Final = "it leads by failures, but finds them later or keep
 TRAILS_ONLY_BY_CASES: Final = "it trails by failures, but finds them sooner or ends its false alarms sooner"
 NO_LEAD_OF_ITS_OWN: Final = "earlier candidates have led, but it has yet to lead on failures that it was not trained on"
 TRAILS_HERE: Final = "it is better at the sites together, but not so far at this one"
+STUCK: Final = "it leads, but stays in a false alarm for a day or more, which would hide a failure of that device"
 _Cases: TypeAlias = Counter[tuple[str, str, str]]
 """By the served version's answer, the candidate's, and the label."""
 
@@ -82,6 +83,8 @@ def compare_on_failures(
         if pooled and decision.verdict is Comparison.RUNNING:
             trails = counts.only_candidate_found < counts.only_served_found or counts.gain_by_readings < 0
             decision = Decision(Comparison.RUNNING, TRAILS_HERE) if trails else pooled
+    if decision.verdict is Comparison.BETTER and _is_stuck([*inherited, *fresh], normal):
+        decision = Decision(Comparison.RUNNING, STUCK)
     evidence = _weigh(cases)
     if decision.verdict is Comparison.RUNNING and not decision.reason and evidence.disputes:
         decision = decision._replace(reason=TOO_FEW)
@@ -106,6 +109,12 @@ def _decide(metric: str, cases: _Cases, classes: Collection[str], gain_by_readin
     if decision.verdict is Comparison.NOT_BETTER and gain_by_readings > 0:
         return Decision(Comparison.RUNNING, TRAILS_ONLY_BY_CASES)
     return decision
+
+
+def _is_stuck(readings: Sequence[Reading], normal: str) -> bool:
+    """However long a false alarm lasts, it is only one case, which many found failures would outweigh."""
+    served, candidate = (score(readings, normal, version).stuck_days for version in (SERVED, CANDIDATE))
+    return candidate >= served + 1
 
 
 def _accept_by_more(metric: str, cases: _Cases, classes: Collection[str], counts: CaseCounts) -> Decision | None:

@@ -16,6 +16,8 @@ READINGS_APART: Final = 3
 FALSE_ALARMS_APART_S: Final = 3600.0
 """An alarm that comes back sooner has the same cause, however often the device reports."""
 WEEK_DAYS: Final = 7
+STUCK_READINGS: Final = 10
+"""A false alarm of so many readings is stuck if it lasts a day or more. A real failure would raise no alarm then."""
 
 
 class Reading(NamedTuple):
@@ -48,17 +50,20 @@ class Score(NamedTuple):
     false_alarms: int
     days: float
     """For which there are readings."""
+    stuck_days: float = 0.0
+    """The total length of the false alarms that are stuck."""
 
     def describe(self) -> str:
         """Return a phrase such as "found 4 of 5 failures, with 2 false alarms a week"."""
         found = f"found {self.found} of {_counted(self.failures, 'failure')}" if self.failures else "had no failure"
         if not self.false_alarms:
             return f"{found}, with no false alarm"
+        stuck = f"; it stayed in a false alarm for {_counted(round(self.stuck_days), 'day')}" if self.stuck_days else ""
         if round(self.days) < WEEK_DAYS:  # a rate would claim more than was seen
             days = _counted(max(1, round(self.days)), "day")
-            return f"{found}, with {_counted(self.false_alarms, 'false alarm')} in {days}"
+            return f"{found}, with {_counted(self.false_alarms, 'false alarm')} in {days}{stuck}"
         rate = self.false_alarms * WEEK_DAYS / self.days
-        return f"{found}, with {_counted(float(f'{rate:.2g}'), 'false alarm')} a week"
+        return f"{found}, with {_counted(float(f'{rate:.2g}'), 'false alarm')} a week{stuck}"
 
 
 def find_episodes(readings: Iterable[Reading], normal: str) -> list[Episode]:
@@ -75,7 +80,10 @@ def score(readings: Sequence[Reading], normal: str, version: int = 0) -> Score:
     episodes = find_episodes((reading._replace(answers=(reading.answers[version],)) for reading in readings), normal)
     failures = [episode for episode in episodes if episode.label != normal]
     found = sum(failure.answers[0] == failure.label for failure in failures)
-    return Score(len(failures), found, len(episodes) - len(failures), _days(readings))
+    false_alarms = [episode.readings for episode in episodes if episode.label == normal]
+    lengths = [(alarm[-1].at - alarm[0].at) / DAY_S for alarm in false_alarms if len(alarm) >= STUCK_READINGS]
+    stuck_days = sum(days for days in lengths if days >= 1)
+    return Score(len(failures), found, len(false_alarms), _days(readings), stuck_days)
 
 
 def _episodes_of_device(series: Sequence[Reading], normal: str) -> Iterator[Episode]:

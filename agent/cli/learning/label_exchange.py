@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile, is_zipfile
 
-from agent.cli.learning.device_log import NAMED_MAX, DeviceLog, LogFormat
+from agent.cli.learning.device_log import AHEAD_S_MAX, NAMED_MAX, DeviceLog, LogFormat
 from agent.cli.learning.label_table import LabelTable
 from agent.cli.learning.labelled_export import write_export
-from agent.cli.shared.client import AdminClient
+from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 from agent.cli.shared.removal_warnings import warn_first
@@ -161,16 +161,18 @@ def import_log(args: argparse.Namespace) -> int:
         read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, wall_s(), dataset["label_column"]
     )
     complete_until = form.end_of_log(args.complete_until) if args.complete_until else 0.0
-    readings, sources = [*page["rows"]], [*page.get("sources", ())]
-    while page["next"] is not None:
-        page = client.get(f"{path}/readings", after=str(page["next"]), source=source)
-        readings += page["rows"]
-        sources += page.get("sources", ())
+    readings, sources = _read_readings(client, path, source, page)
     devices = {device for device, *_ in readings}
     renamed = log.match_devices(devices, skip_unknown=args.skip_unknown)
     labels, periods = log.joined(readings, dataset["task"]), log.list_periods(devices)
     shared = {} if args.source else _find_shared_names(sources, {device for device, *_ in periods})
-    warn_first(args, [_describe_shared_name(*named) for named in [*shared.items()][:NAMED_MAX]])
+    warnings = [_describe_shared_name(*named) for named in [*shared.items()][:NAMED_MAX]]
+    if complete_until > wall_s() + AHEAD_S_MAX:
+        warnings.append(
+            f"--complete-until {args.complete_until} is in the future, so all readings up to now that the log does not"
+            f" mention get the label {page['silence']!r}; check the date"
+        )
+    warn_first(args, warnings)
     count, unknown = _send_feedback(client, path, labels), sorted(log.lines - {line for *_, line, _ in labels})
     if periods and page["silence"] and dataset["task"] == "class" and "sources" in page:
         client.post(f"{path}/periods", {"periods": periods, "source": source})
@@ -193,6 +195,16 @@ def import_log(args: argparse.Namespace) -> int:
     elif page["silence"]:
         print("Jobs get new readings after feedback_days, or at once with --complete-until.")
     return int(not (count or settled))
+
+
+def _read_readings(client: AdminClient, path: str, source: str, page: Json) -> tuple[list[Any], list[Any]]:
+    """Return the ``rows`` and the ``sources`` of this page and all later ones."""
+    readings, sources = [*page["rows"]], [*page.get("sources", ())]
+    while page["next"] is not None:
+        page = client.get(f"{path}/readings", after=str(page["next"]), source=source)
+        readings += page["rows"]
+        sources += page.get("sources", ())
+    return readings, sources
 
 
 def _find_shared_names(sources: Iterable[Sequence[str]], devices: Collection[str]) -> dict[str, list[str]]:

@@ -50,7 +50,8 @@ def test_a_log_labels_only_its_own_station_and_also_the_readings_that_come_later
         done = import_log(f"pump,{iso(4)},{iso(9)}\n", "--source", "at-east")
         assert ("Labelled 2 readings" in done.stdout, done.stderr) == (True, "")
         send(range(6, 12))
-        assert "24 readings have become samples" in import_log("", "--complete-until", iso(12)).stdout
+        done = import_log("", "--complete-until", iso(24 * 365))
+        assert ("24 readings have become samples" in done.stdout, "is in the future" in done.stderr) == (True, True)
         samples = site.get("/1/samples/d?labelled_after=0")["samples"]
         failing = sorted((row["source"], row["cells"]["hour"]) for row in samples if row["label"] == "failing")
         assert failing == [("at-east", hour) for hour in range(4, 9)]

@@ -130,3 +130,12 @@ def test_the_cases_of_other_sites_count_unless_this_site_sees_the_opposite():
     assert decided([], elsewhere=elsewhere).verdict is Comparison.RUNNING
     worse = replace(other, only_candidate_found=0, only_served_found=50)
     assert decided(cases(won=2), elsewhere=worse).verdict is Comparison.RUNNING
+
+
+def test_a_candidate_that_is_stuck_in_a_false_alarm_at_one_device_is_left_to_a_person():
+    quiet, alarm = "." * 49, "x" * 49
+    stuck = series(quiet, quiet, alarm, device="fan")
+    assert decided(cases(won=30))[0] is Comparison.BETTER
+    assert decided(cases(won=30) + stuck)[:2] == (Comparison.RUNNING, failure_decision.STUCK)
+    assert decided(cases(won=30) + series(quiet, alarm, alarm, device="fan"))[0] is Comparison.BETTER
+    assert score(stuck, "ok", 1).describe().endswith("it stayed in a false alarm for 2 days")
