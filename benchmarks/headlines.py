@@ -223,16 +223,12 @@ _TRAINING = (
         is_in_readme=True,
         summary_only=("Flower", "p2pfl"),
     ),
-    *(
-        Headline(
-            f"Learning for a year: balanced accuracy on flights from {airport}",
-            "learning_year",
-            "Balanced accuracy over the year",
-            f"{airport}, *",
-            no_lead="a baseline that does not learn",
-            is_more_better=True,
-        )
-        for airport in ("EWR", "JFK", "LGA")
+    Headline(
+        "Learning for a year with a loss budget: per cent of the error saved on bicycle rentals",
+        "learning_year",
+        "Bicycles",
+        "washington: gain on *",
+        is_more_better=True,
     ),
 )
 

@@ -485,7 +485,8 @@ def test_the_packaged_service_backs_itself_up_into_a_folder(systems):
     settings = shop.root / "etc/atoll/atoll.toml"
     before = settings.read_text()
     recipients = shop.run(*MANUAL.step("atoll backups key").split())
-    settings.write_text(f'{before}{recipients}folder = "/mnt/backups"\n')
+    _, _, key = recipients.partition("[backups]\n")
+    settings.write_text(before.replace("\n[backups]\n", f'\n[backups]\n{key}folder = "/mnt/backups"\n'))
     shop.run("chown", "atoll", "/mnt/backups")
     (permission,) = re.findall(r"`(ReadWritePaths=\S*/mnt/backups)`", MANUAL.text)
     (shop.root / "root/edited.conf").write_text(f"[Service]\n{permission}\n")
