@@ -109,7 +109,8 @@ def run_cycle(sites: list[Daemon], job: str, cycle: int) -> None:
         time.sleep(POLL_S)
         return all(learning(site)["comparisons"][0]["version"] == f"{job}.{cycle}" for site in sites)
 
-    sites[0].cli("job", "resume", job)
+    # After the clock has moved, a site signs nothing until it has heard the others' new time.
+    wait_for(lambda: sites[0].cli("job", "resume", job), WAIT_S, "the job resumes", sites)
     wait_for(is_compared, WAIT_S, f"the sites compare the version of cycle {cycle}", sites)
     sites[0].cli("job", "pause", job)
 

@@ -26,7 +26,7 @@ def make_key(args: argparse.Namespace) -> int:
         print_json({"file": str(args.file), "recipient": key.recipient})
         return 0
     print(f"# The secret key is in {args.file}. Keep it in two safe places off the sites: no backup opens without it.")
-    print("# Add this to each site's settings, and run atoll reload:")
+    print("# Set this in each site's settings, which may have this section already, and run atoll reload:")
     print(f'[backups]\nrecipients = ["{key.recipient}"]')
     return 0
 
