@@ -2,7 +2,8 @@
 
 MQTT tells neither when a message was published, nor that a broker has dropped one. So this draws on what a broker does
 tell: whether it has kept the session, each message's QoS, and the packet ids. Mosquitto numbers the messages of a
-session before it drops them, so a jump in ids that were consecutive is a loss.
+session before it drops them, so a jump in ids that were consecutive is a loss. After a crash, it goes on from the id
+that it has last stored.
 
 Source: OASIS MQTT 5.0, sections 2.2.1 (packet identifier), 3.2.2.1.1 (session present) and 4.4 (delivery retry).
 """
@@ -49,6 +50,8 @@ class BrokerSession:
     numbered_since: float = 0.0
     """The message with that id was not published before this time."""
     consecutive: int = 0
+    is_resuming: bool = False
+    """No new message with an id has come since the session was resumed."""
     receipts: dict[str, float] = field(default_factory=dict)
     """When recent messages arrived, by packet id and checksum. The broker repeats those that lack acknowledgement."""
     qos_0_topics: dict[str, float] = field(default_factory=dict)
@@ -68,6 +71,7 @@ class BrokerSession:
             losses.note("qos" if is_continued else "session", self.complete_until, now, now)
             self.epoch += 1
         self.backlog = 0 if is_resumed else None
+        self.is_resuming = is_continued
         if not is_continued:
             self.topics = []
             self.receipts = {}
@@ -118,6 +122,10 @@ class BrokerSession:
         if not (skipped and self.packet_id):
             self.consecutive += 1
         elif is_back:
+            # Other brokers begin with 1 on each connection, or take the lowest free id.
+            if self.is_resuming and self.consecutive >= CONSECUTIVE_MIN and packet_id > 1:
+                losses.note("rollback", self.numbered_since, now, now)
+                self.epoch += 1
             self.consecutive = CONSECUTIVE_MIN - CONSECUTIVE_AFTER_REUSE
         elif self.consecutive >= CONSECUTIVE_MIN:
             losses.note("dropped", self.numbered_since, now, now, inputs=skipped)
@@ -125,4 +133,5 @@ class BrokerSession:
         else:
             self.consecutive = min(self.consecutive, 0)
         self.packet_id = packet_id
+        self.is_resuming = False
         self.numbered_since = now if self.backlog is None else self.complete_until

@@ -1,15 +1,17 @@
 """Remembers each device's last readings, and when the model's answer about it has changed, for the web UI."""
 
-from collections import deque
+from bisect import bisect_left, bisect_right, insort
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
+from operator import itemgetter
 from typing import Any, Final
 
 from agent.streams.answers import Result
 from agent.streams.device_alarms import OTHER_CLASS, DatedClass, class_in
 from agent.streams.device_history import CURVES_MAX, Values
-from agent.streams.events import Event
+from agent.streams.events import Event, may_be_overtaken
 from agent.streams.liveness import NAME_CHARS_MAX
 from agent.streams.sensor_values import number_of
 from agent.streams.window_requests import only_fields
@@ -22,6 +24,7 @@ CHANGES_MAX: Final = 100
 """Of one device: 50 alarms with their ends."""
 ROW_BYTES, VALUE_BYTES, CHANGE_BYTES = 240, 56, 160
 """About what Python needs for each."""
+_TIME: Final = itemgetter(0)
 
 
 @dataclass(slots=True)
@@ -32,6 +35,8 @@ class Answers:
     changes: deque[DatedClass] = field(default_factory=lambda: deque(maxlen=CHANGES_MAX))
     answered_at: float | None = None
     """In monotonic time; None if it is known only from stored events."""
+    late_until: float | None = None
+    """The time of the change that only ends the last late answer."""
 
 
 class DeviceWatch:
@@ -44,7 +49,7 @@ class DeviceWatch:
         self._readings: DeviceTable[deque[tuple[float, Values]]] = DeviceTable()
         self._answers: DeviceTable[Answers] = DeviceTable()
 
-    def read(self, device: str, at: float, reading: dict[str, Any]) -> None:
+    def read(self, device: str, at: float, reading: dict[str, Any], *, is_late: bool = False) -> None:
         """Keep the numbers of a reading that was measured at this Unix time."""
         device = device[:NAME_CHARS_MAX]
         chosen = only_fields(reading, self.stream.fields).items()
@@ -53,7 +58,10 @@ class DeviceWatch:
             islice(((name[:NAME_CHARS_MAX], value) for name, value in numbers if value is not None), CURVES_MAX)
         )
         rows = self._readings.get(device) or deque()
-        rows.append((at, values))
+        if is_late:
+            insort(rows, (at, values), key=_TIME)
+        else:
+            rows.append((at, values))
         row_bytes = ROW_BYTES + VALUE_BYTES * len(values)
         fitting = BYTES_MAX // 2 // row_bytes // max(1, len(self._readings))
         while len(rows) > max(1, min(READINGS_MAX, fitting)):
@@ -64,8 +72,35 @@ class DeviceWatch:
         """Note the answer to the reading of this Unix time. As in events, an unsure one changes nothing."""
         if result.label is not None and result.confidence is not None and result.confidence < self.stream.score_min:
             return
-        answers = self._add(device, at, class_in(result.value if result.label is None else result.label))
-        answers.answered_at = now
+        self._add(device, at, _class_of(result)).answered_at = now
+
+    def answered_late(self, device: str, at: float, result: Result, until: float) -> None:
+        """Note the answer to a reading that is older than the newest answered one, which keeps the device's state.
+
+        It lasts until the next reading, or until this Unix time if the readings of that time are forgotten.
+        """
+        device = device[:NAME_CHARS_MAX]
+        if (answers := self._answers.get(device)) is None:
+            return
+        rows = self.readings(device)
+        if 0 < (following := bisect_right(rows, at, key=_TIME)) < len(rows):
+            until = rows[following][0]
+        changes = [*answers.changes]
+        place = bisect_right(changes, at, key=_TIME)
+        afterwards = changes[place - 1][1] if place else None
+        if place < len(changes) and changes[place][0] == answers.late_until:  # this answer prolongs that one
+            _, afterwards = changes.pop(place)
+        inserted = [(at, _class_of(result))]
+        if place == len(changes) or until < changes[place][0]:
+            inserted.append((until, afterwards))
+            answers.late_until = until
+        changes[place:place] = inserted
+        # An earlier late answer has ended at this reading, and that end gives way.
+        if place and changes[place - 1][0] == at:
+            del changes[place - 1]
+        answers.changes.clear()
+        for change in changes:
+            self._add(device, *change)
 
     def restore(self, events: Iterable[Event]) -> None:
         """Take the answers from before a restart out of the stream's events, the oldest first."""
@@ -74,11 +109,18 @@ class DeviceWatch:
             return
         newer = [*self._answers.values()]
         self._answers = DeviceTable()
+        by_device: defaultdict[str, list[DatedClass]] = defaultdict(list)
         for event in events:
             if event.get("model") == stream.model.partition(":")[0] and "topic" in event and "answer" in event:
                 is_other_class = event["answer"] is None and bool(stream.classes)
                 name = OTHER_CLASS if is_other_class else class_in(event.get("class", event["answer"]))
-                self._add(event.get("device") or event["topic"], event["at"], name)
+                classes = by_device[event.get("device") or event["topic"]]
+                is_overtaken = may_be_overtaken(event) and classes and event["at"] <= classes[-1][0]
+                place = bisect_left(classes, event["at"], key=_TIME) if is_overtaken else len(classes)
+                classes.insert(place, (event["at"], name))
+        for device, classes in by_device.items():
+            for at, name in classes:
+                self._add(device, at, name)
         for answers in newer:
             stored = self._answers.get(answers.device)
             stored_until = stored.changes[-1][0] if stored else 0.0
@@ -119,3 +161,7 @@ class DeviceWatch:
             answers.changes.append((at, name))
         self._answers.put(device, answers, ROW_BYTES + CHANGE_BYTES * len(answers.changes))
         return answers
+
+
+def _class_of(result: Result) -> str | None:
+    return class_in(result.value if result.label is None else result.label)

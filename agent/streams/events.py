@@ -85,7 +85,8 @@ class EventMachine(ABC):
             objects.append(self._describe_detection(one) | ({"zones": inside} if zones else {}))
         return objects
 
-    def _is_unsure(self, result: Result) -> bool:
+    def is_unsure(self, result: Result) -> bool:
+        """Whether a class has too low a score to count."""
         return result.label is not None and result.confidence is not None and result.confidence < self.score_min
 
     def _is_other_class(self, result: Result) -> bool:
@@ -98,7 +99,7 @@ class AllAnswers(EventMachine):
     def _events(self, result: Result, now: float, sensor: str | None) -> Iterator[Event]:
         if result.detections is not None:
             yield {"event": "answer", "answer": self._objects(result)}
-        elif not self._is_unsure(result) and not self._is_other_class(result):
+        elif not self.is_unsure(result) and not self._is_other_class(result):
             yield {"event": "answer", "answer": result.value} | _class_of(result)
         for zone, part in result.zones.items():
             yield from (event | {"zone": zone} for event in self._events(part, now, sensor))
@@ -145,7 +146,7 @@ class Changes(EventMachine):
         elif result.label is None:
             # As the event will show it: NaN, which differs from itself, becomes null.
             yield {"answer": orjson.loads(orjson.dumps(_without_probabilities(result.value)))}
-        elif not self._is_unsure(result):
+        elif not self.is_unsure(result):
             yield {"answer": None} if self._is_other_class(result) else {"answer": result.label} | _class_of(result)
         for zone, part in result.zones.items():
             yield from ({"zone": zone} | seen for seen in self._answers(part))
@@ -239,6 +240,11 @@ def event_machine(events: str, **options: Any) -> EventMachine:
     """Return the machine for a stream's ``events``; ``options`` are fields of ``EventMachine``."""
     machines: dict[str, type[EventMachine]] = {"tracks": Tracks, "changes": Changes, "all": AllAnswers}
     return machines[events](**options)
+
+
+def may_be_overtaken(event: Event) -> bool:
+    """Whether newer readings of its device may have been answered before this event's."""
+    return "retried" in event or "late" in event
 
 
 def _class_of(result: Result) -> Event:

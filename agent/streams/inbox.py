@@ -16,8 +16,10 @@ from typing import Any, Final, NamedTuple
 import orjson
 
 from agent.streams.broker_session import BrokerSession
+from agent.streams.late_answers import LateAnswers
 from agent.streams.losses import Loss, Losses
 from agent.streams.retries import Retries
+from agent.streams.settings_check import SettingsCheck
 
 WAITING_MAX: Final = 100_000
 WAITING_BYTES_MAX: Final = 32 << 20
@@ -62,6 +64,8 @@ class Cursor:
     """The last message from before the stream."""
     done: Place
     losses: Losses = field(default_factory=Losses)
+    settings_check: SettingsCheck = field(default_factory=SettingsCheck)
+    late_answers: LateAnswers = field(default_factory=LateAnswers)
     retries: Retries[bytes] = field(init=False)
     """Each is a JSON object with ``failed_at``."""
     reading: int = 0
@@ -102,9 +106,10 @@ class Inbox:
 
     def leave(self, stream: str) -> None:
         """Forget a stream, with its failed readings and the messages that wait only for it."""
-        retries = self.cursors.pop(stream).retries
-        for failed in retries:
-            retries.remove(failed)
+        cursor = self.cursors.pop(stream)
+        for failed in cursor.retries:
+            cursor.retries.remove(failed)
+        self._changes |= _changed_answers(stream, cursor, is_complete=False)
         self._saved_states.pop(("stream", stream), None)
         self._changes["stream", stream] = None
         self.release()
@@ -184,6 +189,8 @@ class Inbox:
             changes = {_message_key(number): message for number, message in self.messages()}
             for stream, cursor in self.cursors.items():
                 changes |= {_failed_key(stream, failed): failed for failed in cursor.retries}
+        for stream, cursor in self.cursors.items():
+            changes |= _changed_answers(stream, cursor, is_complete=is_complete)
         states = {key: state for key, state in self._states() if state != self._saved_states.get(key)}
         self._saved_states |= states
         return {
@@ -206,11 +213,15 @@ class Inbox:
                 inbox._waiting_bytes += message.size
             elif kind == "stream":
                 state = orjson.loads(value)
-                inbox._adopt(key, Cursor(state["began_after"], tuple(state["done"]), _losses(state["losses"])))
+                check = SettingsCheck(**state.get("settings_check", {}))
+                inbox._adopt(key, Cursor(state["began_after"], tuple(state["done"]), _losses(state["losses"]), check))
             elif kind == "failed":
                 failures.append((orjson.loads(value)["failed_at"], key.partition(" ")[0], value))
         for failed_at, stream, failed in sorted(failures):
             inbox.cursors[stream].retries.add(failed, failed_at, len(failed))
+        for (kind, key), value in entries.items():
+            if kind == "answer":
+                inbox.cursors[key.partition(" ")[0]].late_answers.restore(value)
         return inbox
 
     def _states(self) -> Iterator[tuple[Key, bytes]]:
@@ -218,7 +229,7 @@ class Inbox:
         yield ("source", ""), orjson.dumps(source | {"session": self.session})
         for stream, cursor in self.cursors.items():
             state = {"began_after": cursor.began_after, "done": cursor.done, "losses": cursor.losses.as_rows()}
-            yield ("stream", stream), orjson.dumps(state)
+            yield ("stream", stream), orjson.dumps(state | {"settings_check": cursor.settings_check})
 
     def _adopt(self, stream: str, cursor: Cursor) -> None:
         self.cursors[stream] = cursor
@@ -254,6 +265,14 @@ def _message_key(number: int) -> Key:
 
 def _failed_key(stream: str, failed: bytes) -> Key:
     return "failed", f"{stream} {hashlib.sha256(failed).hexdigest()[:32]}"
+
+
+def _changed_answers(stream: str, cursor: Cursor, *, is_complete: bool) -> dict[Key, bytes | None]:
+    entries = cursor.late_answers.take_changes(is_needed=bool(cursor.retries), is_complete=is_complete)
+    return {
+        ("answer", f"{stream} {hashlib.sha256(device.encode()).hexdigest()[:32]}"): entry
+        for device, entry in entries.items()
+    }
 
 
 def _losses(rows: list[list[Any]]) -> Losses:

@@ -6,11 +6,31 @@ from typing import Final, Literal, NamedTuple
 
 SHOWN_S: Final = 3600.0
 """Long enough that an alert is sent and somebody sees it."""
-Cause = Literal["session", "qos", "dropped", "queue", "overflow", "damage", "retries", "frames"]
+Cause = Literal[
+    "session",
+    "rollback",
+    "qos",
+    "dropped",
+    "queue",
+    "overflow",
+    "damage",
+    "retries",
+    "frames",
+    "late",
+    "old",
+    "settings",
+    "stopped",
+]
+EXPECTED: Final[tuple[Cause, ...]] = ("qos", "stopped")
+"""These are only advice. They would make a stream fail after each restart, or after a stop that was meant."""
 _TEXTS: Final[dict[Cause, tuple[str, str]]] = {
     "session": (
         "the broker had no session for the source when it connected again",
         "let the broker store persistent sessions, and give no other client the source's client_id",
+    ),
+    "rollback": (
+        "the broker has gone back to an earlier state of the session, as after a crash",
+        "let the broker store each message at once; for mosquitto, autosave_on_changes true and autosave_interval 1",
     ),
     "qos": (
         "devices publish with QoS 0, which the broker need not keep while the site is not connected",
@@ -25,6 +45,22 @@ _TEXTS: Final[dict[Cause, tuple[str, str]]] = {
     "damage": ("the inbox was damaged or unreadable", "check the disk of state_dir"),
     "retries": ("the model has failed on them, and they are no longer kept for another try", "repair the model"),
     "frames": ("the model has failed in the middle of a video", "check the model's log"),
+    "late": (
+        "readings have arrived after newer ones, too late for their windows or rows",
+        "let devices send their buffered readings first",
+    ),
+    "old": (
+        "readings have arrived that are older than all that it remembers of their devices, and may be repetitions",
+        "let devices send their buffered readings first, and check their clocks",
+    ),
+    "settings": (
+        "no reading was usable with the former settings",
+        "check a change of the topic, `device` or `fields` with `atoll source try` first",
+    ),
+    "stopped": (
+        "the stream was inactive, or did not read this source",
+        "if that was not meant, check the devices for that time",
+    ),
 }
 
 

@@ -10,9 +10,12 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from typing import Any, Final
+from zlib import crc32
 
 import orjson
 
+from agent.streams.losses import Cause
+from agent.streams.seen_readings import SeenReadings
 from agent.streams.sensor_values import ABSENT, MESSAGE_BYTES_MAX, is_gap, number_of, read_message, unix_time, value_at
 from agent.streams.windows import DeviceTable
 
@@ -71,6 +74,8 @@ class Row:
     is_early: bool = False
     """It lacks fields that may not have been sent since the subscription."""
     has_joined_late: bool = False
+    is_late: bool = False
+    """It has arrived after a newer row of its device, as from the device's buffer."""
 
     def seconds_after(self, other: "Row") -> float:
         """Compare by the devices' times if both rows have one."""
@@ -109,7 +114,9 @@ class Outcome:
     heard: list[str] = field(default_factory=list)
     """The devices that have sent something new."""
     skipped: int = 0
-    """Readings that were repeated or overtaken, or name no device."""
+    """Readings that were repeated or are ``missed``, or name no device."""
+    missed: list[tuple[Cause, float]] = field(default_factory=list)
+    """The overtaken readings that make no row although they may be new, each with its own time."""
     has_shared_values: bool = False
     senders: set[tuple[str, ...]] = field(default_factory=set)
     """The device of each part that was used, and the source's fields that it has."""
@@ -176,11 +183,14 @@ class RowMapper:
         self._is_joined = len(patterns) > 1
         self.topics = _without_overlaps(patterns)
         """What to subscribe to. A broker may send a message once for each subscription that covers it."""
+        self.checksums = crc32(repr((topic, settings)).encode()), crc32(repr(self.topics).encode())
+        """Of all settings, and of the topics."""
         fixed = {name for name, entry in self._fields.items() if not {"+", "#"} & {*entry.topic}}
         self._shared = fixed if len(fixed) < len(self._fields) else set()
         level = re.fullmatch(r"topic\[(-?\d+)\]", self._device)
         self._level = int(level[1]) if level else None
         self._latest: DeviceTable[dict[str, _Latest]] = DeviceTable()
+        self._seen = SeenReadings()
         self._open: dict[str, Row] = {}
         """The rows that wait for further fields, oldest first."""
         self._first_at = math.inf
@@ -196,8 +206,11 @@ class RowMapper:
         for part, message in sorted(parts, key=lambda pair: pair[0].own_time):
             checksum = hash(orjson.dumps(message)) if part.own_time else 0
             if part.device == _UNKNOWN or self._is_outdated(part, checksum):
-                outcome.skipped += not is_retained
+                if not is_retained:
+                    self._take_outdated(part, checksum, outcome)
                 continue
+            if part.own_time:
+                self._seen.add(part.device, part.own_time, checksum)
             outcome.senders.add((part.device, *(part.values if self._fields else ())))
             if is_retained:  # the broker repeats it at each subscription, however old it is
                 part.arrived_at -= wall_s - part.own_time
@@ -286,6 +299,23 @@ class RowMapper:
                 if part.own_time < latest.row.own_time:
                     return not latest.is_clock_set_back(part)
         return False
+
+    def _take_outdated(self, part: Row, checksum: int, outcome: Outcome) -> None:
+        """Make a late row of a reading that has not come before. The last values of other fields are too new for it."""
+        if part.device in (_UNKNOWN, _SHARED):
+            outcome.skipped += 1
+            return
+        verdict = self._seen.judge(part.device, part.own_time, checksum)
+        if verdict == "new":
+            self._seen.add(part.device, part.own_time, checksum)
+        if verdict == "new" and part.values.keys() >= self._fields.keys():
+            part.is_late = True
+            outcome.heard.append(part.device)
+            outcome.rows.append(part)
+            return
+        outcome.skipped += 1
+        if verdict != "repeated":
+            outcome.missed.append(("late" if verdict == "new" else "old", part.own_time))
 
     def _remember(self, part: Row, checksum: int) -> None:
         if names := self._names(part):

@@ -18,8 +18,10 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, StoreFault
 from agent.streams.inbox import Inbox, Key
 from agent.streams.sensor_values import read_message
+from agent.streams.sink_addresses import topic_of
 from agent.streams.source_spec import SourceSpec
 from agent.workers.streams.sources.intake import Intake, broker_of, login_of
+from agent.workers.streams.stopped_streams import StoppedStreams
 
 SAVE_EVERY_S: Final = 1.0
 """For what nobody waits for: messages with QoS 0, and readings without events."""
@@ -49,6 +51,7 @@ class Inboxes:
 
     def __init__(self, path: Path) -> None:
         self._store, self._thread = InboxStore(path), ThreadPoolExecutor(1, "inbox")
+        self._stopped = StoppedStreams(path.with_name("stopped.json"))
         self._intakes: dict[str, Intake] = {}
         self._readers: Mapping[str, Readers] = {}
         self._ended: list[dict[str, str]] = []
@@ -62,6 +65,7 @@ class Inboxes:
 
     async def load(self) -> None:
         """Read what an earlier worker has left."""
+        await self._in_thread(self._stopped.read)
         try:
             stored = await self._in_thread(self._store.read)
             self._ended = orjson.loads(stored.pop(_NO_SOURCE, {}).get(_ENDED, b"[]"))
@@ -82,6 +86,8 @@ class Inboxes:
                 self._intakes[successor] = intake
                 continue
             intake.stop()
+            for stream in intake.inbox.cursors:
+                self._note_stop(stream, name, intake.inbox)
             if intake.inbox.session.is_persistent:
                 self.end_session(intake.inbox.session.login)
         for name in self._intakes:
@@ -132,6 +138,8 @@ class Inboxes:
                 if meets({"source": name, "at": message.unix_s, "topic": message.topic, "answer": values}):
                     inbox.erase(number)
                 await asyncio.sleep(0)  # the supervisor expects answers meanwhile
+            for cursor in inbox.cursors.values():
+                cursor.late_answers.forget(meets)
             for retries in [cursor.retries for cursor in inbox.cursors.values()]:
                 for failed in retries:
                     kept = orjson.loads(failed)
@@ -154,10 +162,24 @@ class Inboxes:
         inbox, (spec, residency, windows) = self._intakes[name].inbox, self._readers[name]
         inbox.residency = tuple(residency)
         has_last_values = bool(spec.mapping.get("fields") or spec.mapping.get("time"))
+        address = f"{login_of(spec, spec.url)['url']}/{topic_of(spec.url)}"
         for stream, window in windows.items():
-            inbox.join(stream).history_max = max(window - 1, has_last_values)
+            is_new = stream not in inbox.cursors
+            cursor = inbox.join(stream)
+            cursor.history_max = max(window - 1, has_last_values)
+            if (stopped_at := self._stopped.take(stream, name, address)) and is_new:
+                cursor.losses.note("stopped", stopped_at, wall_s(), wall_s())
         for stream in inbox.cursors.keys() - windows.keys():
+            self._note_stop(stream, name, inbox)
             inbox.leave(stream)
+
+    def _note_stop(self, stream: str, source: str, inbox: Inbox) -> None:
+        """The gap begins with the oldest message that the stream has yet to get, here or at the broker."""
+        if complete_until := inbox.session.complete_until:
+            waiting = inbox.after(inbox.cursors[stream].done[0])
+            since = (waiting[1].earliest_at or waiting[1].unix_s) if waiting else complete_until
+            addresses = (f"{inbox.session.login['url']}/{topic}" for topic in inbox.session.topics)
+            self._stopped.add(stream, source, addresses, since)
 
     def _successor(self, inbox: Inbox) -> str | None:
         """Return the new source that connects as this inbox's has, for the same streams or with the same client id."""
@@ -177,6 +199,8 @@ class Inboxes:
 
     async def _save(self) -> None:
         async with self._saving:
+            if (stopped := self._stopped.take_changes()) is not None:
+                await self._in_thread(partial(self._stopped.write, stopped))
             if self._fault is None or monotonic_s() - self._fault_at >= REWRITE_EVERY_S:
                 await self._write()
                 return

@@ -14,6 +14,7 @@ from agent.serving.model_signature import Signature
 from agent.streams.answers import Result
 from agent.streams.counting_rate import BLIND_S, CountingRate
 from agent.streams.events import EventMachine, Tracks
+from agent.streams.losses import EXPECTED
 from agent.streams.model_fit import CLASSES_SHOWN, SeenClasses, check_fit, listed_classes
 from agent.streams.source_spec import LOOK_EVERY_S
 from agent.wire.documents.stream import Stream
@@ -171,7 +172,7 @@ def input_problems(stream: str, source: Source, unix_s: float) -> Iterator[Strea
     for subject, losses in ((f"source {name}", source.shared_losses), (f"stream {stream} on {name}", source.losses)):
         for loss in losses.recent(unix_s):
             evidence = f"{subject} {'has' if loss.inputs else 'may have'} missed inputs: {loss.why}"
-            is_advice = loss.cause == "qos"  # such devices would make a stream fail after each restart
+            is_advice = loss.cause in EXPECTED
             yield StreamProblem(
                 "stream-gap", evidence, loss.remedy, f"{loss.extent}; {loss.remedy}", is_advice=is_advice
             )

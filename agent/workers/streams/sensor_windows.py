@@ -20,6 +20,8 @@ ERROR_CHARS_MAX: Final = 600
 SEE_LIST: Final = "`atoll stream list` at that site shows the error"
 _ANY_DEVICE: Final = ""
 """The key of a fault that the next usable reading of any device ends."""
+_LATE: Final = "\0"
+"""Begins the key under which the gaps of a device's late readings are filled."""
 BEHIND_S: Final = 60.0
 """A longer wait for the model is more than a burst. It is also how long that stays reported."""
 _FAILS: Final = "fails on the input"
@@ -52,8 +54,13 @@ class SensorWindows:
         """Of the version that has last taken a reading."""
 
     def add(self, signature: Signature, reading: Reading, now: float) -> list[dict[str, Any]] | None:
-        """Return the window that is now due; raises ``UsageError`` if the reading is left out."""
+        """Return the window that is now due; raises ``UsageError`` if the reading is left out.
+
+        A late reading must be new, and the stream's window must be 1.
+        """
         key = reading.device or reading.topic
+        if reading.is_late:  # it says nothing about the sensors' present state, and must fill no newer gap
+            return self.windows.add(self._row(signature, reading, _LATE + key), key)
         if reading.is_repeated:
             with suppress(UsageError):
                 self.windows.add(self._row(signature, reading, key), key, is_repeated=True)

@@ -26,6 +26,7 @@ from agent.serving.model_signature import Signature
 from agent.streams.answers import Result
 from agent.streams.device_watch import DeviceWatch
 from agent.streams.events import Changes, Event, EventMachine, Tracks, event_machine
+from agent.streams.late_answers import QUIET_S
 from agent.streams.liveness import Devices
 from agent.streams.model_fit import Misfit
 from agent.streams.model_requests import ModelRequest, frame_request
@@ -38,7 +39,6 @@ from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
 from agent.wire.messagepack_codec import STRING_CHARS_MAX
-from agent.workers.streams.late_answers import LateAnswers
 from agent.workers.streams.pictures import Pictures
 from agent.workers.streams.run_checks import RunChecks, input_problems, status_for_receivers
 from agent.workers.streams.sensor_windows import ERROR_CHARS_MAX, SEE_LIST, SensorWindows
@@ -84,7 +84,6 @@ class StreamRun:
         self.totals: TotalsWriter | None = None
         self.intake_of: IntakeOf | None = None
         self.person_fields: tuple[str, ...] = ()
-        self._late_answers = LateAnswers()
         self._input: Frame | Reading | None = None
         """The one that is being analysed, which may wait long for the model. None if it was erased meanwhile."""
         self.devices = Devices(spec.silent_after_s, spec.expected_devices, monotonic_s())
@@ -111,11 +110,12 @@ class StreamRun:
             self._machine.redraw(part.lines, part.zones, part.inside, part.stay_s_max)
         elif _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._machine, self._stays = _machine(stream, part), RepeatedStays()
-            self._late_answers = LateAnswers()
         if _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._seams = Seams()
         if any(getattr(stream, key) != getattr(self._stream, key) for key in ("window", "every", "fields")):
             self._sensors = SensorWindows(stream, self.spec)
+        if self.source and stream.fields != self._stream.fields:
+            self.source.settings_check.note_change(wall_s(), self.source.losses)
         if (stream.model, stream.answer_field) != (self._model.name, self._model.field):
             self._model = StreamModel(self._client, stream.model, stream.answer_field)
             self._version, self._problem = "", None
@@ -131,6 +131,7 @@ class StreamRun:
         """Run until cancelled. A pause closes a camera, because decoding heats the machine too."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_model())
+            tasks.create_task(self._follow_late_readings())
             await self._read_source()
 
     async def _follow_model(self) -> None:
@@ -144,6 +145,12 @@ class StreamRun:
                     version = (await model.signature(self._caller())).version
                     source.retries.follow((model.name, version, model.field, self._stream.fields))
 
+    async def _follow_late_readings(self) -> None:
+        """Report a device's present answer after its late readings, also if nothing follows them."""
+        while True:
+            await asyncio.sleep(QUIET_S)
+            await self._report_overtaken()
+
     async def _read_source(self) -> None:
         while True:
             spec = replace(self.spec, fps=self._fps, is_gated=self._stream.motion)
@@ -152,8 +159,7 @@ class StreamRun:
                 await self._await_model()
                 while (item := await source.next()) is not None and (source.is_queued or self._may_run.is_set()):
                     await self._take(item, must_wait=source.is_queued)
-                    if not source.retries.is_in_round:
-                        await self._report_overtaken()
+                    await self._report_overtaken()
             self.source = None
             self._counts.update(asdict(source.counts))
             await self._may_run.wait()
@@ -169,9 +175,9 @@ class StreamRun:
 
         if self.source:
             self.source.forget(is_meant)
+            self.source.late_answers.forget(meets)
         if isinstance(self._input, Reading) and is_meant(self._input):
             self._input = None
-        self._late_answers = LateAnswers()
         self._sensors.windows.forget(lambda device, rows: meets({"device": device, "answer": rows}))
         heard_at = self.devices.heard_at
         for device in [device for device in heard_at if meets({"topic": device, "device": device})]:
@@ -309,14 +315,22 @@ class StreamRun:
 
     async def _report_overtaken(self) -> None:
         """See ``LateAnswers``."""
-        for device, about, result in self._late_answers.take_overtaken():
-            events = [about | event for event in self._machine.step(result, monotonic_s(), key=device)]
+        if (source := self.source) is None or source.retries.is_in_round:
+            return
+        events: list[Event] = []
+        for device, about, result in source.late_answers.take_overtaken(now := monotonic_s()):
+            if result and isinstance(self._machine, Changes):
+                events += (about | event for event in self._machine.step(result, now, key=device))
+        if events:
             await self._delivery.add(self._stream.name, self._stream.sink, events, self._part.residency)
             self._counts.update(events=len(events))
 
     async def _window_with(self, reading: Reading) -> list[dict[str, Any]] | None:
         """Return the window that is now due. A wrong reading stays out, because it would spoil many windows."""
-        self.watch.read(reading.device or reading.topic, reading.happened_at, reading.values)
+        self.watch.read(reading.device or reading.topic, reading.happened_at, reading.values, is_late=reading.is_late)
+        if reading.is_late and (reading.is_repeated or self._stream.window > 1):
+            self._skip_late(reading)
+            return None
         while await self._may_go_on():
             try:
                 signature = await self._model.signature(self._caller())
@@ -329,7 +343,15 @@ class StreamRun:
                 self._model.forget_signature()  # a new version may take such readings
                 break
         self._counts["failed"] += 1
+        if self.source:
+            self.source.outcome = Outcome(is_left_out=True)
         return None
+
+    def _skip_late(self, reading: Reading) -> None:
+        """The windows that a late reading belongs to are gone."""
+        if self.source and not reading.is_repeated:
+            self.source.losses.note("late", reading.happened_at, reading.happened_at, wall_s(), inputs=1)
+            self._counts["skipped"] += 1
 
     async def _analyse(self, item: Frame | Reading, request_for: Callable[[Signature], ModelRequest]) -> None:
         model, caller = self._model, self._caller(item)
@@ -382,16 +404,22 @@ class StreamRun:
         """Also add the reading's origin to ``about``."""
         device = reading.device or reading.topic
         self._sensors.answered(reading)
-        if not self._is_retried(reading):  # an old reading must not replace the device's present state
-            self.watch.answered(device, reading.happened_at, result, monotonic_s())
         about["topic"] = reading.topic
         if device != reading.topic:
             about["device"] = device
         if reading.earliest_at:
             about["earliest_at"] = round(reading.earliest_at, 3)
-        if isinstance(self._machine, Changes) and self.source and self.source.retries:
-            self._late_answers.note(device, about, result)
-        return self._machine.step(result, reading.at, key=device)
+        if reading.is_late:
+            about["late"] = True
+        events = self._machine.step(result, reading.at, key=device)
+        if self.source and not self._machine.is_unsure(result):
+            kept = replace(result, form=None) if isinstance(self._machine, Changes) else None
+            if (newest_at := self.source.late_answers.note(device, about, kept, monotonic_s())) is None:
+                self.watch.answered(device, reading.happened_at, result, monotonic_s())
+            else:
+                until = min(newest_at, reading.happened_at + self.spec.silent_after_s)
+                self.watch.answered_late(device, reading.happened_at, result, until)
+        return events
 
     async def _end_file(self, file: str) -> None:
         """Count a video's last seconds as seen, if the motion gate has held them back."""

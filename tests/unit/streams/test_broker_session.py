@@ -29,3 +29,13 @@ def test_only_a_jump_in_consecutive_ids_is_a_loss(packet_ids, dropped):
     for packet_id in packet_ids:
         session.take(packet_id, "pumps", 100.0, losses, is_retained=False)
     assert [loss.inputs for loss in losses.recent(100.0)] == dropped
+
+
+@pytest.mark.parametrize(("next_id", "causes"), [(7, ["rollback"]), (11, []), (1, [])])
+def test_ids_that_go_back_in_a_resumed_session_are_a_crash_unless_they_begin_anew(next_id, causes):
+    session, losses = BrokerSession(), Losses()
+    for packet_id in range(1, 11):
+        session.take(packet_id, "pumps", 100.0, losses, is_retained=False)
+    session.connected(200.0, losses, is_resumed=True)
+    session.take(next_id, "pumps", 200.0, losses, is_retained=False)
+    assert [loss.cause for loss in losses.recent(200.0)] == causes

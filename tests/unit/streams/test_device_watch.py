@@ -83,3 +83,12 @@ def test_an_erasure_drops_all_readings_but_not_the_alarms_of_others():
     watch.forget(lambda event: event["device"] == "ada")
     assert (watch.readings("ada"), watch.readings("pump")) == ([], [])
     assert (changes(watch, "ada"), changes(watch, "pump")) == ([], [(0, "hot")])
+
+
+def test_late_alarms_among_forgotten_readings_make_one_period():
+    watch = watch_of()
+    watch.answered("a", 0, Result(label="ok"), 0)
+    watch.read("a", 9000, {"air": 3})
+    for at in (10, 20):
+        watch.answered_late("a", at, Result(label="hot"), at + 600)
+    assert changes(watch) == [(0, "ok"), (10, "hot"), (620, "ok")]

@@ -198,3 +198,16 @@ def test_a_row_is_early_while_its_other_topics_may_still_come():
 
 def test_equal_readings_count_for_one_second_of_a_clock_without_fractions():
     assert len(rows_of("p", [(turn / 4, "p", {"bar": 4, "t": NOON}) for turn in range(12)], time="t")) == 4
+
+
+def test_a_buffer_that_is_longer_than_the_memory_of_readings_makes_late_rows():
+    seconds = [-5000, 0, *range(-4999, 0), *range(-500, 0)]
+    rows = rows_of("p", [(0, "p", {"t": NOON + second}) for second in seconds], time="t")
+    assert [row.own_time - NOON for row in rows if row.is_late] == [*range(-4999, 0)]
+
+
+def test_a_late_part_of_a_row_is_missed_and_a_repeated_one_is_not():
+    mapper = RowMapper("s", "p", {"time": "t", "fields": {"a": "a", "b": "b"}})
+    payloads = [json.dumps({"t": NOON - ago, "a": 1}).encode() for ago in (9, 0, 5, 5, 9, 20)]
+    missed = [mapper.take("p", payload, 0, NOON).missed for payload in payloads]
+    assert missed == [[], [], [("late", NOON - 5)], [], [], [("old", NOON - 20)]]

@@ -11,6 +11,7 @@ import orjson
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.streams.inbox import Message, Place
+from agent.streams.sensor_rows import Outcome as MessageOutcome
 from agent.streams.sensor_rows import Row, RowMapper
 from agent.workers.streams.sources.intake import Intake
 from agent.workers.streams.sources.source import Outcome, Reading, Source
@@ -38,13 +39,16 @@ class InboxReader:
         source.retries = self._cursor.retries
         source.losses = self._cursor.losses
         source.shared_losses = self._inbox.losses
+        source.late_answers = self._cursor.late_answers
+        source.settings_check = self._cursor.settings_check
+        source.settings_check.follow(*self._mapper.checksums, wall_s(), source.losses)
 
     async def run(self) -> None:
         """Run until cancelled."""
         self._cursor.reading = 0
         for number, message in self._inbox.history():
             if self._inbox.has(number):
-                await self._read(number, message)
+                await self._read(number, message, is_history=True)
         while True:
             self.has_news.clear()
             if monotonic_s() >= self._retries_at:
@@ -65,12 +69,13 @@ class InboxReader:
         self._source.counts.skipped += self._cursor.skipped
         self._cursor.skipped = 0
 
-    async def _read(self, number: int, message: Message) -> None:
+    async def _read(self, number: int, message: Message, *, is_history: bool = False) -> None:
         await self._offer(self._mapper.due(message.arrived_at if message.epoch == self._epoch else math.inf))
         if message.epoch != self._epoch:  # a value that is sent only when it changes may have changed unseen
             self._mapper, self._epoch = self._new_mapper(), message.epoch
         if not self._inbox.has(number):  # erased or dropped meanwhile
             return
+        is_unfinished = not is_history and number >= self._cursor.done[0]
         self._place = number, 0
         self._cursor.done = max(self._cursor.done, self._place)
         self._late = message if message.earliest_at else self._late
@@ -80,15 +85,21 @@ class InboxReader:
                 message.topic, message.payload, message.arrived_at, message.unix_s, is_retained=is_retained
             )
         except Exception:  # noqa: BLE001 - no message may hold up the later ones; it is counted as damaged
-            rows = []
-        else:
-            rows = outcome.rows
-            if outcome.senders:
-                self._inbox.note_sender(number, (message.topic, message.is_retained, *sorted(outcome.senders)))
-        await self._offer(rows)
+            outcome = MessageOutcome()
+        if outcome.senders:
+            self._inbox.note_sender(number, (message.topic, message.is_retained, *sorted(outcome.senders)))
+        if is_unfinished and not is_retained:
+            self._note_unused(outcome)
+        await self._offer(outcome.rows)
         self._release()
-        if not rows:
+        if not outcome.rows:
             await asyncio.sleep(0)  # a backlog without rows must not hold up other streams
+
+    def _note_unused(self, outcome: MessageOutcome) -> None:
+        for cause, own_time in outcome.missed:  # an old reading may be a repetition, and so is not counted
+            self._cursor.losses.note(cause, own_time, own_time, wall_s(), inputs=int(cause == "late"))
+        if not (outcome.senders or outcome.heard):
+            self._cursor.settings_check.note_input(is_usable=False)
 
     def _release(self) -> None:
         has_open_rows = self._mapper.wake_at() < math.inf
@@ -98,12 +109,14 @@ class InboxReader:
     async def _offer(self, rows: list[Row]) -> None:
         for row in rows:
             self._place = place = self._place[0], self._place[1] + 1
-            reading = replace(self._reading_of(row), is_repeated=place <= self._cursor.done)
+            reading = replace(self._reading_of(row), is_repeated=place <= self._cursor.done, is_late=row.is_late)
             outcome = await self._answer(reading)
             if reading.is_repeated:
                 continue
+            self._cursor.settings_check.note_input(is_usable=not outcome.is_left_out)
             if outcome.failure and self._inbox.has(place[0]):  # it may have been erased meanwhile
                 self._inbox.keep_failed(self._stream, _encoded(outcome.failure, place), wall_s())
+                self._cursor.late_answers.note_failure(reading.device or reading.topic)
             elif outcome.is_answered:
                 self._cursor.retries.note_answer()
             self._cursor.done = place

@@ -12,10 +12,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.streams.late_answers import LateAnswers
 from agent.streams.liveness import Devices
 from agent.streams.losses import Losses
 from agent.streams.picture_size import Fit
 from agent.streams.retries import Retries
+from agent.streams.settings_check import SettingsCheck
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.streams.totals import Recording
 
@@ -70,6 +72,8 @@ class Reading:
     """It has waited at the broker, so it is from between this Unix time and ``happened_at``."""
     is_repeated: bool = False
     """It was analysed before the stream started again, and only restores its window."""
+    is_late: bool = False
+    """It has arrived after a newer reading of its device."""
     failed_window: list[dict[str, Any]] | None = None
     """The model has failed on this window, which ends with it, and is asked again."""
 
@@ -80,6 +84,8 @@ class Outcome:
 
     is_answered: bool = False
     has_events: bool = False
+    is_left_out: bool = False
+    """It lacks what the model needs."""
     failure: Reading | None = None
     """The reading with its ``failed_window``."""
 
@@ -140,6 +146,8 @@ class Source:
         """Those that all streams of the source have."""
         self.retries: Retries[Any] = Retries(self.losses)
         """The readings or files on which the model has failed."""
+        self.late_answers = LateAnswers()
+        self.settings_check = SettingsCheck()
         self._waiting: deque[Frame | Reading] = deque()
         self._has_news, self._is_idle = asyncio.Event(), asyncio.Event()
         self._has_ended = False

@@ -24,6 +24,7 @@ from agent.wire.installer_messages import Journal
 from agent.wire.origin import Origin
 from agent.workers.data.job_rows import RowsGone, read_rows
 from agent.workers.streams.known_devices import KnownDevices
+from agent.workers.streams.stopped_streams import StoppedStreams
 from tests.unit.damaged_files import each_damage, spoil
 from tests.unit.drivers.database.test_erasure_record import backed_up, restore
 from tests.unit.workers.learning.test_collector import written
@@ -121,6 +122,15 @@ def test_a_damaged_list_of_devices_is_logged(tmp_path, caplog, damage):
     spoil(path, damage)
     KnownDevices(path)
     assert "devices.json" in caplog.text
+
+
+@each_damage
+def test_a_damaged_list_of_stopped_streams_is_logged(tmp_path, caplog, damage):
+    path = tmp_path / "stopped.json"
+    path.write_text('[["condition", "pumps", 1700000000.0, [7]]]')
+    spoil(path, damage)
+    StoppedStreams(path).read()
+    assert "stopped.json" in caplog.text
 
 
 @each_damage

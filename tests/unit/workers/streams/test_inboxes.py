@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import shutil
+from dataclasses import replace
 from functools import cache, partial
 
 import pytest
@@ -16,7 +17,7 @@ from agent.drivers.processes.gateway_client import Answer
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, StoreFault
 from agent.serving.python_function_signature import read_signature
-from agent.streams import inbox, retries
+from agent.streams import inbox, late_answers, retries
 from agent.streams.answers import Result
 from agent.wire.documents.stream import Stream
 from agent.workers.streams import inboxes, stream_run
@@ -29,6 +30,12 @@ from tests.unit import virtual_time
 
 pytestmark = pytest.mark.process
 until = partial(virtual_time.until, limit_s=120)
+BEGIN = 1.7e9
+TIMED = {"time": "at", "fields": {"state": "state"}, "device": "topic[1]"}
+
+
+def timed(*states, since=0):
+    return [{"at": BEGIN + second, "state": state} for second, state in enumerate(states, since)]
 
 
 @cache
@@ -53,6 +60,10 @@ class Plant:
 
     def answers(self, stream="s"):
         return [event["answer"] for event in self.events if event["stream"] == stream]
+
+    def changes(self, device="1"):
+        """Return the answers as the device's page has them, with the seconds since ``BEGIN``."""
+        return [(at - BEGIN, name) for at, name in self.runs["s"].watch.answers(device).changes]
 
     def problems(self, stream="s"):
         return {
@@ -117,6 +128,8 @@ def plant(tmp_path, monkeypatch, request):
     monkeypatch.setattr(stream_run, "StreamModel", Model)
     monkeypatch.setattr(stream_run, "VERSION_EVERY_S", 0.05)
     monkeypatch.setattr(stream_run, "RETRY_S", 0.05)
+    monkeypatch.setattr(stream_run, "QUIET_S", 0.05)
+    monkeypatch.setattr(late_answers, "QUIET_S", 0.05)
     monkeypatch.setattr(inbox_reader, "RETRIES_EVERY_S", 0.05)
     monkeypatch.setattr(inboxes, "SAVE_EVERY_S", 0.3)
     monkeypatch.setattr(subscription, "BACKLOG_S_MIN", 0.0)
@@ -373,6 +386,162 @@ async def test_a_late_alarm_is_followed_by_the_devices_present_state(plant):
         plant.version = "2"
         assert await plant.answered(3) == ["cold", "warm", "cold"]
     assert ["retried" in event for event in plant.events] == [False, True, False]
+
+
+async def test_a_buffer_that_follows_a_live_reading_is_answered_once_and_leaves_the_present_state(plant):
+    buffer = timed("ok", "hot", "hot", since=1)
+    async with plant.running(part=TIMED, events="changes"):
+        await plant.publish(*timed("ok"), *timed("ok", since=9), *buffer, *buffer)
+        await until(lambda: plant.runs["s"].status().analysed == 5 and plant.events[-1]["at"] == BEGIN + 9)
+        assert (plant.answers()[:2], plant.answers()[-1]) == (["ok", "hot"], "ok")
+        assert [plant.events[1].get("late"), plant.events[-1].get("late")] == [True, None]
+        assert plant.changes() == [(0, "ok"), (2, "hot"), (9, "ok")]
+        await until(lambda: plant.runs["s"].status().skipped == 3)
+        assert (plant.runs["s"].status().analysed, plant.problems()) == (5, {})
+
+
+@pytest.mark.parametrize(("window", "second", "why"), [(2, 5, "too late"), (1, -5, "older than all")])
+async def test_a_late_reading_that_cannot_be_answered_is_a_gap(plant, window, second, why):
+    async with plant.running(part=TIMED, window=window):
+        await plant.publish(*timed("ok"), *timed("ok", since=9), *timed("hot", since=second), *timed("end", since=10))
+        await until(lambda: "end" in str(plant.answers()))
+        assert ("hot" in str(plant.answers()), why in plant.problems()["stream-gap"]) == (False, True)
+        assert (plant.runs["s"].status().state, plant.runs["s"].status().skipped) == ("failing", 1)
+
+
+@pytest.mark.parametrize("events", ["all", "changes"])
+async def test_a_retried_answer_is_the_devices_state_only_if_it_is_the_newest(plant, events):
+    plant.fails = lambda values: values == ["hot"] and plant.version == "1"
+    async with plant.running(part=TIMED, events=events):
+        await plant.publish(*timed("ok", "hot", "hot", "ok"))
+        await plant.publish(*timed("ok", "hot", "hot"), topic="pumps/2")
+        await until(lambda: "4 wait" in plant.problems().get("stream-retry", ""))
+        plant.version = "2"
+        await until(lambda: "stream-retry" not in plant.problems())
+        wanted = [[(0, "ok"), (1, "hot"), (3, "ok")], [(0, "ok"), (1, "hot")]]
+        assert [plant.changes("1"), plant.changes("2")] == wanted
+    async with plant.running(part=TIMED, events=events):
+        plant.runs["s"].watch.restore(plant.events)
+        assert [plant.changes("1"), plant.changes("2")] == wanted
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_the_present_state_follows_an_alarm_that_is_retried_after_a_restart(plant, is_late):
+    plant.fails = lambda values: values == ["hot"] and plant.version == "1"
+    first, alarm, last = timed("ok", "hot", "ok")
+    async with plant.running(part=TIMED, events="changes"):
+        await plant.publish(*([first, last] if is_late else [first, alarm, last]))
+        await until(lambda: plant.runs["s"].status().analysed == 2)
+        await plant.inboxes.save()
+        await plant.publish(alarm)
+        await until(lambda: "stream-retry" in plant.problems())
+    async with plant.running(part=TIMED, events="changes"):
+        plant.version = "2"
+        assert await plant.answered(3) == ["ok", "hot", "ok"]
+        await until(lambda: "stream-retry" not in plant.problems())
+    assert [event["at"] - BEGIN for event in plant.events] == [0, 1, 2]
+    with contextlib.closing(InboxStore(plant.path)) as store:
+        assert "answer" not in {kind for kind, _ in store.read()["pumps"]}
+
+
+async def test_an_erasure_reaches_the_answers_that_are_stored_beside_failed_readings(plant, tmp_path):
+    def stored():
+        return b"".join(file.read_bytes() for file in tmp_path.glob("inbox.db*"))
+
+    plant.fails = lambda values: values == ["hot"]
+    async with plant.running(events="changes"):
+        await plant.publish("hot", "Lovelace")
+        await plant.answered(1)
+    async with plant.running(events="changes"):
+        await plant.inboxes.forget(PersonSearch(["Babbage"], "who", {}).meets)
+        assert b'"value":"Lovelace"' in stored()
+        await plant.inboxes.forget(PersonSearch(["Lovelace"], "who", {}).meets)
+        assert b"Lovelace" not in stored()
+
+
+@pytest.mark.parametrize(
+    ("wrong", "extent"), [({"part": {"device": "typo"}}, "2 between"), ({"topic": "typo/+"}, "an unknown number")]
+)
+async def test_the_readings_that_a_mistyped_source_has_cost_are_a_gap(plant, wrong, extent):
+    async with plant.running():
+        await plant.publish(1)
+        await plant.answered(1)
+    async with plant.running(**wrong):
+        await plant.publish(2, 3)
+        await until(lambda: "topic" in wrong or plant.inboxes.intake_of("pumps", "")[0].inbox.cursors["s"].reading > 3)
+    async with plant.running():
+        assert f"former settings; {extent}" in plant.problems()["stream-gap"]
+        assert plant.runs["s"].status().state == "failing"
+
+
+async def test_the_readings_that_mistyped_fields_of_a_stream_have_cost_are_a_gap(plant):
+    async with plant.running():
+        run = plant.runs["s"]
+        right = run._stream
+        await plant.publish(1)
+        await until(lambda: run.source.settings_check.has_worked)
+        run.configure(replace(right, fields=("typo",)), run._part, 1.0)
+        await plant.publish(2, 3)
+        await until(lambda: run.source.settings_check.unusable == 2)
+        run.configure(right, run._part, 1.0)
+        assert "former settings; 2 between" in plant.problems()["stream-gap"]
+
+
+async def test_other_messages_on_the_topic_make_no_gap_of_changed_settings(plant):
+    for number in range(3):
+        async with plant.running(part={"fields": {"bar": "bar"}, "stale_after_s": 60 + number}):
+            await plant.publish({"lamp": 1}, {"bar": number}, {"lamp": 2})
+            await plant.answered(number + 1)
+            assert "stream-gap" not in plant.problems()
+
+
+@pytest.mark.parametrize(("others", "source"), [((), "pumps"), (("other",), "pumps"), ((), "renamed")])
+async def test_a_stream_that_was_stopped_reports_that_time_as_a_gap(plant, others, source):
+    async with plant.running(["s", *others]):
+        pass
+    async with plant.running(others):
+        await until(lambda: others or not plant.path.exists())
+    async with plant.running(["s", *others], source=source):
+        await until(lambda: "was inactive" in plant.problems().get("stream-gap", ""))
+        assert plant.runs["s"].status().state != "failing"
+        assert not any(plant.problems(other) for other in others)
+    assert not plant.path.with_name("stopped.json").exists()
+
+
+def crash(broker):
+    broker.process.kill()
+    broker.process.wait()
+    broker.start()
+
+
+async def test_a_broker_that_has_crashed_back_to_an_earlier_state_is_a_gap(plant):
+    for numbers in (range(5), range(5, 10)):
+        plant.broker.stop()  # it stores its sessions
+        plant.broker.start()
+        async with plant.running():
+            await plant.publish(*numbers)
+            await plant.answered(numbers.stop)
+            assert plant.problems() == {}
+    await plant.publish(10)
+    crash(plant.broker)
+    async with plant.running():
+        await plant.publish(11)
+        await until(lambda: 11 in plant.answers())
+        assert (10 in plant.answers(), "earlier state" in plant.problems()["stream-gap"]) == (False, True)
+
+
+@pytest.mark.parametrize("plant", [{"more": ["autosave_on_changes true", "autosave_interval 1"]}], indirect=True)
+async def test_a_broker_with_the_manuals_settings_loses_nothing_in_a_crash(plant):
+    async with plant.running():
+        await plant.publish(*range(5))
+        await plant.answered(5)
+    await plant.publish(*range(5, 10))
+    await plant.publish(0, topic="other")  # the broker has saved before it takes another connection
+    crash(plant.broker)
+    async with plant.running():
+        await plant.publish(10)
+        await until(lambda: 10 in plant.answers())
+        assert (plant.answers(), plant.problems()) == ([*range(11)], {})
 
 
 async def test_an_erasure_reaches_waiting_and_failed_readings(plant, tmp_path):
