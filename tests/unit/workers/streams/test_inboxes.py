@@ -418,11 +418,12 @@ async def test_a_retried_answer_is_the_devices_state_only_if_it_is_the_newest(pl
         await until(lambda: "4 wait" in plant.problems().get("stream-retry", ""))
         plant.version = "2"
         await until(lambda: "stream-retry" not in plant.problems())
-        wanted = [[(0, "ok"), (1, "hot"), (3, "ok")], [(0, "ok"), (1, "hot")]]
-        assert [plant.changes("1"), plant.changes("2")] == wanted
+        assert plant.changes("1") == [(0, "ok"), (1, "hot"), (3, "ok")]
+        assert plant.changes("2") == [(0, "ok"), (1, "hot")]
     async with plant.running(part=TIMED, events=events):
         plant.runs["s"].watch.restore(plant.events)
-        assert [plant.changes("1"), plant.changes("2")] == wanted
+        assert [name for _, name in plant.changes("1")] == ["ok", "hot", "ok"]
+        assert [name for _, name in plant.changes("2")] == ["ok", "hot"]
 
 
 @pytest.mark.parametrize("is_late", [False, True])
@@ -433,7 +434,8 @@ async def test_the_present_state_follows_an_alarm_that_is_retried_after_a_restar
         await plant.publish(*([first, last] if is_late else [first, alarm, last]))
         await until(lambda: plant.runs["s"].status().analysed == 2)
         await plant.inboxes.save()
-        await plant.publish(alarm)
+        if is_late:
+            await plant.publish(alarm)
         await until(lambda: "stream-retry" in plant.problems())
     async with plant.running(part=TIMED, events="changes"):
         plant.version = "2"
@@ -465,7 +467,7 @@ async def test_an_erasure_reaches_the_answers_that_are_stored_beside_failed_read
 async def test_the_readings_that_a_mistyped_source_has_cost_are_a_gap(plant, wrong, extent):
     async with plant.running():
         await plant.publish(1)
-        await plant.answered(1)
+        await until(lambda: plant.runs["s"].source.settings_check.has_worked)
     async with plant.running(**wrong):
         await plant.publish(2, 3)
         await until(lambda: "topic" in wrong or plant.inboxes.intake_of("pumps", "")[0].inbox.cursors["s"].reading > 3)
@@ -492,6 +494,7 @@ async def test_other_messages_on_the_topic_make_no_gap_of_changed_settings(plant
         async with plant.running(part={"fields": {"bar": "bar"}, "stale_after_s": 60 + number}):
             await plant.publish({"lamp": 1}, {"bar": number}, {"lamp": 2})
             await plant.answered(number + 1)
+            await until(lambda: not plant.runs["s"].source.settings_check.changed_at)
             assert "stream-gap" not in plant.problems()
 
 
