@@ -268,9 +268,8 @@ class Daemon:
 
     def crash(self) -> None:
         """The power of the whole site goes: SIGKILL to each of its processes."""
-        children = self.children()
         self.kill()
-        for child in children:
+        for child in self._orphans:
             # Its workers end by themselves when the daemon is gone: some may have.
             with contextlib.suppress(psutil.NoSuchProcess):
                 child.kill()

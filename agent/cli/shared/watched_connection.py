@@ -61,7 +61,9 @@ class WatchedConnection(http.client.HTTPConnection):
                 try:
                     rest, since = rest[self.sock.send(rest) :], time.monotonic()
                 except TimeoutError:
-                    self._check_patience(since)
+                    # Even if there is something to read: a proxy may close its own direction, and stop reading.
+                    if self._has_lost_site(since):
+                        raise SiteSilent("no answer in time") from None
         finally:
             self.sock.settimeout(self._timeout_s)
 
@@ -69,11 +71,12 @@ class WatchedConnection(http.client.HTTPConnection):
         """Wait for the response to begin."""
         since = time.monotonic()
         while self._is_lost is not None and not self.is_readable(min(WATCH_S, self._timeout_s)):
-            self._check_patience(since)
+            if self._has_lost_site(since) and not self.is_readable():  # a check takes seconds
+                raise SiteSilent("no answer in time")
         return super().getresponse()
 
-    def _check_patience(self, since: float) -> None:
+    def _has_lost_site(self, since: float) -> bool:
+        """Raise TimeoutError if the request's time is up."""
         if time.monotonic() >= since + self._timeout_s:
             raise TimeoutError
-        if self._is_lost is not None and self._is_lost(since) and not self.is_readable():  # a check takes seconds
-            raise SiteSilent("no answer in time")
+        return self._is_lost is not None and self._is_lost(since)

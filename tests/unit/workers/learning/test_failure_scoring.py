@@ -103,8 +103,8 @@ async def test_each_failure_is_one_case_and_the_report_says_what_was_found(room)
     report = await room.compare()
     assert (report["verdict"], report["wins"], report["losses"], report["labels"]) == (Comparison.RUNNING, 2, 0, 168)
     assert report["failures"]["summary"] == [
-        "version both found 3 of 3 failures, with 1 false alarm a week",
-        "version supplier found 1 of 3 failures, with 1 false alarm a week",
+        "version both found 3 of 3 failures, with 1 false alarm a week; it stayed in a false alarm for 1 day",
+        "version supplier found 1 of 3 failures, with 1 false alarm a week; it stayed in a false alarm for 1 day",
     ]
     newest, _ = room.monitor.review()["disputes"]
     assert newest.items() >= {"device": "r1", "readings": 30, "served": "ok", "candidate_alarms": 30}.items()
