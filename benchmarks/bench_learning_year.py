@@ -18,7 +18,7 @@ retrained on the same days, with the same size and weights, on the pooled rows w
 out, and each of their versions serves at once and untested. A gain is in points of balanced accuracy for the flights,
 and in per cent of the first model's mean absolute error for the bicycles.
 
-The sites' wall clocks move on by a day for each replayed day. The benchmark waits for verdicts only five times in each
+The sites' wall clocks move on by a day for each replayed day. The benchmark waits for verdicts only seven times in each
 cycle, so a switch can come some days later than it would. Sites draw their held-out rows at random, so runs differ.
 [The simulated years](loss_budget.md) show more of them, also with versions that go wrong, and without a loss budget.
 """
@@ -62,7 +62,7 @@ from threadpoolctl import threadpool_limits
 from year.year_machines import Clock, isolated
 
 TABLES = {"Flights": read_flights, "Bicycles": read_bikes}
-VERDICT_DAYS = (3, 6, 10, 17, 0)
+VERDICT_DAYS = (1, 2, 3, 6, 10, 17, 0)
 """The days of a cycle on which the benchmark waits for the sites."""
 POLL_S = 1.0
 WAIT_S = 900

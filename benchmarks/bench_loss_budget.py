@@ -3,8 +3,9 @@
 Run: make bench-loss_budget
 
 The sites' own code decides, on the answers of scikit-learn's boosted trees. A new version comes every four weeks, and
-labels are a week late. Each site looks at its labels once a day. The tables are those of
-[the year at real sites](learning_year.md). Each table is replayed from 12 starting days, and the flights each time as
+labels are a week late. Each site looks at its labels once a day, and replays up to 2,000 stored requests to look for
+rare faults. The tables are those of [the year at real sites](learning_year.md).
+Each table is replayed from 12 starting days, and the flights each time as
 another random fifth. The rule was tuned on the flights alone.
 
 A gain is the mean over all sites and years, in points over the first model: of balanced accuracy for the flights, and
@@ -16,6 +17,7 @@ later version is as good. In the other, three of the eleven candidates give rand
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from random import Random
 from statistics import fmean
 
 import harness
@@ -35,6 +37,7 @@ from learning_tables import (
 from report import Row, publish, row
 from threadpoolctl import threadpool_limits
 
+from agent.learning.class_veto import ROWS_ENOUGH
 from agent.learning.decision import decide
 from agent.learning.evidence import Case, Evidence, case_of
 from agent.learning.loss_account import Day, strike_balance
@@ -56,6 +59,8 @@ class Trial:
     version: int
     labelled: Counter[Case] = field(default_factory=Counter)
     traffic: Counter[Case] = field(default_factory=Counter)
+    stored: Counter[Case] = field(default_factory=Counter)
+    """Older requests. A job has read their labels, so they show only how the answers can differ."""
 
 
 class Site:
@@ -110,8 +115,14 @@ class Site:
         for served, candidate, label in zip(*(column.tolist() for column in columns), strict=True):
             trial.labelled[case_of(served, candidate, label, 1.0, str(day))] += 1
             trial.traffic[case_of(served, candidate)] += 1
-        evidence = Evidence(trial.labelled, trial.traffic)
+        trial.stored = trial.stored or self.replay_stored(trial.version, day)
+        evidence = Evidence(trial.labelled, trial.traffic, trial.stored)
         return decide(self.table.metric, evidence, [*self.table.class_weights], is_lead_enough=is_lead_enough).verdict
+
+    def replay_stored(self, version: int, day: int) -> Counter[Case]:
+        stored = [row for earlier in range(DAYS.start, day) for row in self.rows_of[earlier]]
+        rows = Random(day).sample(stored, min(len(stored), ROWS_ENOUGH))
+        return Counter(map(case_of, self.versions[self.served][rows].tolist(), self.versions[version][rows].tolist()))
 
     def totals(self, answers: np.ndarray, day: int) -> Totals:
         rows = self.rows_of[day]
