@@ -4,9 +4,8 @@ Run: make bench-loss_budget
 
 The sites' own code decides, on the answers of scikit-learn's boosted trees. A new version comes every four weeks, and
 labels are a week late. Each site looks at its labels once a day, and replays up to 2,000 stored requests to look for
-rare faults. The tables are those of [the year at real sites](learning_year.md).
-Each table is replayed from 12 starting days, and the flights each time as
-another random fifth. The rule was tuned on the flights alone.
+rare faults. The tables are those of [the year at real sites](learning_year.md). Each table is replayed from 12
+starting days, and the flights each time as another random fifth. The rule was tuned on the flights alone.
 
 A gain is the mean over all sites and years, in points over the first model: of balanced accuracy for the flights, and
 in per cent of the first model's error for the bicycles. *Pooled* serves each version at once, without a test. Besides
