@@ -12,6 +12,7 @@ from agent.streams.answers import Result
 from agent.streams.device_alarms import OTHER_CLASS, DatedClass, class_in
 from agent.streams.device_history import CURVES_MAX, Values
 from agent.streams.events import Event, may_be_overtaken
+from agent.streams.frozen_sensors import FrozenSensors
 from agent.streams.liveness import NAME_CHARS_MAX
 from agent.streams.sensor_values import number_of
 from agent.streams.window_requests import only_fields
@@ -48,6 +49,7 @@ class DeviceWatch:
         self._unplotted = frozenset(unplotted)
         self._readings: DeviceTable[deque[tuple[float, Values]]] = DeviceTable()
         self._answers: DeviceTable[Answers] = DeviceTable()
+        self.frozen = FrozenSensors()
 
     def read(self, device: str, at: float, reading: dict[str, Any], *, is_late: bool = False) -> None:
         """Keep the numbers of a reading that was measured at this Unix time."""
@@ -62,6 +64,7 @@ class DeviceWatch:
             insort(rows, (at, values), key=_TIME)
         else:
             rows.append((at, values))
+            self.frozen.read(device, values)
         row_bytes = ROW_BYTES + VALUE_BYTES * len(values)
         fitting = BYTES_MAX // 2 // row_bytes // max(1, len(self._readings))
         while len(rows) > max(1, min(READINGS_MAX, fitting)):
@@ -139,6 +142,7 @@ class DeviceWatch:
     def forget_readings(self) -> None:
         """Drop the readings of all devices."""
         self._readings = DeviceTable()
+        self.frozen = FrozenSensors()
 
     def readings(self, device: str) -> list[tuple[float, Mapping[str, float]]]:
         """Return the times and the numbers of a device's last readings, the oldest first."""

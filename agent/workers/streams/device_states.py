@@ -1,4 +1,4 @@
-"""Says which devices of a stream need attention, and why: the model raises an alarm, or a sensor sends nothing."""
+"""Says which devices of a stream need attention, and why: the model raises an alarm, or a sensor is dead."""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -108,11 +108,13 @@ class DeviceStates:
         """Sites of 0.4 read ``alive`` and ``failing``, which is about the sensor."""
         answers = self._run.watch.answers(device)
         since, answer = answers.changes[-1] if answers else (None, None)
+        frozen = self._run.watch.frozen.fields(device)
+        is_failing = device in faults or bool(frozen)
         if answer is not None and self._rule.is_alarm(answer):
             state = "alarm"
         elif silent_s is not None:
             state = "silent"
-        elif device in faults:
+        elif is_failing:
             state = "sensor_fault"
         else:
             state = "normal" if is_answering and answer is not None and self._rule.normal else "unknown"
@@ -123,6 +125,7 @@ class DeviceStates:
             "since": since,
             "alive": silent_s is None,
             "silent_s": silent_s,
-            "failing": device in faults,
+            "failing": is_failing,
             "missing": [name[:NAME_CHARS_MAX] for name in faults.get(device, ())[:CURVES_MAX]],
+            "frozen": frozen,
         }

@@ -31,7 +31,14 @@ function statesOf({ state, alive, failing }) {
   return troubles.length ? troubles : [state ?? "unknown"];
 }
 
-function sentence(state, { answer, since, alive, silent_s: silentS, missing }, now) {
+function faultSentence({ missing = [], frozen = [] }) {
+  const faults = [missing.length && `sends no value for ${listed(missing)}`, frozen.length && `repeats the same value for ${listed(frozen)}`].filter(Boolean);
+  if (!faults.length) return "The model cannot use its readings. Check its sensors.";
+  return `It ${faults.join(", and ")}. Check ${missing.length + frozen.length > 1 ? "these sensors" : "that sensor"}.`;
+}
+
+function sentence(state, row, now) {
+  const { answer, since, alive, silent_s: silentS } = row;
   const says = answer ? `${quoted(answer)} since ${minute(since)}` : "";
   switch (state) {
     case "alarm":
@@ -39,7 +46,7 @@ function sentence(state, { answer, since, alive, silent_s: silentS, missing }, n
     case "silent":
       return `It has sent nothing${silentS ? ` since ${minute(now - silentS)}` : ""}. Check its power and its connection.`;
     case "sensor_fault":
-      return missing?.length ? `It sends no value for ${listed(missing)}. Check ${missing.length > 1 ? "these sensors" : "that sensor"}.` : "The model cannot use its readings. Check its sensors.";
+      return faultSentence(row);
     case "normal":
       return says && `The model has said ${says}.`;
     default:

@@ -1,6 +1,7 @@
 """The states of devices, with a run whose source and answers the test supplies."""
 
 from dataclasses import replace
+from random import Random
 
 import pytest
 
@@ -59,6 +60,32 @@ def test_no_device_stays_normal_when_no_reading_fits_the_model():
     with pytest.raises(UsageError):
         rooms.run.sensors.add(read_signature(answer, "m", "1").signature, reading, reading.arrived_at)
     assert rooms.listed() == [("a", "unknown")]
+
+
+def noise(count, spread=1.0, digits=2):
+    random = Random(1)
+    return [round(random.gauss(4, spread), digits) for _ in range(count)]
+
+
+@pytest.mark.parametrize(
+    ("values", "frozen"),
+    [
+        pytest.param(noise(40) + [4.13] * 31, ["bar"], id="frozen"),
+        pytest.param(noise(40) + [4.13] * 600, ["bar"], id="for longer than the curve"),
+        pytest.param(noise(40) + [4.13] * 31 + [4.2], [], id="repaired"),
+        pytest.param(noise(40) + [0] * 100, [], id="switched off"),
+        pytest.param([*range(50)] + [50] * 100, [], id="a ramp to a set point"),
+        pytest.param([value for value in noise(40) for _ in range(40)], [], id="slower than the other fields"),
+        pytest.param(noise(2000, spread=0.2, digits=0) + [4] * 40, [], id="coarse"),
+    ],
+)
+def test_a_sensor_is_frozen_if_it_wavered_and_now_repeats_one_value(values, frozen):
+    rooms = Rooms()
+    for at, value in enumerate(values):
+        rooms.run.watch.read("a", at, {"bar": value, "count": at})
+    rooms.answer("a", "ok")
+    (row,) = rooms.states.listing()["devices"]
+    assert (row["frozen"], row["state"]) == (frozen, "sensor_fault" if frozen else "normal")
 
 
 def test_a_device_that_is_not_expected_can_raise_an_alarm():
