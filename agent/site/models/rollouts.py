@@ -117,6 +117,8 @@ class Rollouts:
         self._passed: set[bytes] = set()
         """The rollouts in which some site has passed. A site stops reporting that when its replica moves away."""
         self._crashed: dict[bytes, str] = {}
+        self._crashed_previous: set[bytes] = set()
+        """Versions that are looked back at, and are not loaded again before the agent restarts."""
         self._checked_at = -LOOK_INTERVAL_S
         self._peers_seen = 0
         """Number of peers in the last check."""
@@ -164,7 +166,11 @@ class Rollouts:
 
     def looked_back_at(self) -> list[ModelVersion]:
         """Previous versions that stay loaded like candidates, so that the site can return to them."""
-        return [version for version in self.own.looked_back_at() if version.name in self.parts]
+        return [
+            version
+            for version in self.own.looked_back_at()
+            if version.name in self.parts and model_key(version.name, version.version) not in self._crashed_previous
+        ]
 
     def version_here(self, deployment: Deployment) -> str:
         """The version that this site serves for a deployment."""
@@ -364,7 +370,7 @@ class Rollouts:
                 self._crashed[key] = reason
         for version in self.own.looked_back_at():
             if model_key(version.name, version.version) == key:
-                self.own.stay(version.name)
+                self._crashed_previous.add(key)
 
     def looked_back(self, model: str, rollout: bytes, *, is_better: bool) -> str:
         """Take the verdict on the version that was left in ``rollout``; returns a line for the log if it serves again.
@@ -446,10 +452,14 @@ class Rollouts:
         self._passed &= running
 
     def _drop_unloadable_previous(self) -> None:
-        for version in self.own.looked_back_at():
-            item = self._site_models.items.get(model_key(version.name, version.version))
-            if item is not None and (item.stage == "refused" or item.is_stuck):
-                self.own.stay(version.name)
+        """The first model of a loss budget stays, because its successor must not begin with an empty account."""
+        previous = {model_key(version.name, version.version): version.name for version in self.own.looked_back_at()}
+        for key, model in previous.items():
+            item, deployment = self._site_models.items.get(key), self.deployed.deployment(model)
+            has_failed = key in self._crashed_previous or (item and (item.stage == "refused" or item.is_stuck))
+            if has_failed and not (deployment and deployment.rollout and deployment.rollout.loss_budget):
+                self.own.stay(model)
+        self._crashed_previous &= previous.keys()
 
     def _is_own_version_gone(self, model: str) -> bool:
         """Whether this site lacks the file of its own version, as after a restore, and no other has reason to keep it.

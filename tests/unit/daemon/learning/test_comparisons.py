@@ -89,3 +89,16 @@ def test_a_site_with_a_loss_budget_keeps_its_first_version_loaded_until_the_budg
     assert sites.serving() == "211"
     sites.follow(account=lost)
     assert sites.serving() == "111"
+
+
+@pytest.mark.parametrize("is_crash", [False, True])
+def test_a_first_version_that_fails_stays_the_measure_of_the_account(sites, is_crash):
+    sites.publish("2", replace(TERMS, loss_budget=0.5))
+    sites.find(BETTER)
+    sites.world.feed(sites.nodes[0], ModelFailed(model_key("m", "1"), "it has run out of memory", is_crash=is_crash))
+    sites.follow()
+    watched = sites.follow()
+    assert (watched.budget.first, watched.budget.served, watched.previous.is_ready) == ("1", "2", False)
+    assert sites.serving() == "211"
+    if is_crash:
+        assert model_key("m", "1") not in sites.nodes[0].site.site_models.items
