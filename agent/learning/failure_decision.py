@@ -3,7 +3,7 @@
 One plant has few failures in the time of one candidate, so two further kinds of evidence can lead to an acceptance:
 
 - The readings on which earlier candidates were scored. The present one may have been trained on these. It can
-  therefore lose on them, but win only what the earlier ones have won.
+  therefore lose on them, but win only what the earlier ones have won. Their cases outlast them, see ``past_cases``.
 - The cases of other sites that compare the same two versions.
 """
 
@@ -55,6 +55,8 @@ def compare_on_failures(
     fresh: Sequence[Reading],
     inherited: Sequence[Reading] = (),
     elsewhere: CaseCounts | None = None,
+    *,
+    past: _Cases | None = None,
 ) -> FailureComparison:
     """Return the verdict so far. Only ``fresh`` readings can decline a candidate.
 
@@ -65,6 +67,7 @@ def compare_on_failures(
         fresh: readings that neither version has been trained on.
         inherited: results of ``inherit``.
         elsewhere: the sum of other sites' counts. They name no classes, so they are used only if there are two.
+        past: cases whose readings are gone.
     """
     episodes = fresh_episodes = find_episodes(fresh, normal)
     readings = len(fresh)
@@ -73,8 +76,9 @@ def compare_on_failures(
     if inherited:
         episodes, readings = find_episodes([*inherited, *fresh], normal), readings + len(inherited)
         cases = _count_cases(episodes, readings, normal)
+    cases.update(past or {})
     counts = _summarize(cases, fresh_episodes, normal, _gain_by_readings(metric, episodes, readings, normal))
-    if inherited and decision.verdict is Comparison.RUNNING:
+    if (inherited or past) and decision.verdict is Comparison.RUNNING:
         decision = _accept_by_more(metric, cases, classes, counts) or decision
     alarms = {*classes} - {normal}
     if elsewhere and len(alarms) == 1 and readings >= ROWS_MIN_OF_KNOWN_CLASSES:

@@ -13,6 +13,7 @@ from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.account_keeper import AccountKeeper
 from agent.workers.learning.collector import Collector
+from agent.workers.learning.failure_scoring import SCORED_CASES
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Observation
 from agent.workers.learning.quality_watch import QualityWatch
@@ -148,8 +149,10 @@ class Monitor:
         is_same = last and (last["model"], last["served"]) == (candidate.model, candidate.served)
         if not (last and is_same) or last["verdict"] == Comparison.NOT_BETTER or last["losses"] > last["wins"]:
             self._store.clear_scores()
+            self._store.set_fact(SCORED_CASES, None)
 
     def _drop_requests(self) -> None:
+        self._store.set_fact(SCORED_CASES, None)
         for shadow in self._shadows.values():
             shadow.drop_requests()
 

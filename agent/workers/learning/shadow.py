@@ -310,19 +310,16 @@ class Shadow:
         for sample, weight in self._collector.weigh_labelled():
             # What another pair of versions disputed says little about the disputes of this pair.
             is_fair = sample.reason != "disputed" or sample.id in self._picked or sample.labeller == "application"
-            is_spared = sample.keys.device and sample.at <= self._collector.thinned_until
             is_unread = self._is_unread(sample)
             if not is_unread:
                 self._failures.note_trained(sample)
-            if is_spared:
-                continue
             if self._collector.normal_class and sample.keys.device:
                 # Readings with equal values all count, because a sensor may well repeat them in another failure.
                 if self._failures.was_scored(sample) or (is_fair and is_unread):
                     found[hash(sample.id)] = _light(sample), weight
             elif is_fair and is_unread:
                 found.setdefault(_identity(sample.cells, _row(sample)), (_light(sample), weight))
-        counted = [pair for identity, pair in found.items() if identity not in self._trained][-LABELS_MAX:]
+        counted = self._keep_newest([pair for identity, pair in found.items() if identity not in self._trained])
         if sum(sample.labeller == "application" for sample, _ in counted) < FEEDBACK_MIN:
             counted = [pair for pair in counted if pair[0].labeller != "application"]
         if any(sample.labeller != "model" and _row(sample) not in self._labelled for sample, _ in counted):
@@ -331,6 +328,16 @@ class Shadow:
         for row in before.keys() - self._labelled.keys() - self._stored.keys() - self._live:
             self._cases.pop(row, None)
             self._is_new.pop(row, None)
+
+    def _keep_newest(self, labelled: Sequence[tuple[Sample, float]]) -> list[tuple[Sample, float]]:
+        """Readings are cut off at one time, because the failures that a full data set spares are no fair sample."""
+        readings = [sample for sample, _ in labelled if sample.keys.device]
+        surplus = sorted(sample.at for sample in readings)[:-LABELS_MAX]
+        until = max([self._collector.thinned_until, *surplus])
+        dropped = (sample for sample in readings if sample.at <= until and self._is_unread(sample))
+        self._failures.note_dropped(until, dropped)
+        kept = [(sample, weight) for sample, weight in labelled if sample.at > until or not sample.keys.device]
+        return kept[-LABELS_MAX:]
 
     def _lacking(self, samples: Sequence[Sample]) -> list[list[Sample]]:
         """Return the samples that are still to be replayed, by request and in random order."""
@@ -348,7 +355,9 @@ class Shadow:
         if self._collector.normal_class:
             fresh = [(sample, case) for sample, _, _, case in scored if self._is_unread(sample)]
             inherited = [(sample, case) for sample, _, _, case in scored if not self._is_unread(sample)]
-            (decision, evidence, *_), figures = self._failures.compare(metric, self.candidate, fresh, inherited)
+            (decision, evidence, *_), figures = self._failures.compare(
+                metric, self.candidate, fresh, inherited, is_complete=self._labelled.keys() <= self._cases.keys()
+            )
         else:
             evidence, figures = self._weigh(scored)
             decision = decide(metric, evidence, self._collector.classes, is_lead_enough=is_lead_enough)

@@ -12,6 +12,7 @@ from agent.learning.sampling import DAY_S
 from agent.streams.answers import Result
 from agent.wire.internal.learning_messages import Candidate, CollectionTerms, TappedRequest, Watched
 from agent.wire.membership_records import Comparison
+from agent.wire.origin import Origin
 from agent.workers.learning import candidate_checks
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.monitor import Monitor
@@ -33,13 +34,13 @@ VERSIONS = {
 class Room:
     def __init__(self, folder):
         self.folder, self.random, self.hour, self.later_s, self.collector = folder, Random(0), 0, 0, None
-        self.watched = Watched("d", "m:supplier")
+        self.watched, self.terms = Watched("d", "m:supplier"), TERMS
         self.restart()
 
     def restart(self):
         if self.collector:
             self.collector.close()
-        self.collector = Collector(TERMS, self.folder)
+        self.collector = Collector(self.terms, self.folder)
         self.collector.store._db.execute("pragma synchronous = off")
         self.monitor = Monitor(self.collector, self)
 
@@ -166,6 +167,45 @@ async def test_evidence_adds_up_over_weekly_candidates_but_not_for_one_that_miss
         await room.log(*["ice"] * 5, "ok", rest=10)
         report = await room.compare()
     assert (report["verdict"], report["failures"]["candidate"]["failures"]) == (verdict, 15)
+
+
+def shrink(room, samples_max):
+    room.terms = replace(TERMS, samples_max=samples_max)
+    room.restart()
+    room.collector._sources = (Origin("source", "rooms"),)
+
+
+async def test_failures_go_on_counting_when_a_full_data_set_has_dropped_their_readings(room):
+    for week in range(4):
+        room.offer(f"both.{week}")
+        shrink(room, 150)
+        await room.log(*["ice"] * 4, "ok", rest=20)
+        report = await room.compare()
+    assert (report["verdict"], report["wins"]) == (Comparison.BETTER, 16)
+    assert report["failures"]["candidate"]["failures"] == 4
+    assert (
+        "the candidates found 12 of 12 further failures and version supplier found 0"
+        in report["failures"]["summary"][-1]
+    )
+
+
+async def test_a_long_failure_whose_readings_give_way_one_by_one_stays_one_case(room):
+    shrink(room, 100)
+    room.offer("both")
+    await room.log("ice", hours=40, rest=20)
+    for _ in range(30):
+        await room.log("ok", hours=1, rest=4)
+        assert (report := await room.compare())["wins"] == 1
+    assert report["failures"]["candidate"]["failures"] == 0
+    room.collector.forget(room.collector.store.oldest(math.inf, 1))
+    assert (await room.compare())["wins"] == 0, "an erasure reaches the stored cases"
+
+
+async def test_the_report_says_that_failures_gave_way_before_they_were_scored(room):
+    shrink(room, 100)
+    room.offer("both")
+    await room.log(*["ice"] * 8, rest=20)
+    assert "lower its `samples_per_day`" in (await room.compare())["failures"]["summary"][-1]
 
 
 async def test_a_declined_candidate_passes_on_nothing(room):
