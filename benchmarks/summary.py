@@ -20,7 +20,7 @@ PAGE = """\
 Each run used the CPU of one small machine. *aiohttp + uvloop + thread* (the *bare server*) and *plain PyTorch* are
 baselines that do the bare work, without a cluster. *PyTriton* is Triton in front of a Python function; Triton's own
 ONNX Runtime backend was not measured. Flower, NVFlare and p2pfl ran as separate processes, not in their simulators.
-Beside Serf, Atoll ran its control process without gateway and workers.
+For the comparison with Serf, Atoll ran only its control process, which tracks the cluster's members.
 
 Each of [the benchmarks](all.md) has a page with its method and further figures.
 
