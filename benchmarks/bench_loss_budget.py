@@ -125,7 +125,7 @@ class Site:
 
     def totals(self, answers: np.ndarray, day: int) -> Totals:
         rows = self.rows_of[day]
-        return added(map(totals_of, answers[rows].tolist(), self.table.labels[rows].tolist()))
+        return added(map(totals_of, answers[rows].tolist(), self.table.labels[rows].tolist())) | {"samples": len(rows)}
 
 
 def begin_on(table: YearTable, day: int) -> YearTable:

@@ -12,6 +12,9 @@ from agent.learning.metrics import Totals, added, is_error, value
 YEAR_DAYS: Final = 365
 GAP_DAYS_MAX: Final = 7
 """A day with labels stands for the days up to the next one, but not for a whole season in which a site was closed."""
+NEAR_DAYS: Final = 3
+WEEK_LABELS_MIN: Final = 25
+"""A week with fewer labels weighs less than its days, because chance decides its metric."""
 CREDIT_BUDGETS_MAX: Final = 2
 """Earlier gains pay for later losses only up to so many budgets, so that a good year cannot hide a bad one."""
 OWN_SHARE: Final = 0.25
@@ -25,6 +28,16 @@ class Day(NamedTuple):
 
     served: Totals
     first: Totals
+
+    @property
+    def samples(self) -> float:
+        """The number of its labelled requests, whatever their weights."""
+        return self.served["samples"]
+
+    @property
+    def weight(self) -> float:
+        """A picture may have any number of labels."""
+        return self.first.get("pictures") or self.first.get("labels", 0.0)
 
 
 class Balance(NamedTuple):
@@ -41,7 +54,9 @@ class Balance(NamedTuple):
 def strike_balance(metric: str, days: Mapping[int, Day], switched_on: int, budget: float) -> Balance:
     """Return the balance of these days, which are numbered. The served version has answered since ``switched_on``."""
     numbers = sorted(days)
-    years = (1 + sum(min(GAP_DAYS_MAX, later - earlier) for earlier, later in pairwise(numbers))) / YEAR_DAYS
+    spans = dict.fromkeys(numbers, 1) | {day: min(GAP_DAYS_MAX, later - day) for day, later in pairwise(numbers)}
+    years = sum(spans.values()) / YEAR_DAYS
+    days = {number: _weigh_by_time(number, days, spans) for number in numbers}
     # A period is judged by its effect on the metric of all days, because a few days may lack a rare class.
     totals = added(day.first for day in days.values())
     first = value(metric, totals)
@@ -57,6 +72,14 @@ def strike_balance(metric: str, days: Mapping[int, Day], switched_on: int, budge
     loss = max(0.0, -gain * years, worst_loss - CREDIT_BUDGETS_MAX * budget)
     is_spent = loss >= budget
     return Balance(gain, loss, is_spent, must_return=is_spent and own_loss >= OWN_SHARE * budget)
+
+
+def _weigh_by_time(number: int, days: Mapping[int, Day], spans: Mapping[int, int]) -> Day:
+    """Let each week count alike. Otherwise a loss would hardly show once fewer requests get labels."""
+    week = [near for near in range(number - NEAR_DAYS, number + NEAR_DAYS + 1) if near in days]
+    trust = min(1.0, sum(days[near].samples for near in week) / WEEK_LABELS_MIN)
+    scale = trust * sum(spans[near] for near in week) / (sum(days[near].weight for near in week) or 1)
+    return Day(*({key: scale * amount for key, amount in totals.items()} for totals in days[number]))
 
 
 def _gain_points(metric: str, totals: Totals, first: float | None) -> float:

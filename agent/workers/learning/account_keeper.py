@@ -139,7 +139,7 @@ class AccountKeeper:
             "first": budget.first,
             "served": budget.served,
             "opened_s": int(self._opened_s),
-            "labels": int(sum(day.served["samples"] for day in days.values())),
+            "labels": int(sum(day.samples for day in days.values())),
             "budget": budget.points,
             **balance._asdict(),
             "obstacle": _READINGS if self._collector.normal_class else _TOO_FEW * (recent < LABELS_MIN),

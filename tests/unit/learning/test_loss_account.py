@@ -14,7 +14,7 @@ def days_of(*periods):
     """Each period has a number of days, and the points of accuracy by which the served answers lead on them."""
     leads = [lead for length, lead in periods for _ in range(length)]
     return {
-        number: Day({"labels": 100, "hits": 70 + lead}, {"labels": 100, "hits": 70})
+        number: Day({"samples": 100, "labels": 100, "hits": 70 + lead}, {"labels": 100, "hits": 70})
         for number, lead in enumerate(leads)
     }
 
@@ -50,9 +50,21 @@ def test_a_day_with_labels_stands_for_a_week_at_most():
     assert strike_balance("accuracy", seasons, 0, BUDGET).loss == pytest.approx(2 * 8 / 365)
 
 
+def test_a_loss_counts_by_its_days_although_labels_have_become_rare():
+    rare = {5 + 7 * number: day for number, day in days_of((6, -10)).items()}
+    balance = strike_balance("accuracy", days_of((5, 5)) | rare, 0, BUDGET)
+    assert balance.loss == pytest.approx((36 * 10 - 5 * 5) / 365, rel=0.2)
+
+
+def test_one_wrong_answer_in_a_week_with_one_label_spends_no_budget():
+    unlucky = Day({"samples": 1, "labels": 1, "hits": 0}, {"labels": 1, "hits": 1})
+    days = days_of((30, 0))
+    assert not strike_balance("accuracy", days | {36: unlucky, 43: days[0]}, 0, BUDGET).is_spent
+
+
 def year_of(served, first, labels):
     def totals(answers, rows):
-        return added(map(totals_of, answers[rows].tolist(), labels[rows].tolist()))
+        return added(map(totals_of, answers[rows].tolist(), labels[rows].tolist())) | {"samples": len(rows)}
 
     days = np.array_split(np.arange(len(labels)), 365)
     return {number: Day(totals(served, rows), totals(first, rows)) for number, rows in enumerate(days)}
