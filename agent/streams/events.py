@@ -30,6 +30,8 @@ MARGIN: Final = 0.1
 _INSET: Final = 1e-6
 _NO_ANSWER: Final = object()
 """Differs from every answer, also from null."""
+_LATE: Final = "late"
+"""Stands in place of a zone, which no sensor has, for the state of a sensor's late readings."""
 
 
 @dataclass(kw_only=True)
@@ -125,8 +127,21 @@ class Changes(EventMachine):
                 previous, run = usual["answer"], []
             self._states[key] = previous, run
             self.is_settled &= not run
-        if len(self._states) > SENSORS_MAX:
+        while len(self._states) > SENSORS_MAX:
             del self._states[next(iter(self._states))]
+
+    def step_late(self, result: Result, now: float, sensor: str, *, follows_late: bool) -> list[Event]:
+        """Compare a buffered reading with the buffered one before it, even if new readings have come in between."""
+        present, late = (sensor, ""), (sensor, _LATE)
+        reported = self._states.get(present)
+        if follows_late and late in self._states:
+            self._states[present] = self._states.pop(late)
+        events = self.step(result, now, key=sensor)
+        if present in self._states:
+            self._states[late] = self._states[present]
+        if reported and not events:
+            self._states[present] = reported
+        return events
 
     def forget(self, meets: Callable[[Event], bool | None]) -> None:
         """Drop these answers, which the next event would repeat as ``previous``."""

@@ -4,6 +4,7 @@ Its answer may be a change, and a receiver takes the last event of a device for 
 is then reported again. Failed readings outlast a restart, so the newest answers are stored while any of them waits.
 """
 
+import math
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -16,7 +17,9 @@ from agent.streams.windows import DeviceTable
 ANSWER_BYTES: Final = 1024
 """What an answer counts towards the limit of the table."""
 QUIET_S: Final = 2.0
-"""A device that has sent no late reading for so long has probably emptied its buffer."""
+"""After a late change, the present answer waits for so long, because further ones usually follow."""
+BUFFER_PAUSE_S_MAX: Final = 60.0
+"""A device that has sent no late reading for longer has emptied its buffer."""
 
 
 class Newest(NamedTuple):
@@ -36,6 +39,7 @@ class LateAnswers:
         self._newest: DeviceTable[Newest] = DeviceTable()
         self._due_at: dict[str, float] = {}
         """When the newest answer of a device is to be reported again."""
+        self._late_at: dict[str, float] = {}
         self._changed: set[str] = set()
         self._stored: set[str] = set()
 
@@ -43,13 +47,23 @@ class LateAnswers:
         """Take an answer. Return the Unix time of the device's newest answered reading, unless it is this one."""
         newest = self._newest.get(device)
         if newest and may_be_overtaken(about) and _order(newest.about) > _order(about):
-            self._due_at[device] = now + QUIET_S * ("late" in about)
+            self._due_at.setdefault(device, now + QUIET_S * ("late" in about))
             return float(newest.about["at"])
         self._due_at.pop(device, None)
         self._changed.add(device)
         for dropped in self._newest.put(device, Newest(device, about, result), ANSWER_BYTES):
             self._drop(dropped.device)
         return None
+
+    def continues_buffer(self, device: str, now: float) -> bool:
+        """Note an overtaken late reading, and return whether the device has lately sent another."""
+        before, self._late_at[device] = self._late_at.get(device, -math.inf), now
+        return now - before <= BUFFER_PAUSE_S_MAX
+
+    def has_newer(self, device: str, at: float) -> bool:
+        """Whether a reading of the device has been answered that is not older than this Unix time."""
+        newest = self._newest.get(device)
+        return newest is not None and newest.about["at"] >= round(at, 3)
 
     def note_failure(self, device: str) -> None:
         """Have a device's newest answer stored, because its failed reading may be a late one."""
@@ -89,6 +103,7 @@ class LateAnswers:
 
     def _drop(self, device: str) -> None:
         self._newest.pop(device)
+        self._late_at.pop(device, None)
         self._due_at.pop(device, None)
         if device in self._stored:
             self._changed.add(device)

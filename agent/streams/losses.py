@@ -20,6 +20,7 @@ Cause = Literal[
     "old",
     "settings",
     "stopped",
+    "unreadable",
 ]
 EXPECTED: Final[tuple[Cause, ...]] = ("qos", "stopped")
 """These are only advice. They would make a stream fail after each restart, or after a stop that was meant."""
@@ -60,6 +61,10 @@ _TEXTS: Final[dict[Cause, tuple[str, str]]] = {
     "stopped": (
         "the stream was inactive, or did not read this source",
         "if that was not meant, check the devices for that time",
+    ),
+    "unreadable": (
+        "messages have arrived that are broken JSON, or too large",
+        "let devices send whole JSON of at most 64 KiB, or narrow the topic",
     ),
 }
 

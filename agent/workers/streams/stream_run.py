@@ -97,7 +97,7 @@ class StreamRun:
         self._counts: Counter[str] = Counter()
         self._recent: deque[tuple[float, float]] = deque(maxlen=RECENT_MAX)
         """When inputs were done, and their lag."""
-        self._began_at = monotonic_s()
+        self._began_at, self._began_unix_s = monotonic_s(), wall_s()
         self._version = self._served_by = ""
         self.is_collected = False
         """Whether a data set keeps the model's inputs."""
@@ -278,6 +278,7 @@ class StreamRun:
                 lasting = (*UNAVAILABLE, Misfit) if isinstance(item, Reading) else (AtollError, ImportError)
                 if isinstance(error, InputRejected) or not isinstance(error, lasting):
                     if self._is_retried(item):  # it has been counted and reported
+                        self._restore_rejection(item, error)
                         self._problem = problem_before
                     else:
                         self._problem = self._input_problem(error)
@@ -301,6 +302,13 @@ class StreamRun:
         if isinstance(item, Reading):
             return item.failed_window is not None
         return bool(self.source and self.source.playback and self.source.playback.is_retried)
+
+    def _restore_rejection(self, item: Frame | Reading, error: Exception) -> None:
+        """A device must not look normal after a restart, if the model still fails on its newest readings."""
+        if not (self.source and isinstance(item, Reading) and item.happened_at < self._began_unix_s):
+            return
+        if not self.source.late_answers.has_newer(item.device or item.topic, item.happened_at):
+            self._sensors.rejected(item, self._input_problem(error).private, monotonic_s())
 
     def _note_failure(self, item: Frame | Reading, rows: list[dict[str, Any]] | None) -> None:
         """Tell the source, which offers the input again later."""
@@ -411,15 +419,19 @@ class StreamRun:
             about["earliest_at"] = round(reading.earliest_at, 3)
         if reading.is_late:
             about["late"] = True
-        events = self._machine.step(result, reading.at, key=device)
-        if self.source and not self._machine.is_unsure(result):
-            kept = replace(result, form=None) if isinstance(self._machine, Changes) else None
-            if (newest_at := self.source.late_answers.note(device, about, kept, monotonic_s())) is None:
-                self.watch.answered(device, reading.happened_at, result, monotonic_s())
+        machine, now = self._machine, monotonic_s()
+        if self.source and not machine.is_unsure(result):
+            late_answers = self.source.late_answers
+            kept = replace(result, form=None) if isinstance(machine, Changes) else None
+            if (newest_at := late_answers.note(device, about, kept, now)) is None:
+                self.watch.answered(device, reading.happened_at, result, now)
             else:
                 until = min(newest_at, reading.happened_at + self.spec.silent_after_s)
                 self.watch.answered_late(device, reading.happened_at, result, until)
-        return events
+                if reading.is_late and isinstance(machine, Changes):
+                    follows_late = late_answers.continues_buffer(device, now)
+                    return machine.step_late(result, reading.at, device, follows_late=follows_late)
+        return machine.step(result, reading.at, key=device)
 
     async def _end_file(self, file: str) -> None:
         """Count a video's last seconds as seen, if the motion gate has held them back."""

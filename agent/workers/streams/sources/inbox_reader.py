@@ -86,6 +86,8 @@ class InboxReader:
             )
         except Exception:  # noqa: BLE001 - no message may hold up the later ones; it is counted as damaged
             outcome = MessageOutcome()
+            if message.payload.lstrip().startswith(b"{"):  # a topic may also have words such as "offline"
+                outcome.missed.append(("unreadable", message.unix_s))
         if outcome.senders:
             self._inbox.note_sender(number, (message.topic, message.is_retained, *sorted(outcome.senders)))
         if is_unfinished and not is_retained:
@@ -97,7 +99,7 @@ class InboxReader:
 
     def _note_unused(self, outcome: MessageOutcome) -> None:
         for cause, own_time in outcome.missed:  # an old reading may be a repetition, and so is not counted
-            self._cursor.losses.note(cause, own_time, own_time, wall_s(), inputs=int(cause == "late"))
+            self._cursor.losses.note(cause, own_time, own_time, wall_s(), inputs=int(cause != "old"))
         if not (outcome.senders or outcome.heard):
             self._cursor.settings_check.note_input(is_usable=False)
 

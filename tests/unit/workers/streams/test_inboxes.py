@@ -14,7 +14,7 @@ from agent.config.sections.streams import SourcePart
 from agent.drivers.database.inbox_store import InboxStore, keep_only_readings
 from agent.drivers.network.mqtt_client import Broker, Closed, MqttSession
 from agent.drivers.processes.gateway_client import Answer
-from agent.drivers.system.clock import wall_s
+from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import NotFound, StoreFault
 from agent.serving.python_function_signature import read_signature
 from agent.streams import inbox, late_answers, retries
@@ -398,6 +398,41 @@ async def test_a_buffer_that_follows_a_live_reading_is_answered_once_and_leaves_
         assert plant.changes() == [(0, "ok"), (2, "hot"), (9, "ok")]
         await until(lambda: plant.runs["s"].status().skipped == 3)
         assert (plant.runs["s"].status().analysed, plant.problems()) == (5, {})
+
+
+async def test_a_buffer_that_comes_between_live_readings_repeats_no_alarm(plant):
+    live, buffer = timed(*["hot"] * 12, since=100), timed(*["ok"] * 8, *["hot"] * 4, since=1)
+    async with plant.running(part=TIMED, events="changes"):
+        await plant.publish(*timed("ok"), *(reading for pair in zip(live, buffer, strict=True) for reading in pair))
+        await until(lambda: plant.runs["s"].status().analysed == 25)
+    late = [(event["at"] - BEGIN, event["answer"]) for event in plant.events if "late" in event]
+    assert (late, plant.answers()) == ([(1, "ok"), (9, "hot")], ["ok", "hot", "ok", "hot", "hot"])
+
+
+async def test_a_device_on_whose_newest_readings_the_model_fails_stays_faulty_after_a_restart(plant):
+    plant.fails = lambda values: values == ["hot"]
+    async with plant.running(part=TIMED):
+        await plant.publish(*timed("ok", *["hot"] * 4))
+        await plant.publish(*timed(*["hot"] * 4, "ok"), topic="pumps/2")
+        await until(lambda: plant.runs["s"].status().analysed == 2)
+    async with plant.running(part=TIMED):
+        run = plant.runs["s"]
+        await until(lambda: run.sensors.failing_devices(monotonic_s()) and not run.source.retries.is_in_round)
+        assert run.sensors.failing_devices(monotonic_s()) == {"1"}
+
+
+@pytest.mark.parametrize(
+    ("payload", "is_gap"),
+    [('{"state": "ho', True), (json.dumps({"state": "hot", "spectrum": [1.5] * 20_000}), True), ("went off", False)],
+    ids=["cut", "large", "words"],
+)
+async def test_a_reading_that_cannot_be_read_is_a_gap(plant, payload, is_gap):
+    async with plant.running():
+        await plant.publish(1)
+        await asyncio.to_thread(plant.broker.publish, "pumps/1", payload)
+        await plant.publish(2)
+        assert await plant.answered(2) == [1, 2]
+        assert ("broken JSON, or too large; 1 between" in plant.problems().get("stream-gap", "")) == is_gap
 
 
 @pytest.mark.parametrize(("window", "second", "why"), [(2, 5, "too late"), (1, -5, "older than all")])
