@@ -18,7 +18,7 @@ from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Observation
 from agent.workers.learning.quality_watch import QualityWatch
 from agent.workers.learning.reserve import Reserve
-from agent.workers.learning.shadow import WITHHELD_S_MAX, Shadow
+from agent.workers.learning.shadow import DECLINED_BY_PERSON, WITHHELD_S_MAX, Shadow
 
 RESULTS_MAX: Final = 10
 """Earlier comparisons that are shown."""
@@ -104,9 +104,8 @@ class Monitor:
         """Store a person's verdict, and return the two versions; raises ``UsageError`` if it cannot be taken."""
         look = f"see atoll learning review {self.collector.name}"
         if (shadow := self._running()) is None:
-            raise UsageError(
-                f"no candidate is being compared on {self.collector.name}", mend="see atoll learning status"
-            )
+            mend = "see atoll learning status; to compare a declined version anew: atoll rollout resume MODEL --again"
+            raise UsageError(f"no candidate is being compared on {self.collector.name}", mend=mend)
         candidate = shadow.candidate
         if version not in (candidate.version, f"{candidate.model}:{candidate.version}"):
             raise UsageError(f"the candidate is version {candidate.version}, and not {version!r:.80}", mend=look)
@@ -144,10 +143,13 @@ class Monitor:
         self.collector.set_scored_until(shadow.scored_until if shadow and shadow.is_running else math.inf)
 
     def _pass_on_scores(self, candidate: Candidate) -> None:
-        """Keep the evidence of the last candidate for this one, unless it was against another version, or negative."""
+        """Keep the evidence of the last candidate for this one, unless it was against another version, or negative.
+
+        A candidate whose time has run out, or that has failed a check, leaves its evidence too.
+        """
         last = next((result for result in self._results if not result.get("is_previous")), None)
         is_same = last and (last["model"], last["served"]) == (candidate.model, candidate.served)
-        if not (last and is_same) or last["verdict"] == Comparison.NOT_BETTER or last["losses"] > last["wins"]:
+        if not (last and is_same) or last["reason"] == DECLINED_BY_PERSON.reason or last["losses"] > last["wins"]:
             self._store.clear_scores()
             self._store.set_fact(SCORED_CASES, None)
 

@@ -61,6 +61,8 @@ WITHHELD_S_MAX: Final = 3600.0
 """Jobs get a label after this time, even if the site is too busy to score the candidate on it."""
 DISPUTES_SHOWN: Final = 200
 """More than a person reads. With so many, the site usually decides by itself."""
+ACCEPTED_BY_PERSON: Final = Decision(Comparison.BETTER, "a person has accepted it")
+DECLINED_BY_PERSON: Final = Decision(Comparison.NOT_BETTER, "a person has declined it")
 _BUSY: Final = "this site is too busy to run both versions, or does not serve them itself"
 _Row: TypeAlias = tuple[str, str, int]
 """A request's id and digest, and a row's number."""
@@ -246,8 +248,7 @@ class Shadow:
 
     def overrule(self, *, is_accepted: bool) -> None:
         """End the comparison with a person's verdict."""
-        verdict = Comparison.BETTER if is_accepted else Comparison.NOT_BETTER
-        self._end(Decision(verdict, f"a person has {'accepted' if is_accepted else 'declined'} it"))
+        self._end(ACCEPTED_BY_PERSON if is_accepted else DECLINED_BY_PERSON)
 
     def _last_checks(self, stored_requests: int) -> str:
         """Say what a candidate that has proved better still waits for."""

@@ -217,6 +217,23 @@ async def test_a_declined_candidate_passes_on_nothing(room):
     assert (await room.compare())["labels"] == 0
 
 
+@pytest.mark.parametrize("end", ["time", "required case"])
+async def test_a_candidate_that_has_not_lost_on_the_labels_leaves_its_evidence(room, tmp_path, end):
+    room.offer("both.1")
+    await room.log(*["ice"] * 7)
+    await room.compare()
+    if end == "time":
+        report = room.follow(61 * 86_400)
+        room.later_s = 0
+    else:
+        (file := tmp_path / "cases.csv").write_text("air,coil,amps,label\n0,0,0,failing\n")
+        room.offer("both.1", required_cases=str(file))
+        report = await room.compare()
+    assert report["verdict"] == Comparison.NOT_BETTER
+    room.offer("both.2")
+    assert (await room.compare())["wins"] == 7
+
+
 async def test_the_rest_of_a_failure_that_the_candidate_was_trained_on_does_not_count(room):
     await room.log("ice")
     room.offer("both")
