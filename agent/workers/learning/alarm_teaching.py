@@ -40,8 +40,8 @@ from agent.workers.learning.replay import NOT_NOW
 TEACHING_S_MAX: Final = 90.0
 """A trainer waits so long, and then gets the alarms that were found. Ten columns take about a thousand requests."""
 BUSY_PAUSE_S: Final = 1.0
-STRENGTHS: Final = tuple(6 * 1.125**number for number in range(21))
-"""From 6 to 64 standard deviations, finely enough to find where an alarm begins. Milder ones teach false alarms."""
+STRENGTHS: Final = tuple(4 * 1.125**number for number in range(24))
+"""From 4 to 60 standard deviations, finely enough to find where an alarm begins. Milder ones teach false alarms."""
 STRENGTHS_TAUGHT, STRENGTHS_APART = 3, 1.4
 """Only the mildest are taught: models extend an alarm outwards, and huge numbers would spoil a scaling."""
 READINGS_PER_STRENGTH: Final = 8
@@ -49,7 +49,7 @@ HARMLESS: Final = (UNUSUAL, 2.5) * 6
 """Strengths of normal readings. Without these, a model would begin to alarm right at the edge of the usual ones."""
 SIMILAR: Final = 1.5
 """A real reading can refute a made-up one if their symptoms differ in strength by this factor at most."""
-BEFORE_MILDEST: Final = 0.8
+BEFORE_MILDEST: Final = 0.9
 """Where an alarm is to begin, as a share of the mildest strength that is taught."""
 
 _log = logging.getLogger("atoll.learning")
@@ -122,7 +122,8 @@ class _Lesson:
             return None
         turns = zip_longest(*by_strength.values(), await self._find_harmless(normal))
         rows = (probe | {label_column: label} for turn in turns for probe, label in filter(None, turn))
-        (milder,) = self._make_probes([BEFORE_MILDEST * min(by_strength)])
+        (mildest,), middle = self._make_probes([min(by_strength)]), self._usual.cells
+        milder = {name: middle[name] + BEFORE_MILDEST * (mildest[name] - middle[name]) for name, _ in self._symptom}
         return TaughtAlarm(
             rows=[{column_name(name): cell for name, cell in row.items()} for row in rows],
             label_column=column_name(label_column),

@@ -66,13 +66,21 @@ class KeptAlarms:
         self._revision = revision
 
     async def _find_lost(self, usual: UsualReading, readings: Sequence[Sample]) -> list[Symptom]:
-        lost = []
-        async for symptom in self._served.find_symptoms(usual):
-            alarms = [alarm for step in STEPS for alarm in await self._served.alarms_at_step(usual, symptom, step)]
-            kept = [await self._candidate.alarm(probe) == alarm for probe, alarm in alarms]
-            if sum(kept) < KEPT_SHARE * len(kept) and not await self._is_settled(usual, symptom, readings):
-                lost.append(symptom)
-        return lost
+        return [
+            symptom
+            async for symptom in self._served.find_symptoms(usual)
+            if not (await self._is_kept(usual, symptom) or await self._is_settled(usual, symptom, readings))
+        ]
+
+    async def _is_kept(self, usual: UsualReading, symptom: Symptom) -> bool:
+        """Real failures are mostly mild, so the alarm of one column may begin only one step later."""
+        by_step = [
+            [await self._candidate.alarm(probe) == alarm for probe, alarm in alarms]
+            for step in STEPS
+            if (alarms := await self._served.alarms_at_step(usual, symptom, step))
+        ]
+        begins_late = len(symptom) == 1 and len(by_step) > 1 and not any(by_step[0] + by_step[1])
+        return not begins_late and sum(map(sum, by_step)) >= KEPT_SHARE * sum(map(len, by_step))
 
     async def _is_settled(self, usual: UsualReading, symptom: Symptom, readings: Sequence[Sample]) -> bool:
         """One of two columns is enough: boosted trees also alarm at many odd variants of a failure that they know."""

@@ -1,5 +1,6 @@
 """What a job learns of the served version's alarms, with a real store, real trainers and the site's own check."""
 
+import itertools
 import math
 import os
 import sys
@@ -95,6 +96,35 @@ async def test_trees_keep_an_alarm_that_no_label_shows_and_are_accepted(room, tm
     assert (await room.compare())["verdict"] == Comparison.BETTER
 
 
+async def test_an_alarm_just_beyond_the_range_of_a_load_is_taught_and_checked(room, tmp_path, monkeypatch):
+    room.random.gauss = lambda middle, _: middle + room.random.uniform(-2, 2)
+    monkeypatch.setitem(VERSIONS, "supplier", lambda row: row["air"] > 2.9)
+    monkeypatch.setitem(VERSIONS, "later", lambda row: row["air"] > 4.3 or row["coil"] < -5)
+    await room.log(*["ice"] * 15, rest=30)
+    alarms_on = train_trees(samples_file(room), tmp_path / "job", await taught_by(room))
+    assert alarms_on([[3.3, 0, 0], [4, 0, 0], [9, 0, 0]]).all()
+    assert not alarms_on([[1.9, 0, 0], [2.1, 0, 0]]).any()
+
+    room.offer("later")
+    await room.log(*["ice"] * 20)
+    assert (await room.compare())["verdict"] == Comparison.RUNNING
+    assert [lost["symptom"] for lost in room.monitor.review()["lost_alarms"]] == ["air is high"]
+
+
+async def test_the_alarm_of_a_switch_is_taught_and_checked(room, tmp_path, monkeypatch):
+    gauss, columns = room.random.gauss, itertools.cycle(SENSORS)
+    room.random.gauss = lambda middle, spread: 0 if next(columns) == "amps" else gauss(middle, spread)
+    monkeypatch.setitem(VERSIONS, "supplier", lambda row: row["amps"] >= 1)
+    monkeypatch.setitem(VERSIONS, "later", lambda row: row["amps"] >= 2 or row["coil"] < -5)
+    await room.log(*["ice"] * 15, rest=30)
+    alarms_on = train_trees(samples_file(room), tmp_path / "job", await taught_by(room))
+    assert alarms_on([[0, 0, 0], [0, 0, 1]]).tolist() == [False, True]
+
+    room.offer("later")
+    await room.compare()
+    assert [lost["symptom"] for lost in room.monitor.review()["lost_alarms"]] == ["amps is high"]
+
+
 async def test_an_alarm_gets_bins_of_its_own_in_a_large_table(room, tmp_path):
     await room.log(*["ice"] * 15, rest=20)
     readings = np.vstack([draw("ok", 8000, seed=1), draw("ice", 300)])
@@ -162,7 +192,8 @@ async def test_chance_alarms_of_the_served_version_are_no_symptom(room, monkeypa
     monkeypatch.setitem(VERSIONS, "jumpy", lambda row: row["air"] > 0.7)
     await room.log(*["ice"] * 25)
     assert [(*alarm.begins_above, *alarm.begins_below) for alarm in await taught_by(room, "jumpy")] == [("air",)]
-    room.offer("both", served="jumpy")
+    monkeypatch.setitem(VERSIONS, "calm", lambda row: row["air"] > 3.5 or row["coil"] < -5)
+    room.offer("calm", served="jumpy")
     await room.compare()
     assert room.monitor.review()["lost_alarms"] == []
 
