@@ -27,6 +27,8 @@ WAITING_BYTES_MAX: Final = 32 << 20
 HISTORY_MAX: Final = 50_000
 HISTORY_BYTES_MAX: Final = 16 << 20
 """Beyond either, some windows begin incomplete after a restart."""
+RECENT_MAX: Final = 32
+"""Messages of each device that tell a repetition from a late reading after a restart, in up to half of the history."""
 AGE_S_MAX: Final = 7 * 86_400.0
 """As for events."""
 
@@ -72,6 +74,7 @@ class Cursor:
     """The first message that the stream still needs. After a start, that is before ``done``."""
     history_max: int = 0
     """How many messages of each device it needs for a start."""
+    has_times: bool = False
     skipped: int = 0
 
     def __post_init__(self) -> None:
@@ -145,6 +148,7 @@ class Inbox:
         """End the wait of the messages that all streams have passed."""
         reading = min((cursor.reading for cursor in self.cursors.values()), default=self.last_number + 1)
         history_max = max((cursor.history_max for cursor in self.cursors.values()), default=0)
+        recent_max = RECENT_MAX * any(cursor.has_times for cursor in self.cursors.values())
         while self._waiting and (number := next(iter(self._waiting))) < reading:
             if number not in self._senders:
                 self._remove(number)
@@ -153,7 +157,8 @@ class Inbox:
             self._waiting_bytes -= message.size
             self._history_bytes += message.size
             (numbers := self._by_sender.setdefault(self._senders[number], deque())).append(number)
-            while len(numbers) > history_max:
+            has_room = 2 * len(self._history) <= HISTORY_MAX and 2 * self._history_bytes <= HISTORY_BYTES_MAX
+            while len(numbers) > max(history_max, recent_max * has_room):
                 self._remove(numbers[0])
         while len(self._history) > HISTORY_MAX or self._history_bytes > HISTORY_BYTES_MAX:
             self._remove(next(iter(self._history)))

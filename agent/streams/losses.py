@@ -21,6 +21,7 @@ Cause = Literal[
     "settings",
     "stopped",
     "unreadable",
+    "restore",
 ]
 EXPECTED: Final[tuple[Cause, ...]] = ("qos", "stopped")
 """These are only advice. They would make a stream fail after each restart, or after a stop that was meant."""
@@ -61,6 +62,10 @@ _TEXTS: Final[dict[Cause, tuple[str, str]]] = {
     "stopped": (
         "the stream was inactive, or did not read this source",
         "if that was not meant, check the devices for that time",
+    ),
+    "restore": (
+        "the site was restored without its session at the broker",
+        "give the source a client_id, so that the broker's backlog outlasts a lost disk",
     ),
     "unreadable": (
         "messages have arrived that are broken JSON, or too large",

@@ -174,7 +174,7 @@ def import_log(args: argparse.Namespace) -> int:
         )
     warn_first(args, warnings)
     count, unknown = _send_feedback(client, path, labels), sorted(log.lines - {line for *_, line, _ in labels})
-    if periods and page["silence"] and dataset["task"] == "class" and "sources" in page:
+    if is_remembered := periods and page["silence"] and dataset["task"] == "class" and "sources" in page:
         client.post(f"{path}/periods", {"periods": periods, "source": source})
     due = [sample_id for _, at, sample_id, *_ in readings if sample_id and at < complete_until]
     bodies = [{"ids": ids, "until": complete_until} for ids in _batches(due)] if args.complete_until else []
@@ -188,13 +188,19 @@ def import_log(args: argparse.Namespace) -> int:
     for written, device in renamed.items():
         print(f"Took {written!r} for the device {device!r}.")
     if unknown:
-        last = "..., " * (len(unknown) > NAMED_MAX) + ", ".join(map(str, unknown[-NAMED_MAX:]))
-        print(f"Left out {len(unknown)} lines in whose time this site has kept no reading of the device: line {last}.")
+        _print_unknown_lines(unknown, is_remembered=bool(is_remembered))
     if args.complete_until:
         print(f"{settled} readings have become samples; those without a report are {page['silence']!r}.")
     elif page["silence"]:
         print("Jobs get new readings after feedback_days, or at once with --complete-until.")
     return int(not (count or settled))
+
+
+def _print_unknown_lines(lines: Sequence[int], *, is_remembered: bool) -> None:
+    last = "..., " * (len(lines) > NAMED_MAX) + ", ".join(map(str, lines[-NAMED_MAX:]))
+    print(f"Left out {len(lines)} lines in whose time this site has kept no reading of the device: line {last}.")
+    if is_remembered:
+        print("The site remembers them, and labels their readings if those arrive later.")
 
 
 def _read_readings(client: AdminClient, path: str, source: str, page: Json) -> tuple[list[Any], list[Any]]:

@@ -23,6 +23,8 @@ from agent.drivers.processes.learning_client import LearningClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError
 from agent.serving.error_responses import OK, status_of
+from agent.site.models.trained_versions import stamp_of
+from agent.wire.catalog_documents import Key
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import (
     FROM_STREAM_WORKER,
@@ -89,8 +91,14 @@ class StreamSupervisor:
         collected = tuple(part.collect for part in core.settings.datasets.values() if part.collect)
         normal = tuple(normal_answers(core.settings, *run) for run in runs)
         sections = _sections(core.settings, self._shapes)
-        settings = StreamWorkerSettings(name, sections, runs, share, collected, normal, person_fields(core.settings))
+        persons, restored_s = person_fields(core.settings), self._restored_s(runs)
+        settings = StreamWorkerSettings(name, sections, runs, share, collected, normal, persons, restored_s)
         return Demand(TO_STREAM_WORKER.pack(settings), FOLLOW_EVERY_S)
+
+    def _restored_s(self, runs: tuple[tuple[Stream, str], ...]) -> float:
+        lost_s = self._core.notes.lost_s
+        stamps = (stamp_of(self._core.site.catalog, Key(stream.kind, stream.name)) for stream, _ in runs)
+        return lost_s if lost_s and any(stamp.wall_ms <= 1000 * lost_s for stamp in stamps) else 0.0
 
     def _clean_up(self) -> None:
         self._status.forget()

@@ -29,6 +29,8 @@ class StreamWorkerSettings:
     """For each of ``runs``, the answers that mean a device is well."""
     person_fields: tuple[str, ...] = ()
     """The ``person`` of each data set that collects."""
+    restored_s: float = 0.0
+    """When the site was restored, as Unix time; 0 unless one of its streams is older than that."""
 
 
 @dataclass(frozen=True, slots=True)

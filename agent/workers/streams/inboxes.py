@@ -16,7 +16,7 @@ from agent.drivers.database.inbox_store import InboxStore
 from agent.drivers.network.mqtt_client import MqttSession
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, StoreFault
-from agent.streams.inbox import Inbox, Key
+from agent.streams.inbox import AGE_S_MAX, Inbox, Key
 from agent.streams.sensor_values import read_message
 from agent.streams.sink_addresses import topic_of
 from agent.streams.source_spec import SourceSpec
@@ -61,7 +61,8 @@ class Inboxes:
         self._must_rewrite = self._must_sync = False
         self._fault: StoreFault | None = None
         self._fault_at = 0.0
-        self._lost_at = 0.0
+        self._lost_at = self._restored_s = 0.0
+        self._was_empty = False
 
     async def load(self) -> None:
         """Read what an earlier worker has left."""
@@ -74,11 +75,12 @@ class Inboxes:
             _log.error("the readings that waited are lost: %s", error)
             inboxes, self._lost_at = {}, wall_s()
         self._intakes = {name: Intake(inbox, self) for name, inbox in inboxes.items()}
-        self._must_rewrite = not inboxes
+        self._must_rewrite = self._was_empty = not inboxes
         self._is_loaded.set()
 
-    def follow(self, readers: Mapping[str, Readers]) -> None:
+    def follow(self, readers: Mapping[str, Readers], restored_s: float = 0.0) -> None:
         """Keep the inboxes of these sources, and end all others. A renamed source keeps its inbox and session."""
+        self._restored_s = restored_s
         self._readers = {name: source for name, source in readers.items() if _may_be_mqtt(source.spec)}
         for name in self._intakes.keys() - self._readers.keys():
             intake, self._must_rewrite = self._intakes.pop(name), True
@@ -100,6 +102,8 @@ class Inboxes:
             self._configure(source)
             if self._lost_at:
                 inbox.losses.note("damage", 0.0, self._lost_at, self._lost_at)
+            elif self._has_lost_session(source):
+                inbox.losses.note("restore", 0.0, wall_s(), wall_s())
         return self._intakes[source], stream
 
     def end_session(self, login: dict[str, str]) -> None:
@@ -158,6 +162,11 @@ class Inboxes:
             evidence = f"a restart would lose the readings that wait, because {fault.what}: {fault.why}"
             yield {"code": "inbox-disk", "evidence": evidence, "remedy": fault.mend}
 
+    def _has_lost_session(self, source: str) -> bool:
+        """A random client id goes with the disk, and so do the readings that the broker keeps for it."""
+        is_recent = wall_s() - self._restored_s < AGE_S_MAX
+        return self._was_empty and is_recent and not self._readers[source].spec.client_id
+
     def _configure(self, name: str) -> None:
         inbox, (spec, residency, windows) = self._intakes[name].inbox, self._readers[name]
         inbox.residency = tuple(residency)
@@ -167,6 +176,7 @@ class Inboxes:
             is_new = stream not in inbox.cursors
             cursor = inbox.join(stream)
             cursor.history_max = max(window - 1, has_last_values)
+            cursor.has_times = bool(spec.mapping.get("time"))
             if (stopped_at := self._stopped.take(stream, name, address)) and is_new:
                 cursor.losses.note("stopped", stopped_at, wall_s(), wall_s())
         for stream in inbox.cursors.keys() - windows.keys():

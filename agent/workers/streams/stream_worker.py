@@ -136,7 +136,7 @@ class StreamWorker:
         for stream, source in wanted.runs:
             windows = {other.name: other.window for other, name in wanted.runs if name == source}
             readers[source] = Readers(specs[stream.name, source], settings.sources[source].residency, windows)
-        self._inboxes.follow(readers)
+        self._inboxes.follow(readers, wanted.restored_s)
         for (stream, source), normal in zip(wanted.runs, wanted.normal_answers, strict=True):
             key, part = (stream.name, source), settings.sources[source]
             self._delivery.adopt(stream.name, stream.sink, part.residency)  # the plan has allowed this label there

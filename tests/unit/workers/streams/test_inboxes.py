@@ -53,6 +53,7 @@ class Plant:
     def __init__(self, folder, broker):
         self.path, self.broker = folder / "inbox.db", broker
         self.events, self.runs, self.inboxes = [], {}, None
+        self.restored_s = 0.0
         self.missing, self.version, self.fails = set(), "1", lambda _: False
 
     async def add(self, stream, _sink, events, _label):
@@ -89,7 +90,9 @@ class Plant:
         self.inboxes = Inboxes(self.path)
         await self.inboxes.load()
         windows = dict.fromkeys(streams, keys.get("window", 1))
-        self.inboxes.follow({source: Readers(part.spec(source), part.residency, windows)} if streams else {})
+        self.inboxes.follow(
+            {source: Readers(part.spec(source), part.residency, windows)} if streams else {}, self.restored_s
+        )
         tasks = [asyncio.create_task(self.inboxes.run())]
         for name in streams:
             stream = Stream("stream", name, source, name, **{"events": "all"} | keys)
@@ -324,6 +327,19 @@ async def test_a_damaged_inbox_is_a_gap(plant):
         assert (await plant.answered(1), "was damaged" in plant.problems()["stream-gap"]) == ([1], True)
 
 
+@pytest.mark.parametrize("client_id", ["", "pumps-at-plant"])
+async def test_the_backlog_of_a_lost_disk_is_a_gap_unless_the_source_has_a_client_id(plant, client_id):
+    async with plant.running(part={"client_id": client_id}):
+        pass
+    await plant.publish(1)
+    plant.path, plant.restored_s = plant.path.with_name("new.db"), wall_s()
+    async with plant.running(part={"client_id": client_id}):
+        await plant.publish(2)
+        await until(lambda: 2 in plant.answers())
+        has_gap = "was restored" in plant.problems().get("stream-gap", "")
+        assert (plant.answers(), has_gap) == (([1, 2], False) if client_id else ([2], True))
+
+
 async def test_readings_go_on_while_the_disk_refuses_and_are_stored_afterwards(plant, monkeypatch):
     def refuse(*_, **__):
         raise StoreFault("the inbox cannot be used", why="the disk is full")
@@ -433,6 +449,17 @@ async def test_a_reading_that_cannot_be_read_is_a_gap(plant, payload, is_gap):
         await plant.publish(2)
         assert await plant.answered(2) == [1, 2]
         assert ("broken JSON, or too large; 1 between" in plant.problems().get("stream-gap", "")) == is_gap
+
+
+async def test_a_restart_still_tells_repeated_readings_from_buffered_ones(plant):
+    before = timed(*["ok"] * 10) + timed("ok", since=20)
+    async with plant.running(part=TIMED):
+        await plant.publish(*before)
+        await plant.answered(11)
+    async with plant.running(part=TIMED):
+        await plant.publish(*before[-6:-1], *timed("hot", since=15), *timed("end", since=21))
+        await until(lambda: "end" in plant.answers())
+        assert (plant.answers()[11:], plant.problems()) == (["hot", "end"], {})
 
 
 @pytest.mark.parametrize(("window", "second", "why"), [(2, 5, "too late"), (1, -5, "older than all")])
