@@ -5,7 +5,7 @@ late, corrected and forgotten labels. Only those of evicted samples are stored.
 """
 
 import math
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
@@ -13,7 +13,7 @@ from typing import Any, Final
 from agent.drivers.database.sample_store import Sample
 from agent.foundation.errors import AtollError
 from agent.learning.labels import Label
-from agent.learning.loss_account import YEAR_DAYS, Day, strike_balance
+from agent.learning.loss_account import WEEK_LABELS_MIN, YEAR_DAYS, Day, strike_balance
 from agent.learning.metrics import METRICS, added, metric_for, totals_of
 from agent.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import LossBudget
@@ -27,10 +27,15 @@ RECENT_DAYS: Final = 30
 """With fewer labels in so many days, the account would not show a loss."""
 BACKLOG_MAX: Final = 20_000
 """Samples that wait for the first model's answer, the newest first. The next count finds the others."""
+MISSED_DAYS_MAX: Final = 2
+"""Recent days whose labels were dropped before the first model answered. Their neighbours stand for so few."""
 _FACT: Final = "account"
 _UNAVAILABLE: Final = "the first model is not loaded, or this site is too busy to ask it"
 _FAILING: Final = "the first model fails on the labelled requests"
 _TOO_FEW: Final = f"fewer than {LABELS_MIN} requests that were chosen at random got a label in {RECENT_DAYS} days"
+_MISSED: Final = (
+    "the data set drops labels before the first model answers; raise samples_max, or send labels more often"
+)
 _READINGS: Final = "failures of devices are too rare for it"
 
 
@@ -52,6 +57,9 @@ class AccountKeeper:
         self._opened_s: float = stored.get("opened_s", 0.0)
         self._switched_s: float = stored.get("switched_s", 0.0)
         self._evicted = {number: Day(served, first) for number, served, first in stored.get("evicted", ())}
+        self._unanswered = Counter[int](dict(stored.get("unanswered", ())))
+        """The evicted samples of each recent day that lacked the first model's answer."""
+        self._has_new_totals = False
         self._backlog: deque[list[Sample]] = deque()
         self._failed: set[str] = set()
         """The samples on which the first model has failed since the worker's start."""
@@ -86,6 +94,8 @@ class AccountKeeper:
         state = (self._collector.revision, now_s // DAY_S)
         if state != self._counted and abs(now_s - self._counted_at) >= self._store.count / SAMPLES_PER_S:
             self._count(budget, now_s)
+            if self._has_new_totals:
+                self._save(now_s)
             self._counted, self._counted_at = state, now_s
 
     async def answer_next(self) -> bool:
@@ -134,6 +144,7 @@ class AccountKeeper:
         metric = metric_for(self._collector.task, budget.metric) or METRICS[self._collector.task][0]
         balance = strike_balance(metric, days, int(self._switched_s // DAY_S), budget.points)
         recent = sum((sample.labelled_at or 0) > now_s - RECENT_DAYS * DAY_S for sample, _ in fair)
+        obstacle = _TOO_FEW if recent < LABELS_MIN else _MISSED * (self._count_missed(days) > MISSED_DAYS_MAX)
         self._report = {
             "model": budget.model,
             "first": budget.first,
@@ -142,8 +153,15 @@ class AccountKeeper:
             "labels": int(sum(day.samples for day in days.values())),
             "budget": budget.points,
             **balance._asdict(),
-            "obstacle": _READINGS if self._collector.normal_class else _TOO_FEW * (recent < LABELS_MIN),
+            "obstacle": _READINGS if self._collector.normal_class else obstacle,
         }
+
+    def _count_missed(self, days: Mapping[int, Day]) -> int:
+        """At a busy site, a part of each day's labels is enough."""
+        return sum(
+            (days[number].samples if number in days else 0) < min(unanswered, WEEK_LABELS_MIN)
+            for number, unanswered in self._unanswered.items()
+        )
 
     def _queue(self, unanswered: Iterable[Sample]) -> None:
         waiting = [sample for sample in unanswered if sample.id not in self._failed]
@@ -175,6 +193,9 @@ class AccountKeeper:
         counted = [(sample, weight) for sample, weight in weighted if weight and self._is_fair(sample)]
         answers = self._store.first_answers([sample.id for sample, _ in counted])
         self._evicted = _merged(self._evicted, self._add_up(counted, answers))
+        unanswered = (sample for sample, _ in counted if self._first_answer(sample, answers) is None)
+        self._unanswered.update(int(sample.at // DAY_S) for sample in unanswered)
+        self._has_new_totals |= bool(counted)
 
     def _forget(self) -> None:
         self._backlog.clear()
@@ -194,10 +215,13 @@ class AccountKeeper:
             room -= sum(map(len, self._evicted[number]))
             if room < 0 or number < oldest:
                 del self._evicted[number]
+        for number in [number for number in self._unanswered if number < now_s // DAY_S - 2 * RECENT_DAYS]:
+            del self._unanswered[number]
         versions = {"first": self._first, "served": self._served}
         times = {"opened_s": self._opened_s, "switched_s": self._switched_s}
         evicted = [(number, *day) for number, day in self._evicted.items()]
-        self._store.set_fact(_FACT, versions | times | {"evicted": evicted})
+        self._store.set_fact(_FACT, versions | times | {"evicted": evicted, "unanswered": [*self._unanswered.items()]})
+        self._has_new_totals = False
 
 
 def _merged(days: Mapping[int, Day], others: Mapping[int, Day]) -> dict[int, Day]:

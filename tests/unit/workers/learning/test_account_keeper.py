@@ -73,12 +73,22 @@ async def test_a_full_data_set_keeps_the_losses_of_evicted_samples_until_all_is_
     rig.collector.terms = replace(rig.collector.terms, samples_max=120)
     rig.collector.tidy(wall_s())
     assert rig.store.count <= 120
-    rig.follow(after_s=600)
+    rig.follow(after_s=1)
     rig.restart(SWITCHED)
     assert (await settle(rig))["loss"] == pytest.approx(account["loss"])
     rig.collector.forget([*rig.store.samples()])
     assert (await settle(rig)).items() >= {"labels": 0, "loss": 0}.items()
     assert rig.store.first_answers() == {}
+
+
+async def test_days_whose_labels_gave_way_unanswered_do_not_count_as_well(rig):
+    rig.follow(SWITCHED)
+    rig.collector.terms = replace(rig.collector.terms, samples_max=120)
+    rig.failure = Busy("no room")
+    await live(rig, 9)
+    rig.failure = None
+    rig.restart(SWITCHED)
+    assert "drops labels before the first model answers" in (await settle(rig))["obstacle"]
 
 
 async def test_another_first_model_opens_another_account(rig):
