@@ -92,7 +92,7 @@ def submit(sites: list[Daemon], year: YearTable) -> str:
     (path := sites[0].folder / "job.toml").write_text(
         f'name = "{SERVED}"\nrecipe = "trees"\ndataset = "{year.name}"\npublish = "{SERVED}"\nseed = 1\n'
         f"sites_min = {len(sites)}\nrounds = {TREES + 2}\nlearning_rate = {RATE}\n"  # two rounds find the bins
-        + table("repeat", labels_new=200, hours_min=0)
+        + table("repeat", labels_new=200, hours_min=24)  # or released labels would start a second cycle at once
         + table("classes", **classes)
         + table("trees", target="label", features=features, depth=DEPTH, bins=BINS, leaf_rows_min=LEAF_ROWS)
         + (table("trees.class_weights", **year.class_weights) if year.class_weights else "")
