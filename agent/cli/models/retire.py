@@ -67,6 +67,11 @@ def refuse_if_deployed(client: AdminClient, name: str, number: str) -> None:
     body = find_body(client, Deployment, "deployment", name)
     if body is not None and body.is_active:
         previous = body.rollout.previous if body.rollout is not None else ""
+        if body.rollout and body.rollout.better_on and number == previous:
+            raise UsageError(
+                f"{name}:{number} is deployed as the version with which a new site starts",
+                mend="remove better_on from the deployment, which gives all sites the newest version, and add it again",
+            )
         if number in (body.version, previous):
             raise UsageError(
                 f"{name}:{number} is deployed"

@@ -13,6 +13,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.site.site_events_and_effects import Compared, LookedBack
 from agent.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion, Rollout
+from agent.wire.gateway_control_messages import model_key
 from agent.wire.internal.learning_messages import Candidate, CaseCounts, LossBudget, Watched
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin
@@ -152,6 +153,7 @@ def _candidate(core: Core, terms: Rollout, version: ModelVersion, served: ModelV
     holder = f"{version.name}:{version.version} {served.version} {rollout.hex()} {terms.metric}".rstrip()
     is_ready = core.site.site_models.can_answer(version.name, version.version)
     dataset = core.settings.datasets.get(terms.better_on)
+    served_state = core.site.site_models.items.get(model_key(served.name, served.version))
     return Candidate(
         version.name,
         version.version,
@@ -161,6 +163,7 @@ def _candidate(core: Core, terms: Rollout, version: ModelVersion, served: ModelV
         terms.metric,
         is_from_job=version.source.startswith("job "),
         required_cases=str(dataset.required_cases) if dataset and dataset.required_cases != NO_PATH else "",
+        is_served_refused=served_state is not None and served_state.stage == "refused",
     )
 
 

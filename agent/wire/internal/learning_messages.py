@@ -150,6 +150,8 @@ class Candidate:
     """The file that the data set's setting names."""
     elsewhere: tuple[CaseCounts, ...] = ()
     """Of each other site that compares the same two versions."""
+    is_served_refused: bool = False
+    """The served version has failed to load, so nothing can be compared."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,6 +64,7 @@ DISPUTES_SHOWN: Final = 200
 ACCEPTED_BY_PERSON: Final = Decision(Comparison.BETTER, "a person has accepted it")
 DECLINED_BY_PERSON: Final = Decision(Comparison.NOT_BETTER, "a person has declined it")
 _BUSY: Final = "this site is too busy to run both versions, or does not serve them itself"
+_REFUSED: Final = "the served version does not load, so nothing is compared; to switch anyway: atoll learning accept"
 _Row: TypeAlias = tuple[str, str, int]
 """A request's id and digest, and a row's number."""
 
@@ -220,7 +221,8 @@ class Shadow:
         self._note_scored(now_s, is_closing=verdict is Comparison.BETTER and self._knows_contract and not lasting_doubt)
         locked = f"the restored samples wait for `atoll dataset release {collector.name}`" * collector.awaits_release
         self._partial = _describe_partial(sum(map(len, labelled)), len(self._labelled))
-        obstacle = locked or self._obstacle or collector.bias() or self._partial or doubt
+        refused = _REFUSED * (self.candidate.is_served_refused and not is_previous)
+        obstacle = refused or locked or self._obstacle or collector.bias() or self._partial or doubt
         self.report = self.report | {"unlabelled": len(unlabelled), "obstacle": obstacle}
         has_gaps = collector.normal_class and len(labelled) > UNSCORED_SHARE_MAX * len(self._labelled)
         has_stood = now_s >= self._decided_s + STANDING_S and not has_gaps
@@ -242,6 +244,8 @@ class Shadow:
 
     def veto(self) -> str:
         """Say why a person cannot accept the candidate now; empty if that is possible."""
+        if self.candidate.is_ready and self.candidate.is_served_refused:  # the site would otherwise answer nobody
+            return self._checks.fault()
         if not (self.candidate.is_ready and self._knows_contract):
             return "it has not answered a request of this site yet"
         return self._partial or self._checks.veto(self.candidate)

@@ -102,3 +102,13 @@ def test_a_first_version_that_fails_stays_the_measure_of_the_account(sites, is_c
     assert sites.serving() == "211"
     if is_crash:
         assert model_key("m", "1") not in sites.nodes[0].site.site_models.items
+
+
+def test_a_site_whose_own_version_does_not_load_takes_an_accepted_candidate(sites):
+    assert not sites.follow().candidate.is_served_refused
+    sites.world.feed(sites.nodes[0], ModelFailed(model_key("m", "1"), "a file is gone"))
+    candidate = sites.follow().candidate
+    assert candidate.is_served_refused
+    sites.follow((candidate, BETTER))
+    sites.world.run(60)
+    assert sites.follow().serving == "m:2"

@@ -234,6 +234,15 @@ async def test_a_candidate_that_has_not_lost_on_the_labels_leaves_its_evidence(r
     assert (await room.compare())["wins"] == 7
 
 
+def test_a_person_can_replace_a_served_version_that_does_not_load(room):
+    room.offer("both")
+    with pytest.raises(UsageError, match="cannot be accepted now"):
+        room.monitor.decide("both", is_accepted=True, is_trial=False)
+    assert "the served version does not load" in room.offer("both", is_served_refused=True)["obstacle"]
+    room.monitor.decide("both", is_accepted=True, is_trial=False)
+    assert room.follow()["verdict"] == Comparison.BETTER
+
+
 async def test_the_rest_of_a_failure_that_the_candidate_was_trained_on_does_not_count(room):
     await room.log("ice")
     room.offer("both")
