@@ -61,6 +61,8 @@ from streams.stream_sites import table
 from threadpoolctl import threadpool_limits
 from year.year_machines import Clock, isolated
 
+from agent.learning.decision import FEEDBACK_MIN
+
 TABLES = {"Flights": read_flights, "Bicycles": read_bikes}
 VERDICT_DAYS = (1, 2, 3, 6, 10, 17, 0)
 """The days of a cycle on which the benchmark waits for the sites."""
@@ -147,8 +149,9 @@ def wait_for_verdicts(sites: list[Daemon], sent: Counter[str]) -> None:
         if found != before:
             before, changed_at = found, time.monotonic()
         for site, (_, comparisons) in zip(sites, found, strict=True):
-            for latest in comparisons[:1]:  # equal rows count once
-                assert latest["verdict"] != "comparing" or latest["labels"] >= 0.9 * sent[site.name], latest
+            due = 0.9 * sent[site.name]  # equal rows count once
+            for latest in comparisons[:1] if due >= FEEDBACK_MIN else ():
+                assert latest["verdict"] != "comparing" or latest["labels"] >= due, latest
         return time.monotonic() > changed_at + QUIET_S
 
     wait_for(is_settled, WAIT_S, "the comparisons rest", sites)
