@@ -23,8 +23,8 @@ Cause = Literal[
     "unreadable",
     "restore",
 ]
-EXPECTED: Final[tuple[Cause, ...]] = ("qos", "stopped")
-"""These are only advice. They would make a stream fail after each restart, or after a stop that was meant."""
+EXPECTED: Final[tuple[Cause, ...]] = ("qos", "stopped", "restore")
+"""These are only advice. They would make a stream fail after each restart or restore, or after a stop that was meant."""
 _TEXTS: Final[dict[Cause, tuple[str, str]]] = {
     "session": (
         "the broker had no session for the source when it connected again",
