@@ -24,7 +24,7 @@ Cause = Literal[
     "restore",
 ]
 EXPECTED: Final[tuple[Cause, ...]] = ("qos", "stopped", "restore")
-"""These are only advice. They would make a stream fail after each restart or restore, or after a stop that was meant."""
+"""These are only advice. They would make a stream fail after each restart, restore, or stop that was meant."""
 _TEXTS: Final[dict[Cause, tuple[str, str]]] = {
     "session": (
         "the broker had no session for the source when it connected again",
