@@ -230,6 +230,13 @@ _TRAINING = (
         "washington: gain on *",
         is_more_better=True,
     ),
+    Headline(
+        "The same on flights from three airports: share of the gain of pooled retraining",
+        "learning_year",
+        "Flights",
+        "share of the pooled gain",
+        is_more_better=True,
+    ),
 )
 
 _FLEET = (
