@@ -13,6 +13,7 @@ YEAR_DAYS: Final = 365
 GAP_DAYS_MAX: Final = 7
 """A day with labels stands for the days up to the next one, but not for a whole season in which a site was closed."""
 NEAR_DAYS: Final = 3
+"""A day and so many on each side of it are its week."""
 WEEK_LABELS_MIN: Final = 25
 """A week with fewer labels weighs less than its days, because chance decides its metric."""
 CREDIT_BUDGETS_MAX: Final = 2
@@ -36,7 +37,7 @@ class Day(NamedTuple):
 
     @property
     def weight(self) -> float:
-        """A picture may have any number of labels."""
+        """The sum of its samples' weights. A picture counts once, however many boxes it has."""
         return self.first.get("pictures") or self.first.get("labels", 0.0)
 
 

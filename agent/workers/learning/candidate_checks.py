@@ -68,5 +68,7 @@ class CandidateChecks:
         return {"lost_alarms": lost, **required, "is_checking": self.is_due(candidate)}
 
     def _are_alarms_due(self, candidate: Candidate) -> bool:
-        """A site that returns to its previous version has known that version's alarms before."""
-        return bool(self._collector.normal_class) and not candidate.is_previous and self._alarms.is_due
+        """The alarms of a previous version are known, and a served version that does not load cannot be asked."""
+        if candidate.is_previous or candidate.is_served_refused:
+            return False
+        return bool(self._collector.normal_class) and self._alarms.is_due

@@ -167,7 +167,7 @@ class Shadow:
         if not (self.is_running and self.candidate.is_ready):
             return False
         try:
-            if self._backlog:
+            if self._backlog and not self.candidate.is_served_refused:
                 await self._compare_stored(self._backlog.popleft())
             elif await self._checks.run_next(self.candidate):
                 self._obstacle = "" if self._obstacle == _BUSY else self._obstacle
@@ -245,7 +245,7 @@ class Shadow:
     def veto(self) -> str:
         """Say why a person cannot accept the candidate now; empty if that is possible."""
         if self.candidate.is_ready and self.candidate.is_served_refused:  # the site would otherwise answer nobody
-            return self._checks.fault()
+            return self._checks.veto(self.candidate)
         if not (self.candidate.is_ready and self._knows_contract):
             return "it has not answered a request of this site yet"
         return self._partial or self._checks.veto(self.candidate)

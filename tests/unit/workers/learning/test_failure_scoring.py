@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from agent.drivers.system.clock import wall_s
-from agent.foundation.errors import UsageError
+from agent.foundation.errors import Busy, UsageError
 from agent.learning.sampling import DAY_S
 from agent.streams.answers import Result
 from agent.wire.internal.learning_messages import Candidate, CollectionTerms, TappedRequest, Watched
@@ -241,6 +241,24 @@ def test_a_person_can_replace_a_served_version_that_does_not_load(room):
     assert "the served version does not load" in room.offer("both", is_served_refused=True)["obstacle"]
     room.monitor.decide("both", is_accepted=True, is_trial=False)
     assert room.follow()["verdict"] == Comparison.BETTER
+
+
+@pytest.mark.parametrize(("label", "verdict"), [("ok", Comparison.RUNNING), ("failing", Comparison.NOT_BETTER)])
+async def test_the_required_cases_hold_although_the_served_version_does_not_load(
+    room, tmp_path, monkeypatch, label, verdict
+):
+    def refuse(_):
+        raise Busy("it is not loaded")
+
+    await room.log("ice", rest=30)
+    monkeypatch.setitem(VERSIONS, "supplier", refuse)
+    (file := tmp_path / "cases.csv").write_text(f"air,coil,amps,label\n0,0,0,{label}\n")
+    room.offer("both", is_served_refused=True, required_cases=str(file))
+    with pytest.raises(UsageError, match="cannot be accepted now"):
+        room.monitor.decide("both", is_accepted=True, is_trial=True)
+    assert (await room.compare())["verdict"] == verdict
+    if label == "ok":
+        assert room.monitor.decide("both", is_accepted=True, is_trial=False)["version"] == "both"
 
 
 async def test_the_rest_of_a_failure_that_the_candidate_was_trained_on_does_not_count(room):
