@@ -4,7 +4,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import xgboost
-from daemon_cluster import that_met
+from daemon_cluster import that_met, wait_for
 from learning.test_failures_process import HOURS, Stores
 from streams.stream_sites import apply_stream, table, wait_for_row
 
@@ -66,5 +66,6 @@ def test_a_retrained_version_keeps_the_alarm_of_the_first_and_is_accepted_by_its
             assert "person" not in row["comparisons"][0]["reason"]
             assert row["labelled"] == 3 * HOURS
             client = Client(site.config, quiet=True)
+            wait_for(lambda: client.ask(candidate, {"air": 0, "coil": 0}), 30, "the gateway has switched too", [site])
             answers = [client.ask(candidate, {"air": air, "coil": coil}) for air, coil in READINGS]
             assert [answer["class"] for answer in answers] == ["ok", "failing", "failing"]
