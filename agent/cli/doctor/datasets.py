@@ -6,7 +6,7 @@ from itertools import islice
 
 from agent.cli.doctor.findings import Finding, fine, not_measured, problem
 from agent.cli.shared.output import abridged
-from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.datasets import NO_PATH, DatasetPart
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
@@ -27,6 +27,16 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
         UsageError: its residency label names a country in a way that matches no site.
     """
     check_labels(bound.residency)
+    cases = bound.required_cases
+    if cases != NO_PATH and not (os.access(cases, os.R_OK) and cases.is_file()):
+        return problem(
+            f"{cases} is not a file that this user may read, so no candidate can be accepted",
+            f"set required_cases in [datasets.{name}] to the CSV file with the cases, or remove it",
+        )
+    return _check_path(name, bound)
+
+
+def _check_path(name: str, bound: DatasetPart) -> Finding:
     path = bound.path
     if bound.collect and path.parts[-2:] == (name, LABELLED):
         advice = "set `code` or `trees`, or no job can train on it" * (bound.code == "none" and not bound.trees)

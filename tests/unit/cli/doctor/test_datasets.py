@@ -41,3 +41,12 @@ def test_what_no_job_could_read_is_a_problem(look) -> None:
 @pytest.mark.usefixtures("forks")
 def test_a_table_for_statistics_only_is_read(look) -> None:
     assert "3 rows with age" in look("age\n34\n35\n36\n", statistics=("*",)).evidence
+
+
+def test_required_cases_that_are_not_there_are_a_problem_before_any_candidate_comes(look, tmp_path) -> None:
+    found = look("age\n34\n35\n36\n", code="approved", required_cases=tmp_path / "cases.csv")
+    assert (found.ok, "cases.csv is not a file" in found.evidence, "required_cases" in found.mend) == (
+        False,
+        True,
+        True,
+    )
