@@ -115,7 +115,8 @@ class DatasetPart:
 
     delete_waiting: bool = setting(False, FILE_ONLY)
     """Confirms that a lowered or removed `feedback_days` and a lowered `disk_mib` delete requests that already wait.
-    Without it, those keep the limits under which they came."""
+    Without it, those keep the limits under which they came. It also confirms that a lowered `samples_max` or `disk_mib`
+    deletes labelled samples at once, instead of after seven days."""
 
     silence: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
     """The label of a request that has had no feedback after `feedback_days`: a class, a number such as `"0"`, or `"[]"`

@@ -5,6 +5,7 @@ import math
 import os
 import re
 import shutil
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
@@ -32,7 +33,14 @@ from agent.streams.windows import DeviceTable
 from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, stays_within
-from agent.workers.learning.former_limits import FORMER_LIMITS, FormerLimits
+from agent.workers.learning.former_limits import (
+    FORMER_LIMITS,
+    FORMER_SIZE,
+    FORMER_SIZE_DAYS,
+    GROWTH_MAX,
+    FormerLimits,
+    FormerSize,
+)
 from agent.workers.learning.labelled_data import write_labelled
 from agent.workers.learning.observations import Input, Observation
 from agent.workers.learning.pictures import Picture
@@ -89,8 +97,12 @@ class Collector:
         self._waiting_steps: DeviceTable[float] = DeviceTable()
         self.former_limits = [FormerLimits(*limits) for limits in self.store.fact(FORMER_LIMITS) or ()]
         """Oldest first."""
+        self._former_size = FormerSize(*size) if (size := self.store.fact(FORMER_SIZE)) else None
         if stored := self.store.fact(TERMS):
             self._keep_limits(stored.get("feedback_days", 0.0), stored["disk_mib"])
+            self._keep_size(stored["samples_max"], stored["disk_mib"])
+        elif self.store.count > terms.samples_max or self.store.bytes > terms.disk_mib << 20:
+            self._keep_size(sys.maxsize, sys.maxsize)  # 0.4 has not stored its limits
         self.thinned_until: float = self.store.fact("thinned_until") or 0.0
         """Up to this time, usual readings have given way and failures have stayed, so they are no fair sample."""
         self._complete_until: float = self.store.fact("complete_until") or 0.0
@@ -144,6 +156,12 @@ class Collector:
         return self._waiting
 
     @property
+    def size_limits(self) -> tuple[int, int]:
+        """The ``samples_max`` and ``disk_mib`` that apply now."""
+        former = self._former_size or self.terms
+        return max(self.terms.samples_max, former.samples_max), max(self.terms.disk_mib, former.disk_mib)
+
+    @property
     def revision(self) -> object:
         """Changes whenever ``counted`` may yield something else."""
         verdicts = (*self._counts.verdicts().items(), *self._counts.unconfirmed().items())
@@ -158,6 +176,7 @@ class Collector:
         before = self.terms.residency, self.terms.person, self.terms.train_on_samples, self._sources, self._groups
         former, self.terms = self.terms, terms
         self._keep_limits(former.feedback_days, former.disk_mib)
+        self._keep_size(former.samples_max, former.disk_mib)
         if before != (terms.residency, terms.person, terms.train_on_samples, sources, groups):
             self._sources, self._groups = sources, groups
             self.store.follow_sources(sources)
@@ -167,6 +186,41 @@ class Collector:
         limits = FormerLimits(wall_s(), feedback_days, disk_mib)
         if limits.exceed(self.terms.feedback_days, self.terms.disk_mib):
             self.former_limits.append(limits)
+
+    def _keep_size(self, samples_max: int, disk_mib: int) -> None:
+        is_lowered = samples_max > self.terms.samples_max or disk_mib > self.terms.disk_mib
+        if not (is_lowered and self._is_oversized() and self.store.counts()["labelled"]):
+            return
+        used_mib = math.ceil((self.store.bytes + (self.waiting.bytes if self.waiting else 0)) / (1 << 20))
+        samples_max, disk_mib = min(samples_max, GROWTH_MAX * self.store.count), min(disk_mib, GROWTH_MAX * used_mib)
+        if kept := self._former_size:
+            samples_max, disk_mib = max(samples_max, kept.samples_max), max(disk_mib, kept.disk_mib)
+        self._former_size = FormerSize(wall_s() + FORMER_SIZE_DAYS * DAY_S, samples_max, disk_mib)
+        self.store.set_fact(FORMER_SIZE, [*self._former_size])
+
+    def _end_former_size(self, unix_s: float) -> None:
+        """Apply the lower limits once their time has come, or the operator has confirmed or undone them."""
+        self.problems.pop(FORMER_SIZE, None)
+        if self._former_size is None:
+            return
+        if self.terms.delete_waiting or unix_s >= self._former_size.until or not self._is_oversized():
+            self._former_size, self._expire_at = None, 0.0
+            self.store.set_fact(FORMER_SIZE, None)
+            return
+        days = math.ceil((self._former_size.until - unix_s) / DAY_S)
+        self.problems[FORMER_SIZE] = (
+            f"data set {self.name} exceeds its lowered `samples_max` or `disk_mib`, and may lose labelled samples"
+            f" in {days} {'day' if days == 1 else 'days'}; undo the change, or delete them now with"
+            " `delete_waiting = true`"
+        )
+
+    def _is_oversized(self) -> bool:
+        return self.store.count > self.terms.samples_max or self.store.bytes > self._room(self.terms.disk_mib)
+
+    def _room(self, disk_mib: int) -> int:
+        """Return the bytes that the waiting requests leave to the samples."""
+        room = disk_mib << 20
+        return room - min(room // 2, self.waiting.bytes if self.waiting else 0)
 
     def note_terms(self, era: str) -> None:
         """Store what a backup needs to know, and what applies once the data set has left the settings."""
@@ -439,6 +493,7 @@ class Collector:
         if terms != self._tidied_terms:
             self.refusals.clear()
             self._unlisted_at = -math.inf
+        self._end_former_size(unix_s)
         if now >= self._expire_at or terms != self._tidied_terms:
             self._expire_at, self._tidied_terms = now + EXPIRE_EVERY_S, terms
             self._counts.expire(unix_s - DAY_S * terms.labelled_days)
@@ -521,10 +576,9 @@ class Collector:
 
     def _evict(self) -> set[str]:
         """Delete samples until the rest is within the limits, and return their ids."""
-        room = self.terms.disk_mib << 20
-        room -= min(room // 2, self.waiting.bytes if self.waiting else 0)
+        samples_max, disk_mib = self.size_limits
         usual = self._silent_class() if self._sources else ""  # the search for failures reads all samples
-        gone = self.store.surplus(self.store.least_valuable(usual), self.terms.samples_max, room)
+        gone = self.store.surplus(self.store.least_valuable(usual), samples_max, self._room(disk_mib))
         if times := [sample.at for sample in gone if sample.keys.device and sample.is_settled]:
             self.thinned_until = max(self.thinned_until, *times)
             self.store.set_fact("thinned_until", self.thinned_until)

@@ -45,11 +45,11 @@ class Reserve:
             self._store.release("surplus")
 
     def _beyond(self, share: float) -> list[str]:
-        terms = self._collector.terms
+        samples_max, disk_mib = self._collector.size_limits
         held = self._store.held(RESERVE)
         total = 0
         for count, size in enumerate(held.values()):
             total += size
-            if count >= share * terms.samples_max or total > share * (terms.disk_mib << 20):
+            if count >= share * samples_max or total > share * (disk_mib << 20):
                 return [*held][count:]
         return []

@@ -113,6 +113,37 @@ async def test_with_silence_a_shorter_wait_applies_at_once_only_if_all_fit_as_sa
     assert (len(site.labels()), site.collector.waiting.count) == (settled, 4 - settled)
 
 
+async def labelled_site(folder):
+    site = Site(folder)
+    await site.ask("a", *range(1200))
+    await site.report("a", *["no"] * 1200)
+    return site
+
+
+@pytest.mark.parametrize("lowered", [{"samples_max": 10}, {"disk_mib": 1}])
+async def test_a_lowered_size_deletes_labelled_samples_only_after_a_week(tmp_path, lowered):
+    site = await labelled_site(tmp_path)
+    site.collector.note_terms("")
+    site.collector.configure(replace(site.collector.terms, **lowered), (), ())
+    site.collector.note_terms("")
+    site = Site(tmp_path, **lowered)
+    site.collector.tidy(wall_s() + 6.5 * DAY_S)
+    assert (site.store.count, "in 1 day;" in site.collector.problems["former size"]) == (1200, True)
+    site.collector.tidy(wall_s() + 7 * DAY_S)
+    assert (site.store.count < 1200, site.collector.problems) == (True, {})
+
+
+@pytest.mark.parametrize(("then", "count"), [({"samples_max": 10, "delete_waiting": True}, 10), ({}, 1200)])
+async def test_a_size_that_was_lowered_during_the_upgrade_can_be_confirmed_or_undone(tmp_path, then, count):
+    await labelled_site(tmp_path)  # like 0.4, it has not stored its limits
+    site = Site(tmp_path, samples_max=10)
+    site.collector.tidy(wall_s())
+    assert (site.store.count, site.collector.size_limits[0]) == (1200, 2400)
+    site.collector.configure(CollectionTerms("d", "m", **then), (), ())
+    site.collector.tidy(wall_s())
+    assert (site.store.count, site.collector.problems) == (count, {})
+
+
 async def test_a_check_finds_a_request_of_its_own_application_and_labels_nothing(tmp_path):
     site = Site(tmp_path, feedback_days=7)
     await site.ask("a", 1)
