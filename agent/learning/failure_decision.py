@@ -85,7 +85,8 @@ def compare_on_failures(
         all_cases = cases + _name_cases(elsewhere, normal, *alarms)
         pooled = _accept_by_more(metric, all_cases, classes, add_counts([counts, elsewhere]))
         if pooled and decision.verdict is Comparison.RUNNING:
-            trails = counts.only_candidate_found < counts.only_served_found or counts.gain_by_readings < 0
+            lead = counts.only_candidate_found - counts.only_served_found
+            trails = min(lead, counts.fresh_lead_in_failures, counts.gain_by_readings) < 0
             decision = Decision(Comparison.RUNNING, TRAILS_HERE) if trails else pooled
     if decision.verdict is Comparison.BETTER and _is_stuck([*inherited, *fresh], normal):
         decision = Decision(Comparison.RUNNING, STUCK)

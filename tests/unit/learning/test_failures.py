@@ -139,3 +139,9 @@ def test_a_candidate_that_is_stuck_in_a_false_alarm_at_one_device_is_left_to_a_p
     assert decided(cases(won=30) + stuck)[:2] == (Comparison.RUNNING, failure_decision.STUCK)
     assert decided(cases(won=30) + series(quiet, alarm, alarm, device="fan"))[0] is Comparison.BETTER
     assert score(stuck, "ok", 1).describe().endswith("it stayed in a false alarm for 2 days")
+
+
+def test_earlier_wins_and_other_sites_do_not_outweigh_new_failures_that_the_candidate_misses_here():
+    elsewhere = add_counts([compare_on_failures("f1", "ok", CLASSES, cases(won=8)).counts] * 4)
+    decision = decided(cases(lost=2, first=10_000), cases(won=5), elsewhere)
+    assert decision[:2] == (Comparison.RUNNING, failure_decision.TRAILS_HERE)
