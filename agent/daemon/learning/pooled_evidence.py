@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import fields, replace
 from typing import Any, Final
 
+from agent.catalog.rollout import RolloutPeer
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.core.feature_interface import Core
@@ -70,7 +71,10 @@ class PooledEvidence:
         async def ask(name: str) -> LearningReport:
             return await core.questions.ask(name, LEARNING, LEARNING.arguments())
 
-        found = await ask_fleet(sort_for_sample(living_names(core.site)), ask, wait_s=WAIT_S, sites_max=SITES_MAX)
+        rollouts, models = core.site.site_blobs.rollouts, {own["model"] for own in running.values()}
+        deployments = [deployment for deployment in rollouts.running() if deployment.model in models]
+        peers = [peer for deployment in deployments for peer in rollouts.peers(deployment).values()]
+        found = await ask_fleet(order_sites(living_names(core.site), peers), ask, wait_s=WAIT_S, sites_max=SITES_MAX)
         self._by_holder.clear()
         self._by_holder |= {
             own["holder"]: pick_counts(
@@ -78,6 +82,16 @@ class PooledEvidence:
             )
             for name, own in running.items()
         }
+
+
+def order_sites(names: Iterable[str], peers: Iterable[RolloutPeer]) -> list[str]:
+    """Put first the sites that compare, whatever their verdict, because they may be few in a large fleet."""
+    comparing = {
+        peer.name
+        for peer in peers
+        if peer.trial and (peer.trial.is_withheld or peer.trial.comparison not in (Comparison.NONE, Comparison.UNABLE))
+    }
+    return sorted(sort_for_sample(names), key=lambda name: name not in comparing)
 
 
 def pick_counts(

@@ -4,8 +4,10 @@ from dataclasses import asdict
 
 import pytest
 
-from agent.daemon.learning.pooled_evidence import pick_counts
+from agent.catalog.rollout import RolloutPeer
+from agent.daemon.learning.pooled_evidence import SITES_MAX, order_sites, pick_counts
 from agent.wire.internal.learning_messages import CaseCounts
+from agent.wire.membership_records import Comparison, RolloutProgress, Stage
 from agent.wire.origin import Origin
 
 OWN = {"model": "m", "version": "2", "served": "1", "metric": "f1"}
@@ -33,3 +35,13 @@ def test_counts_are_used_only_by_a_site_whose_own_figures_stay_within_their_resi
 @pytest.mark.parametrize("quiet", [-1, 10**30, 1.5, "many", None])
 def test_counts_that_are_withheld_or_impossible_are_left_out(quiet):
     assert picked(failures=None) == picked(failures={"counts": asdict(COUNTS) | {"quiet": quiet}}) == ()
+
+
+def test_the_few_sites_that_compare_in_a_large_fleet_are_asked_whatever_their_verdict():
+    verdicts = [Comparison.RUNNING, Comparison.BETTER, Comparison.NOT_BETTER] * 7 + [Comparison.UNABLE] * 479
+    peers = [
+        RolloutPeer(bytes(16), f"site-{number}", "alive", RolloutProgress(bytes(8), Stage.UNABLE, comparison=verdict))
+        for number, verdict in enumerate(verdicts)
+    ]
+    asked = order_sites([peer.name for peer in peers], peers)[:SITES_MAX]
+    assert {peer.name for peer in peers[:21]} <= {*asked}
