@@ -20,7 +20,7 @@ class AdminReviews:
         self._core, self._supervisor, self._access = core, supervisor, access
 
     def routes(self) -> list[web.RouteDef]:
-        """The post takes ``version`` and ``is_accepted``."""
+        """The post takes ``version``, ``is_accepted`` and optionally ``served``."""
         return [
             PageRoute("admin", web.get("/1/samples/{name}/review", self._show), logins=()),
             PageRoute("admin", web.post("/1/samples/{name}/review", self._decide), logins=()),
@@ -35,7 +35,7 @@ class AdminReviews:
         return answer(review)
 
     async def _decide(self, request: web.Request) -> web.Response:
-        name, body = request.match_info["name"], await read_object(request, ("version", "is_accepted"))
+        name, body = request.match_info["name"], await read_object(request, ("version", "served", "is_accepted"))
         require_collecting(self._core.settings, name)
         path = REVIEW_PATH.format(name=name)
         # A trial comes first, so that a verdict which is refused leaves no entry.

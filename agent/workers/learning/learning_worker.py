@@ -122,7 +122,6 @@ class LearningWorker:
                 datasets[name] = {
                     **terms,
                     **one.store.counts(),
-                    "origins": sorted(one.origins()),
                     "dropped": one.dropped,
                     "bias": one.bias(),
                     "problems": [*one.problems.values()],

@@ -18,12 +18,14 @@ from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Observation
 from agent.workers.learning.quality_watch import QualityWatch
 from agent.workers.learning.reserve import Reserve
+from agent.workers.learning.result_origins import ResultOrigins
 from agent.workers.learning.shadow import DECLINED_BY_PERSON, WITHHELD_S_MAX, Shadow
 
 RESULTS_MAX: Final = 10
 """Earlier comparisons that are shown."""
 SAVE_EVERY_S: Final = 600
 """A restart loses this much of the current hour's answers, which only makes its mean less exact."""
+_MISSED_SWITCH: Final = "the next candidate came before the site had switched, so that one is compared instead"
 
 
 class Monitor:
@@ -35,6 +37,7 @@ class Monitor:
         self.quality = QualityWatch(collector)
         self._account = AccountKeeper(collector, models, self.quality.is_fair)
         self._results: list[dict[str, Any]] = self._store.fact("comparisons") or []
+        self._origins = ResultOrigins(collector)
         self._shadows: dict[str, Shadow] = {}
         self._reserve = Reserve(collector)
         self._watched: Watched | None = None
@@ -83,9 +86,10 @@ class Monitor:
         return await self._account.answer_next() or has_compared
 
     def status(self) -> dict[str, Any]:
-        """Return the comparisons, the newest first, and the state of the drift test."""
+        """Return the comparisons, the newest first, the state of the drift test, and what all figures derive from."""
         drift = self.drift
         return {
+            "origins": sorted(self._origins.with_present()),
             "comparisons": sorted(self._results, key=lambda result: result.get("is_previous", False)),
             "drift": {"level": drift.level, "since_s": int(drift.since_s), "hours_lacking": drift.windows_lacking},
             "quality": self.quality.status(),
@@ -100,8 +104,11 @@ class Monitor:
             found |= shadow.review()
         return found
 
-    def decide(self, version: str, *, is_accepted: bool, is_trial: bool) -> dict[str, str]:
-        """Store a person's verdict, and return the two versions; raises ``UsageError`` if it cannot be taken."""
+    def decide(self, version: str, served: str = "", *, is_accepted: bool, is_trial: bool) -> dict[str, str]:
+        """Store a person's verdict, and return the two versions; raises ``UsageError`` if it cannot be taken.
+
+        ``served``: the version that the person has seen beside it, if that is known.
+        """
         look = f"see atoll learning review {self.collector.name}"
         if (shadow := self._running()) is None:
             mend = "see atoll learning status; to compare a declined version anew: atoll rollout resume MODEL --again"
@@ -109,6 +116,8 @@ class Monitor:
         candidate = shadow.candidate
         if version not in (candidate.version, f"{candidate.model}:{candidate.version}"):
             raise UsageError(f"the candidate is version {candidate.version}, and not {version!r:.80}", mend=look)
+        if served not in ("", candidate.served):
+            raise UsageError(f"the site now serves version {candidate.served}, and not {served!r:.80}", mend=look)
         if is_accepted and (why := shadow.veto()):
             raise UsageError(f"version {candidate.version} cannot be accepted now", why=why, mend=look)
         if not is_trial:
@@ -129,6 +138,7 @@ class Monitor:
 
     def _keep_reports(self) -> None:
         others = [result for result in self._results if result["holder"] not in self._shadows]
+        self._origins.note(self._shadows.keys(), [result["holder"] for result in others])
         self._keep_results([shadow.report for shadow in self._shadows.values()] + others)
 
     def _free_scored_labels(self, watched: Watched, now_s: float) -> None:
@@ -147,11 +157,20 @@ class Monitor:
 
         A candidate whose time has run out, or that has failed a check, leaves its evidence too.
         """
-        last = next((result for result in self._results if not result.get("is_previous")), None)
+        last = self._last_result()
         is_same = last and (last["model"], last["served"]) == (candidate.model, candidate.served)
         if not (last and is_same) or last["reason"] == DECLINED_BY_PERSON.reason or last["losses"] > last["wins"]:
             self._store.clear_scores()
             self._store.set_fact(SCORED_CASES, None)
+
+    def _note_missed_switch(self, successor: Candidate) -> None:
+        last = self._last_result()
+        if last and last["verdict"] == Comparison.BETTER and last["served"] == successor.served:
+            missed = last | {"reason": "; ".join(filter(None, (last["reason"], _MISSED_SWITCH)))}
+            self._keep_results([missed if result is last else result for result in self._results])
+
+    def _last_result(self) -> dict[str, Any] | None:
+        return next((result for result in self._results if not result.get("is_previous")), None)
 
     def _drop_requests(self) -> None:
         self._store.set_fact(SCORED_CASES, None)
@@ -169,6 +188,8 @@ class Monitor:
         if watched.candidate and watched.candidate.holder not in earlier:
             self._reserve.make_room()
             self._pass_on_scores(watched.candidate)
+            if self._watched and self._watched.is_switching:
+                self._note_missed_switch(watched.candidate)
         self._shadows = {
             holder: self._shadows.get(holder) or Shadow(version, self.collector, self._models, earlier.get(holder, {}))
             for holder, version in wanted.items()

@@ -24,12 +24,13 @@ class ReviewRoutes:
         return answer(self._monitor(request).review())
 
     async def _decide(self, request: web.Request) -> web.Response:
-        body = await read_object(request, ("version", "is_accepted", "is_trial"))
+        body = await read_object(request, ("version", "served", "is_accepted", "is_trial"))
         version, is_accepted = body.get("version"), body.get("is_accepted")
         if not isinstance(version, str) or not isinstance(is_accepted, bool):
             raise UsageError("expected the candidate's version, and is_accepted as true or false")
         monitor = self._monitor(request)
-        return answer(monitor.decide(version, is_accepted=is_accepted, is_trial=bool(body.get("is_trial"))))
+        served, is_trial = str(body.get("served") or ""), bool(body.get("is_trial"))
+        return answer(monitor.decide(version, served, is_accepted=is_accepted, is_trial=is_trial))
 
     def _monitor(self, request: web.Request) -> Monitor:
         monitor = self._monitors.get(request.match_info["name"])

@@ -34,7 +34,7 @@ export function reviewPanel(site, dataset, onDecided) {
   });
   let shown = null;
 
-  // The dialog keeps the version that was shown when it opened, so the site refuses it if a newer one has come since.
+  // The dialog keeps the versions that were shown when it opened, so the site refuses the verdict if either has changed.
   function action(isAccepted) {
     const { model, version, served } = shown.comparison;
     const losses = shown.lost_alarms.map((alarm) => ` It raises no alarm when ${alarm.symptom}.`).join("");
@@ -45,7 +45,7 @@ export function reviewPanel(site, dataset, onDecided) {
         : `This site keeps version ${served} until a later candidate is better.`,
       answer: isAccepted ? "Accept" : "Decline",
       async run() {
-        await site.post(path, { version, is_accepted: isAccepted });
+        await site.post(path, { version, served, is_accepted: isAccepted });
         onDecided();
         return "Your verdict is in the audit log.";
       },

@@ -11,8 +11,9 @@ from agent.learning.sampling import DAY_S
 from agent.streams.answers import Result
 from agent.wire.internal.learning_messages import Candidate, CollectionTerms, TappedRequest, Watched
 from agent.wire.membership_records import Comparison
+from agent.wire.origin import Origin
 from agent.workers.learning.collector import Collector
-from agent.workers.learning.monitor import Monitor
+from agent.workers.learning.monitor import RESULTS_MAX, Monitor
 from agent.workers.learning.observations import Observation
 from agent.workers.learning.pictures import Picture
 from agent.workers.learning.shadow import QUIET_S, UNLABELLED_MAX
@@ -297,3 +298,34 @@ async def test_figures_on_a_part_of_the_labels_say_so_and_nobody_can_accept_by_t
         rig.monitor.decide("100", is_accepted=True, is_trial=True)
     assert "incomplete" not in (await rig.send())["obstacle"]
     rig.monitor.decide("100", is_accepted=True, is_trial=True)
+
+
+async def test_a_result_keeps_the_residency_of_its_forgotten_samples_while_it_is_shown(rig):
+    german = Origin("request", residency=("DE",))
+    drafts = [await rig.collector.prepared(seen(x), "feedback") for x in traffic(100)]
+    drafts = [draft._replace(sample=replace(draft.sample, derives_from=(german,))) for draft in drafts]
+    rig.label(100, rig.collector.add(drafts), "application")
+    assert (await rig.send())["verdict"] == Comparison.BETTER
+    rig.collector.forget([*rig.store.samples()])
+    rig.restart(IDLE)
+    assert (rig.store.origins(), rig.monitor.status()["origins"]) == (set(), [german])
+    for number in range(RESULTS_MAX):
+        rig.follow(comparing(holder=str(number)))
+    rig.follow()
+    assert rig.monitor.status()["origins"] == []
+
+
+@pytest.mark.parametrize(("served", "is_missed"), [("200", True), ("100", False)])
+async def test_an_accepted_version_that_never_served_is_shown_as_such(rig, served, is_missed):
+    await rig.send(101)
+    rig.monitor.decide("100", is_accepted=True, is_trial=False)
+    rig.follow(replace(IDLE, is_switching=True))
+    rig.follow(comparing(version="110", served=served, holder="next"))
+    assert ("came before the site had switched" in rig.monitor.status()["comparisons"][1]["reason"]) == is_missed
+
+
+async def test_a_verdict_on_another_served_version_is_refused(rig):
+    await rig.send(101)
+    with pytest.raises(UsageError, match="now serves version 200"):
+        rig.monitor.decide("100", "300", is_accepted=True, is_trial=False)
+    assert rig.follow()["verdict"] == Comparison.RUNNING
