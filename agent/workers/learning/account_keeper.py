@@ -142,7 +142,9 @@ class AccountKeeper:
             self._queue(sample for sample, _ in counted if self._first_answer(sample, answers) is None)
         days = _merged(self._evicted, self._add_up(counted, answers))
         metric = metric_for(self._collector.task, budget.metric) or METRICS[self._collector.task][0]
-        balance = strike_balance(metric, days, int(self._switched_s // DAY_S), budget.points)
+        # Expired labels leave the account, so it may hold only a part of the year's losses.
+        points = budget.points * min(1.0, self._collector.terms.labelled_days / YEAR_DAYS)
+        balance = strike_balance(metric, days, int(self._switched_s // DAY_S), points)
         recent = sum((sample.labelled_at or 0) > now_s - RECENT_DAYS * DAY_S for sample, _ in fair)
         obstacle = _TOO_FEW if recent < LABELS_MIN else _MISSED * (self._count_missed(days) > MISSED_DAYS_MAX)
         self._report = {
@@ -151,7 +153,7 @@ class AccountKeeper:
             "served": budget.served,
             "opened_s": int(self._opened_s),
             "labels": int(sum(day.samples for day in days.values())),
-            "budget": budget.points,
+            "budget": points,
             **balance._asdict(),
             "obstacle": _READINGS if self._collector.normal_class else obstacle,
         }

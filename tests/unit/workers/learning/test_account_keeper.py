@@ -131,3 +131,11 @@ async def test_a_lead_is_not_enough_without_labels_that_stand_for_the_traffic(ri
         rig.label(147)
     assert "fewer than 100" in (await settle(rig))["obstacle"]
     assert (await rig.send())["reason"] != ON_A_LEAD
+
+
+async def test_an_account_that_reaches_back_for_a_part_of_the_year_has_that_part_of_the_budget(rig):
+    rig.collector.terms = replace(rig.collector.terms, labelled_days=73)
+    rig.follow(SWITCHED)
+    account = await live(rig, 4)
+    assert account["loss"] < SWITCHED.budget.points
+    assert (account["budget"], account["must_return"]) == (pytest.approx(SWITCHED.budget.points / 5), True)
