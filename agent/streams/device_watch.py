@@ -12,7 +12,6 @@ from agent.streams.answers import Result
 from agent.streams.device_alarms import OTHER_CLASS, DatedClass, class_in
 from agent.streams.device_history import CURVES_MAX, Values
 from agent.streams.events import Event, may_be_overtaken
-from agent.streams.frozen_sensors import FrozenSensors
 from agent.streams.liveness import NAME_CHARS_MAX
 from agent.streams.sensor_values import number_of
 from agent.streams.window_requests import only_fields
@@ -49,10 +48,9 @@ class DeviceWatch:
         self._unplotted = frozenset(unplotted)
         self._readings: DeviceTable[deque[tuple[float, Values]]] = DeviceTable()
         self._answers: DeviceTable[Answers] = DeviceTable()
-        self.frozen = FrozenSensors()
 
-    def read(self, device: str, at: float, reading: dict[str, Any], *, is_late: bool = False) -> None:
-        """Keep the numbers of a reading that was measured at this Unix time."""
+    def read(self, device: str, at: float, reading: dict[str, Any], *, is_late: bool = False) -> Values:
+        """Keep the numbers of a reading that was measured at this Unix time, and return them."""
         device = device[:NAME_CHARS_MAX]
         chosen = only_fields(reading, self.stream.fields).items()
         numbers = ((name, number_of(value)) for name, value in chosen if name not in self._unplotted)
@@ -64,12 +62,12 @@ class DeviceWatch:
             insort(rows, (at, values), key=_TIME)
         else:
             rows.append((at, values))
-            self.frozen.read(device, values)
         row_bytes = ROW_BYTES + VALUE_BYTES * len(values)
         fitting = BYTES_MAX // 2 // row_bytes // max(1, len(self._readings))
         while len(rows) > max(1, min(READINGS_MAX, fitting)):
             rows.popleft()
         self._readings.put(device, rows, row_bytes * len(rows))
+        return values
 
     def answered(self, device: str, at: float, result: Result, now: float) -> None:
         """Note the answer to the reading of this Unix time. As in events, an unsure one changes nothing."""
@@ -142,7 +140,6 @@ class DeviceWatch:
     def forget_readings(self) -> None:
         """Drop the readings of all devices."""
         self._readings = DeviceTable()
-        self.frozen = FrozenSensors()
 
     def readings(self, device: str) -> list[tuple[float, Mapping[str, float]]]:
         """Return the times and the numbers of a device's last readings, the oldest first."""

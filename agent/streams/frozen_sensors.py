@@ -1,10 +1,16 @@
-"""Notices a sensor that has died and repeats its last value."""
+"""Notices a sensor that has died and repeats its last value.
 
-from collections.abc import Mapping
+Only its past tells it from a set point. So which fields used to waver outlasts a restart, though without their values.
+"""
+
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
+
+import orjson
 
 from agent.streams.device_history import CURVES_MAX
+from agent.streams.events import Event
 from agent.streams.windows import DeviceTable
 
 REPEATS_MIN: Final = 30
@@ -13,19 +19,31 @@ TURNS_MIN: Final = 12
 """Noise changes its direction in two steps of three. A set point, a counter or a coarse sensor hardly ever does."""
 RESTING_VALUES: Final = (0.0, 100.0)
 """A machine that is off, or a valve that is fully open, rightly stays at these."""
+DAY_S: Final = 86_400
+ABSENT_S_MAX: Final = DAY_S
+"""A field that its device has not sent for longer has been removed."""
+SILENT_DAYS_MAX: Final = 7
+"""A device's name may be a person's, so it is kept no longer than its readings."""
 FIELD_BYTES: Final = 240
 """About what Python needs for each."""
+_ALL_TURNS: Final = (1 << STEPS_REMEMBERED) - 1
 
 
 @dataclass(slots=True)
 class _Sensor:
-    value: float
+    read_at: float
+    value: float | None = None
     direction: int = 0
     turns: int = 0
     """A bit for each of the steps before the present repeats, which is set if the value changed its direction."""
     repeats: int = 0
+    was_frozen: bool = False
+    """It was frozen before the first of its present readings, and has not changed since."""
 
     def read(self, value: float) -> None:
+        if self.value is None:
+            self.value = value
+            return
         if value == self.value:
             self.repeats += 1
             return
@@ -33,11 +51,26 @@ class _Sensor:
         steps = min(self.repeats, STEPS_REMEMBERED) + 1
         self.turns = (self.turns << steps | (direction == -self.direction)) % (1 << STEPS_REMEMBERED)
         self.value, self.direction, self.repeats = value, direction, 0
+        self.was_frozen = False
+
+    @property
+    def has_wavered(self) -> bool:
+        return self.turns.bit_count() >= TURNS_MIN
 
     @property
     def is_frozen(self) -> bool:
-        was_noisy = self.turns.bit_count() >= TURNS_MIN
-        return self.repeats >= REPEATS_MIN and was_noisy and self.value not in RESTING_VALUES
+        is_repeating = self.was_frozen or self.repeats >= REPEATS_MIN
+        return is_repeating and self.has_wavered and self.value not in RESTING_VALUES
+
+
+class _Wavering(NamedTuple):
+    """What is stored of a device."""
+
+    device: str
+    is_frozen: dict[str, bool]
+    """For each field that has wavered."""
+    day: int
+    """Of its last reading, counted from 1970."""
 
 
 class FrozenSensors:
@@ -45,17 +78,75 @@ class FrozenSensors:
 
     def __init__(self) -> None:
         self._devices: DeviceTable[dict[str, _Sensor]] = DeviceTable()
+        self._wavering: DeviceTable[_Wavering] = DeviceTable()
+        self._changed: set[str] = set()
+        self._expired_on = 0
 
-    def read(self, device: str, values: Mapping[str, float]) -> None:
+    def read(self, device: str, values: Mapping[str, float], unix_s: float) -> None:
         """Take a device's newest reading. Fields beyond those that have a curve are not watched."""
-        sensors = self._devices.get(device) or {}
+        before = self._wavering.get(device)
+        sensors = self._devices.get(device) or {
+            name: _Sensor(unix_s, turns=_ALL_TURNS, was_frozen=is_frozen)
+            for name, is_frozen in (before.is_frozen.items() if before else ())
+        }
+        for name in sensors.keys() - values.keys():
+            if unix_s - sensors[name].read_at > ABSENT_S_MAX:
+                del sensors[name]
         for name, value in values.items():
-            if name in sensors:
-                sensors[name].read(value)
+            if sensor := sensors.get(name):
+                sensor.read_at = unix_s
+                sensor.read(value)
             elif len(sensors) < CURVES_MAX:
-                sensors[name] = _Sensor(value)
+                sensors[name] = _Sensor(unix_s, value)
         self._devices.put(device, sensors, FIELD_BYTES * len(sensors))
+        is_frozen = {name: sensor.is_frozen for name, sensor in sensors.items() if sensor.has_wavered}
+        if is_frozen:
+            self._keep(wavering := _Wavering(device, is_frozen, int(unix_s // DAY_S)))
+            if wavering != before:
+                self._changed.add(device)
+        elif before:
+            self._drop(device)
 
     def fields(self, device: str) -> list[str]:
         """Return the fields that used to waver, and now repeat one value."""
-        return [name for name, sensor in (self._devices.get(device) or {}).items() if sensor.is_frozen]
+        kept = self._wavering.get(device)
+        return [name for name, is_frozen in kept.is_frozen.items() if is_frozen] if kept else []
+
+    def expire(self, unix_s: float) -> None:
+        """Drop the devices that have been silent for too long."""
+        if (today := int(unix_s // DAY_S)) == self._expired_on:
+            return
+        self._expired_on = today
+        for kept in [*self._wavering.values()]:
+            if today - kept.day > SILENT_DAYS_MAX:
+                self._drop(kept.device)
+
+    def forget_values(self) -> None:
+        """Drop the last value of each field."""
+        self._devices = DeviceTable()
+
+    def forget(self, names_person: Callable[[Event], bool | None]) -> None:
+        """Drop all values, and the devices whose own name or a field's may be the person's."""
+        self.forget_values()
+        for device, is_frozen, _ in [*self._wavering.values()]:
+            if names_person({"topic": device, "device": device, "answer": [*is_frozen]}) is not False:
+                self._drop(device)
+
+    def take_changes(self, *, is_complete: bool) -> dict[str, bytes | None]:
+        """Return what the copy on disk lacks, or all, by device. None deletes an entry."""
+        devices, self._changed = self._changed, set()
+        if is_complete:
+            devices |= {kept.device for kept in self._wavering.values()}
+        return {device: orjson.dumps([*kept]) if (kept := self._wavering.get(device)) else None for device in devices}
+
+    def restore(self, entry: bytes) -> None:
+        """Take an entry that ``take_changes`` has made."""
+        self._keep(_Wavering(*orjson.loads(entry)))
+
+    def _keep(self, wavering: _Wavering) -> None:
+        dropped = self._wavering.put(wavering.device, wavering, FIELD_BYTES * len(wavering.is_frozen))
+        self._changed.update(kept.device for kept in dropped)
+
+    def _drop(self, device: str) -> None:
+        self._wavering.pop(device)
+        self._changed.add(device)

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 import orjson
 
 from agent.streams.broker_session import BrokerSession
+from agent.streams.frozen_sensors import FrozenSensors
 from agent.streams.late_answers import LateAnswers
 from agent.streams.losses import Loss, Losses
 from agent.streams.retries import Retries
@@ -68,6 +69,7 @@ class Cursor:
     losses: Losses = field(default_factory=Losses)
     settings_check: SettingsCheck = field(default_factory=SettingsCheck)
     late_answers: LateAnswers = field(default_factory=LateAnswers)
+    frozen_sensors: FrozenSensors = field(default_factory=FrozenSensors)
     retries: Retries[bytes] = field(init=False)
     """Each is a JSON object with ``failed_at``."""
     reading: int = 0
@@ -112,7 +114,8 @@ class Inbox:
         cursor = self.cursors.pop(stream)
         for failed in cursor.retries:
             cursor.retries.remove(failed)
-        self._changes |= _changed_answers(stream, cursor, is_complete=False)
+        cursor.frozen_sensors.forget(lambda _: True)
+        self._changes |= _changed_devices(stream, cursor, is_complete=False)
         self._saved_states.pop(("stream", stream), None)
         self._changes["stream", stream] = None
         self.release()
@@ -176,6 +179,7 @@ class Inbox:
             self._drop_oldest(unix_s)
         for cursor in self.cursors.values():
             cursor.retries.expire(unix_s)
+            cursor.frozen_sensors.expire(unix_s)
 
     def messages(self) -> list[tuple[int, Message]]:
         """Return all messages with their numbers."""
@@ -195,7 +199,7 @@ class Inbox:
             for stream, cursor in self.cursors.items():
                 changes |= {_failed_key(stream, failed): failed for failed in cursor.retries}
         for stream, cursor in self.cursors.items():
-            changes |= _changed_answers(stream, cursor, is_complete=is_complete)
+            changes |= _changed_devices(stream, cursor, is_complete=is_complete)
         states = {key: state for key, state in self._states() if state != self._saved_states.get(key)}
         self._saved_states |= states
         return {
@@ -227,6 +231,8 @@ class Inbox:
         for (kind, key), value in entries.items():
             if kind == "answer":
                 inbox.cursors[key.partition(" ")[0]].late_answers.restore(value)
+            elif kind == "wavering":
+                inbox.cursors[key.partition(" ")[0]].frozen_sensors.restore(value)
         return inbox
 
     def _states(self) -> Iterator[tuple[Key, bytes]]:
@@ -272,10 +278,14 @@ def _failed_key(stream: str, failed: bytes) -> Key:
     return "failed", f"{stream} {hashlib.sha256(failed).hexdigest()[:32]}"
 
 
-def _changed_answers(stream: str, cursor: Cursor, *, is_complete: bool) -> dict[Key, bytes | None]:
-    entries = cursor.late_answers.take_changes(is_needed=bool(cursor.retries), is_complete=is_complete)
+def _changed_devices(stream: str, cursor: Cursor, *, is_complete: bool) -> dict[Key, bytes | None]:
+    entries_by_kind = {
+        "answer": cursor.late_answers.take_changes(is_needed=bool(cursor.retries), is_complete=is_complete),
+        "wavering": cursor.frozen_sensors.take_changes(is_complete=is_complete),
+    }
     return {
-        ("answer", f"{stream} {hashlib.sha256(device.encode()).hexdigest()[:32]}"): entry
+        (kind, f"{stream} {hashlib.sha256(device.encode()).hexdigest()[:32]}"): entry
+        for kind, entries in entries_by_kind.items()
         for device, entry in entries.items()
     }
 

@@ -108,7 +108,7 @@ class DeviceStates:
         """Sites of 0.4 read ``alive`` and ``failing``, which is about the sensor."""
         answers = self._run.watch.answers(device)
         since, answer = answers.changes[-1] if answers else (None, None)
-        frozen = self._run.watch.frozen.fields(device)
+        frozen = source.frozen_sensors.fields(device) if (source := self._run.source) else []
         is_failing = device in faults or bool(frozen)
         if answer is not None and self._rule.is_alarm(answer):
             state = "alarm"

@@ -32,6 +32,7 @@ END_PAUSE_S: Final = 5.0
 """A broker that stays away longer lets the session expire."""
 _NO_SOURCE: Final = ""
 _ENDED: Final = "ended", ""
+Condition = Callable[[Mapping[str, Any]], bool | None]
 
 _log = logging.getLogger("atoll.streams")
 T = TypeVar("T")
@@ -132,8 +133,11 @@ class Inboxes:
             await self.save()
             await self._in_thread(self._store.close)
 
-    async def forget(self, meets: Callable[[Mapping[str, Any]], bool | None]) -> None:
-        """Erase the readings that meet a condition as an event with their values would; raises ``StoreFault``."""
+    async def forget(self, meets: Condition, names_person: Condition) -> None:
+        """Erase the readings that meet a condition as an event with their values would; raises ``StoreFault``.
+
+        What has no time of its own goes if it names the person.
+        """
         await self._is_loaded.wait()
         for name, intake in [*self._intakes.items()]:
             inbox = intake.inbox
@@ -144,6 +148,7 @@ class Inboxes:
                 await asyncio.sleep(0)  # the supervisor expects answers meanwhile
             for cursor in inbox.cursors.values():
                 cursor.late_answers.forget(meets)
+                cursor.frozen_sensors.forget(names_person)
             for retries in [cursor.retries for cursor in inbox.cursors.values()]:
                 for failed in retries:
                     kept = orjson.loads(failed)

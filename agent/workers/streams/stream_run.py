@@ -27,7 +27,7 @@ from agent.streams.answers import Result
 from agent.streams.device_watch import DeviceWatch
 from agent.streams.events import Changes, Event, EventMachine, Tracks, event_machine
 from agent.streams.late_answers import QUIET_S
-from agent.streams.liveness import Devices
+from agent.streams.liveness import NAME_CHARS_MAX, Devices
 from agent.streams.model_fit import Misfit
 from agent.streams.model_requests import ModelRequest, frame_request
 from agent.streams.picture_size import Fit
@@ -176,12 +176,26 @@ class StreamRun:
         if self.source:
             self.source.forget(is_meant)
             self.source.late_answers.forget(meets)
+            self.source.frozen_sensors.forget(meets)
         if isinstance(self._input, Reading) and is_meant(self._input):
             self._input = None
         self._sensors.windows.forget(lambda device, rows: meets({"device": device, "answer": rows}))
         heard_at = self.devices.heard_at
         for device in [device for device in heard_at if meets({"topic": device, "device": device})]:
             del heard_at[device]
+
+    def watch_reading(self, reading: Reading) -> None:
+        """Keep a reading for its device's page, and check it for frozen sensors."""
+        device = (reading.device or reading.topic)[:NAME_CHARS_MAX]
+        values = self.watch.read(device, reading.happened_at, reading.values, is_late=reading.is_late)
+        if self.source and not reading.is_late:
+            self.source.frozen_sensors.read(device, values, wall_s())
+
+    def forget_readings(self) -> None:
+        """Drop all that ``watch_reading`` has kept of their values."""
+        self.watch.forget_readings()
+        if self.source:
+            self.source.frozen_sensors.forget_values()
 
     @property
     def sensors(self) -> SensorWindows:
@@ -335,7 +349,7 @@ class StreamRun:
 
     async def _window_with(self, reading: Reading) -> list[dict[str, Any]] | None:
         """Return the window that is now due. A wrong reading stays out, because it would spoil many windows."""
-        self.watch.read(reading.device or reading.topic, reading.happened_at, reading.values, is_late=reading.is_late)
+        self.watch_reading(reading)
         if reading.is_late and (reading.is_repeated or self._stream.window > 1):
             self._skip_late(reading)
             return None

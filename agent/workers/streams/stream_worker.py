@@ -8,7 +8,7 @@ import itertools
 import logging
 import os
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -43,7 +43,7 @@ from agent.wire.internal.stream_messages import (
 )
 from agent.wire.messagepack_codec import pack
 from agent.workers.streams.device_states import DeviceStates
-from agent.workers.streams.inboxes import Inboxes, Readers
+from agent.workers.streams.inboxes import Condition, Inboxes, Readers
 from agent.workers.streams.known_devices import KnownDevices
 from agent.workers.streams.pictures import Pictures, current_picture
 from agent.workers.streams.sinks.delivery import Delivery
@@ -56,7 +56,6 @@ ANNOUNCE_EVERY_S = 2.0
 """Also limits the messages about a source that comes and goes."""
 KEPT_FREE_BYTES = 32 << 20
 """Freed memory that the heap keeps, enough for the largest frame. Otherwise each frame's pages are fetched anew."""
-Condition = Callable[[Mapping[str, Any]], bool | None]
 
 
 class StreamWorker:
@@ -204,7 +203,7 @@ class StreamWorker:
 
     async def _forget_readings(self, _: web.Request) -> web.Response:
         for run, _task in self._runs.values():
-            run.watch.forget_readings()
+            run.forget_readings()
         return web.json_response({})
 
     async def _list_devices(self, request: web.Request) -> web.Response:
@@ -222,7 +221,7 @@ class StreamWorker:
 
     async def _erase_waiting(self, meets: Condition, names_person: Condition) -> None:
         try:
-            await self._inboxes.forget(meets)
+            await self._inboxes.forget(meets, names_person)
         finally:
             for run, _ in self._runs.values():
                 run.forget(names_person)

@@ -40,6 +40,7 @@ class InboxReader:
         source.losses = self._cursor.losses
         source.shared_losses = self._inbox.losses
         source.late_answers = self._cursor.late_answers
+        source.frozen_sensors = self._cursor.frozen_sensors
         source.settings_check = self._cursor.settings_check
         source.settings_check.follow(*self._mapper.checksums, wall_s(), source.losses)
 

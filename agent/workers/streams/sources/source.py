@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.streams.frozen_sensors import FrozenSensors
 from agent.streams.late_answers import LateAnswers
 from agent.streams.liveness import Devices
 from agent.streams.losses import Losses
@@ -147,6 +148,7 @@ class Source:
         self.retries: Retries[Any] = Retries(self.losses)
         """The readings or files on which the model has failed."""
         self.late_answers = LateAnswers()
+        self.frozen_sensors = FrozenSensors()
         self.settings_check = SettingsCheck()
         self._waiting: deque[Frame | Reading] = deque()
         self._has_news, self._is_idle = asyncio.Event(), asyncio.Event()

@@ -82,10 +82,23 @@ def noise(count, spread=1.0, digits=2):
 def test_a_sensor_is_frozen_if_it_wavered_and_now_repeats_one_value(values, frozen):
     rooms = Rooms()
     for at, value in enumerate(values):
-        rooms.run.watch.read("a", at, {"bar": value, "count": at})
+        rooms.run.watch_reading(Reading({"bar": value, "count": at}, "a", at, monotonic_s()))
     rooms.answer("a", "ok")
     (row,) = rooms.states.listing()["devices"]
     assert (row["frozen"], row["state"]) == (frozen, "sensor_fault" if frozen else "normal")
+
+
+def test_a_frozen_sensor_stays_so_when_the_readings_are_forgotten():
+    rooms = Rooms()
+
+    def frozen_after(*readings):
+        for values in readings:
+            rooms.run.watch_reading(Reading(values, "a", 0, monotonic_s()))
+        return rooms.run.source.frozen_sensors.fields("a")
+
+    assert frozen_after(*({"bar": value} for value in noise(40) + [4.13] * 31)) == ["bar"]
+    rooms.run.forget_readings()
+    assert frozen_after({"bar": 4.13}, {"amps": 1}) == ["bar"]
 
 
 def test_a_device_that_is_not_expected_can_raise_an_alarm():

@@ -153,6 +153,12 @@ def protocol(request, monkeypatch):
         monkeypatch.setattr(MqttSession, "_connect", refuse_5)
 
 
+async def forget(plant, person, **conditions):
+    search = PersonSearch([person], "who", conditions)
+    await plant.inboxes.forget(search.meets, search.names_person)
+    return search
+
+
 @pytest.mark.usefixtures("protocol")
 async def test_two_streams_get_what_was_published_during_a_restart_although_one_model_is_not_loaded(plant):
     async with plant.running(["s", "late"]):
@@ -517,9 +523,9 @@ async def test_an_erasure_reaches_the_answers_that_are_stored_beside_failed_read
         await plant.publish("hot", "Lovelace")
         await plant.answered(1)
     async with plant.running(events="changes"):
-        await plant.inboxes.forget(PersonSearch(["Babbage"], "who", {}).meets)
+        await forget(plant, "Babbage")
         assert b'"value":"Lovelace"' in stored()
-        await plant.inboxes.forget(PersonSearch(["Lovelace"], "who", {}).meets)
+        await forget(plant, "Lovelace")
         assert b"Lovelace" not in stored()
 
 
@@ -614,7 +620,7 @@ async def test_an_erasure_reaches_waiting_and_failed_readings(plant, tmp_path):
     async with plant.running(["s", "late"]):
         await plant.publish({"who": "Lovelace"}, {"who": "Babbage"})
         await until(lambda: "2 wait" in plant.problems().get("stream-retry", ""))
-        await plant.inboxes.forget((search := PersonSearch(["Lovelace"], "who", {})).meets)
+        search = await forget(plant, "Lovelace")
         for run in plant.runs.values():
             run.forget(search.names_person)
         stored = b"".join(file.read_bytes() for file in tmp_path.glob("inbox.db*"))
@@ -633,3 +639,27 @@ async def test_a_move_erases_the_readings_that_may_not_be_in_the_new_place(plant
     assert (b"Lovelace" in plant.path.read_bytes()) == (place == "DE")
     async with plant.running(part={"residency": ("DE",)}):
         assert ("stream-retry" in plant.problems()) == (place == "DE")
+
+
+async def test_a_frozen_sensor_is_known_after_a_restart_until_it_is_repaired_or_its_device_erased(plant, tmp_path):
+    def frozen():
+        return plant.runs["s"].source.frozen_sensors.fields("pumps/Lovelace")
+
+    async def send(*pressures):
+        count = len(plant.answers()) + len(pressures)
+        await plant.publish(*({"bar": pressure} for pressure in pressures), topic="pumps/Lovelace")
+        await plant.answered(count)
+
+    async with plant.running():
+        await send(*[4.1, 4.2] * 20)
+    async with plant.running():
+        await send(*[4.3] * 31)
+        assert frozen() == ["bar"]
+    async with plant.running():
+        await send(4.3)
+        assert frozen() == ["bar"]
+        await send(4.4, 4.1)
+        assert frozen() == []
+        await send(*[4.1, 4.2] * 20)
+        await forget(plant, "Lovelace", before=wall_s())
+        assert b"Lovelace" not in b"".join(file.read_bytes() for file in tmp_path.glob("inbox.db*"))
