@@ -1,6 +1,6 @@
 """What a loss budget gains and risks, in simulated years of two public tables.
 
-Run: make bench-loss_budget
+Run: make bench-loss_budget        (or: python benchmarks/bench_loss_budget.py --only-recipe)
 
 The sites' own code decides, on the answers of scikit-learn's boosted trees. A new version comes every four weeks, and
 labels are a week late. Each site looks at its labels once a day, and replays up to 2,000 stored requests to look for
@@ -11,23 +11,34 @@ A gain is the mean over all sites and years, in points over the first model: of 
 in per cent of the first model's error for the bicycles. *Pooled* serves each version at once, without a test. Besides
 the real versions, there are two worlds that go wrong. In one, the first model was trained on the whole year, and no
 later version is as good. In the other, three of the eleven candidates give random answers to three fifths of the rows.
+
+The last table is the one year that the real sites replay, with versions from Atoll's own recipe ``trees``. The recipe
+grows several trees at once, from gradients that are a few trees old. So a forest of only ten trees is weaker than
+scikit-learn's of the same size. The recipe's defaults are 48 trees and a learning rate of 0.2.
 """
 
+import tempfile
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from random import Random
 from statistics import fmean
 
 import harness
 import numpy as np
 from learning_tables import (
+    BINS,
     CYCLE_STARTS,
     DAYS,
+    DEPTH,
     GAIN_SHARE_GOAL,
     LABEL_DAYS,
+    LEAF_ROWS,
     LOSS_BUDGET,
     LOSS_GOAL,
+    RATE,
+    TREES,
     YEAR_DAYS,
     YearTable,
     read_bikes,
@@ -36,16 +47,21 @@ from learning_tables import (
 from report import Row, publish, row
 from threadpoolctl import threadpool_limits
 
+from agent.federation.job_spec_trees_keys import DEFAULTS
 from agent.learning.class_veto import ROWS_ENOUGH
 from agent.learning.decision import decide
 from agent.learning.evidence import Case, Evidence, case_of
 from agent.learning.loss_account import Day, strike_balance
 from agent.learning.metrics import Totals, added, totals_of
+from agent.wire.boosted_trees import BINNING_ROUNDS
 from agent.wire.membership_records import Comparison
+from tests.unit.workers.trees_bench import Sites, job_of, outputs_of, write_table
 
 YEARS = 12
 LOOK_BACK_DAYS = 14 + 2 * LABEL_DAYS
 BROKEN_CYCLES, BROKEN_SHARE = (3, 6, 9), 0.6
+HOLDOUT = 0.1
+"""A data set's default."""
 STRONG_SHARE = 0.5
 """Of the rows of the whole year, on which the strong first model is trained. The sites get only the others."""
 REAL, STRONG, BROKEN = "real versions", "the first model is the best", "three broken candidates"
@@ -174,13 +190,55 @@ def measure(tables: Sequence[YearTable]) -> list[Row]:
     return found
 
 
+def fit_recipe(table: YearTable, is_known: np.ndarray) -> np.ndarray:
+    """Run the recipe's trainers and its aggregator in this process, and return the model's answers to all rows."""
+    features = [*table.requests[0].cells]
+    columns = dict(zip(features, table.inputs.T, strict=True)) | {"label": table.labels}
+    columns |= {name: [request.cells[name] for request in table.requests] for name in table.categories}
+    trees, classes = {"depth": DEPTH, "bins": BINS, "leaf_rows_min": LEAF_ROWS}, dict(table.categories)
+    if table.class_weights:
+        trees["class_weights"], classes["label"] = table.class_weights, [*table.class_weights]
+    job = job_of(
+        "label", features, trees, rounds=table.trees + BINNING_ROUNDS, learning_rate=table.rate, classes=classes
+    )
+    with tempfile.TemporaryDirectory() as folder:
+        files = [
+            write_table(Path(folder, f"{site}.csv"), columns, is_known & (table.sites == site))
+            for site in sorted({*table.sites})
+        ]
+        sites = Sites(job, files, Path(folder), HOLDOUT)
+        outputs = outputs_of(sites.export(sites.train()), table.inputs)[:, 0].astype(float)
+    return np.array(classes["label"])[(outputs > 0).astype(int)] if table.class_weights else outputs
+
+
+def measure_recipe(table: YearTable) -> Row:
+    versions = [fit_recipe(table, is_known) for is_known in table.known_rows()]
+    untested, pooled = table.serve_untested(versions), table.serve_untested(table.retrain())
+    gains = []
+    for site in sorted({*table.sites}):
+        rows = (table.days >= DAYS.start) & (table.sites == site)
+        served = Site(table, versions, rows, LOSS_BUDGET).replay()
+        gains.append([table.gain(answers, versions[0], rows) for answers in (served, untested, pooled)])
+    share, untested_share, _ = (100 * np.mean(gains, 0) / np.mean(gains, 0)[-1]).tolist()
+    name = f"{table.name}, {table.trees} trees: share of the pooled gain"
+    return row(name, share, "%", GAIN_SHARE_GOAL, is_least=True, others={"the same versions, untested": untested_share})
+
+
 def main() -> None:
-    harness.argument_parser(__doc__).parse_args()
+    parser = harness.argument_parser(__doc__)
+    parser.add_argument("--only-recipe", action="store_true", help="measure only the last table")
+    asked = parser.parse_args()
+    title, tables = f"with `loss_budget = {LOSS_BUDGET}`", {}
     with threadpool_limits(1):  # threads that wait for each other take minutes on a busy machine
-        flights = measure([read_flights(seed) for seed in range(YEARS)])
-        bikes = measure([read_bikes()] * YEARS)
-    title = f"with `loss_budget = {LOSS_BUDGET}`"
-    publish("loss_budget", {f"Flights, {title}": flights, f"Bicycles, {title}": bikes})
+        if not asked.only_recipe:
+            tables[f"Flights, {title}"] = measure([read_flights(seed) for seed in range(YEARS)])
+            tables[f"Bicycles, {title}"] = measure([read_bikes()] * YEARS)
+        tables["Versions from Atoll's own recipe"] = [
+            measure_recipe(replace(table, trees=trees, rate=rate))
+            for table in (read_flights(), read_bikes())
+            for trees, rate in ((TREES, RATE), (DEFAULTS["rounds"] - BINNING_ROUNDS, DEFAULTS["learning_rate"]))
+        ]
+    publish("loss_budget", tables)
 
 
 if __name__ == "__main__":

@@ -52,6 +52,8 @@ class YearTable:
     name: str
     requests: list[Request]
     class_weights: dict[str, int]
+    trees: int = TREES
+    rate: float = RATE
 
     @property
     def metric(self) -> str:
@@ -84,8 +86,8 @@ class YearTable:
     def fit(self, is_known: np.ndarray) -> np.ndarray:
         """Train on these rows, and return the answers to all."""
         options = {
-            "learning_rate": RATE,
-            "max_iter": TREES,
+            "learning_rate": self.rate,
+            "max_iter": self.trees,
             "max_depth": DEPTH,
             "max_bins": BINS,
             "min_samples_leaf": LEAF_ROWS,
@@ -101,12 +103,14 @@ class YearTable:
             HistGradientBoostingClassifier(**options).fit(self.inputs[is_known], labels, weights).predict(self.inputs)
         )
 
-    def retrain(self) -> list[np.ndarray]:
-        """Return the answers of each cycle's model, which has all labels that have come by then."""
+    def known_rows(self) -> list[np.ndarray]:
+        """Return for each cycle the rows whose labels have come by then."""
         is_replayed = self.days >= DAYS.start
-        return [
-            self.fit((self.days < FIRST_DAYS) | (is_replayed & (self.days <= day - LABEL_DAYS))) for day in CYCLE_STARTS
-        ]
+        return [(self.days < FIRST_DAYS) | (is_replayed & (self.days <= day - LABEL_DAYS)) for day in CYCLE_STARTS]
+
+    def retrain(self) -> list[np.ndarray]:
+        """Return the answers of each cycle's model."""
+        return [*map(self.fit, self.known_rows())]
 
     def serve_untested(self, versions: Sequence[np.ndarray]) -> np.ndarray:
         """Return the answers if each cycle's model serves at once."""
