@@ -21,6 +21,9 @@ and in per cent of the first model's mean absolute error for the bicycles.
 The sites' wall clocks move on by a day for each replayed day. The benchmark waits for verdicts only seven times in each
 cycle, so a switch can come some days later than it would. Sites draw their held-out rows at random, so runs differ.
 [The simulated years](loss_budget.md) show more of them, also with versions that go wrong, and without a loss budget.
+
+To save time, the job grows only ten trees. So few are weaker in Atoll than in scikit-learn, which explains most of the
+gain that the sites miss. The simulation's last table shows that, and the share with the recipe's defaults.
 """
 
 import csv
