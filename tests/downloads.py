@@ -47,6 +47,7 @@ def fetch_for_system_tier() -> None:
     """Tests of downloads and installations use the network all the same."""
     llama_cpp_programs.program()
     provide("age", "age")
+    provide("age-keygen", "age")
     provide("promtool", "prometheus")
     unpack(CACHE / "alertmanager", "prometheus-alertmanager")
     unpack(CACHE / "slurm", *SLURM.split())
