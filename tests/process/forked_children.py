@@ -21,6 +21,8 @@ import warnings
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 
+from tests.process import sqlite_fork
+
 MODULES = (
     "agent.gateway.__main__",
     "agent.workers.onnx.model_worker",
@@ -82,7 +84,7 @@ def fork_module(*given) -> int:
     module = words[words.index("-m") + 1] if "-m" in words else ""
     if words[0] != sys.executable or module not in (*MODULES, *PACKAGES):
         return _fork_exec(*given)
-    if pid := os.fork():
+    if pid := sqlite_fork.fork():
         return pid
     try:
         _become(given)
