@@ -165,6 +165,7 @@ class Session:
             "/srv/clinic.sqlite": f"{self.folder}/clinic.sqlite",
             " .venv/": f" {ROOT}/.venv/",
             "/srv/patients.csv": f"{self.folder}/patients.csv",
+            "/srv/failures.csv": f"{self.folder}/failures.csv",
             "/srv/sales.csv": f"{self.folder}/sales.csv",
             "/srv/admissions.csv": f"{self.folder}/admissions.csv",
             " .cache/mnist": f" {self.folder}/digits",
@@ -221,6 +222,7 @@ class Session:
             clinic.execute("create table visits (age, bmi, target)")
             clinic.executemany("insert into visits values (?, 25, 1)", [[age] for age in range(50)])
         (self.folder / "patients.csv").write_text("age,ill\n" + "50,0\n60,1\n" * 10)
+        (self.folder / "failures.csv").write_text("air,label\n12,failing\n")
         (self.folder / "sales.csv").write_text("area,price\n" + "50,200000\n60,240000\n" * 10)
         (self.folder / "admissions.csv").write_text(
             "patient,age\n" + "".join(f"P{row // 2},50\n" for row in range(2000))
