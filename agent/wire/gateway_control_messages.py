@@ -46,7 +46,7 @@ ENDED_MODELS_MAX = 1000
 
 
 # --- control -> gateway --------------------------------------------------------------------------
-BEING_READ, BEING_LOADED = "its code is being read", "being loaded"
+BEING_FETCHED, BEING_READ, BEING_LOADED = "being fetched", "its code is being read", "being loaded"
 """Reasons of a ``LocalModel`` that will be ready in a moment."""
 
 

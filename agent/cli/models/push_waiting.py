@@ -18,6 +18,7 @@ from agent.cli.shared.output import ROWS_MAX, abridged, clean, span
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import AtollError, NotFound
 from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.gateway_control_messages import BEING_FETCHED, BEING_LOADED, BEING_READ
 
 POLL_S = 0.2
 """Loading takes seconds; a person waits."""
@@ -27,6 +28,8 @@ FETCH_AGAIN_S = 60.0
 """A site tries a failed fetch again within half of this."""
 FETCH_FAILURES = ("cannot be fetched", "no other site can send it")
 """In the reason of such a site (``site/models/lifecycle.py``)."""
+RECOVERED = ("", BEING_FETCHED, BEING_READ, BEING_LOADED)
+"""The reasons of a site that no longer refuses, although the gossip about it still says so."""
 APPROVES = "atoll code approve"
 """In the reason of a site whose operator has not approved a model's code (``site/code_permission.py``)."""
 REMOVES = "; atoll model remove"
@@ -151,7 +154,7 @@ def wait_until_served(
         state = _readiness(places, expected, deployment, version)
         took_s = time.monotonic() - before
         may_recover = patience.may_return_files and took_s < min(FETCH_AGAIN_S, patience.timeout_s)
-        if state.is_settled and not (may_recover and _has_failed_fetch(client, state, version)):
+        if state.is_settled and not (may_recover and _is_recovering(client, state, version)):
             break
         progress.update(is_last=took_s > patience.timeout_s)
         late = progress.paused_beyond(0 if patience.allows_paused else patience.timeout_s - took_s) & {*expected}
@@ -177,11 +180,21 @@ def wait_until_served(
     return served
 
 
-def _has_failed_fetch(client: AdminClient, state: Readiness, version: ModelVersion) -> bool:
+def _is_recovering(client: AdminClient, state: Readiness, version: ModelVersion) -> bool:
+    """Whether the first site that refuses has only missed the files, or has just got them."""
     if not state.refused:
         return False
-    reason = _refusal(client, state.refused[0], f"{version.name}:{version.version}").why
-    return any(words in reason for words in FETCH_FAILURES)
+    present = _ask_reason(client, state.refused[0], f"{version.name}:{version.version}")
+    reason = present or state.refused[0]["reason"]
+    return present in RECOVERED or any(words in reason for words in FETCH_FAILURES)
+
+
+def _ask_reason(client: AdminClient, place: dict[str, Any], model: str) -> str | None:
+    """Return the full and present reason of a site that refuses; None if it does not tell."""
+    if place["state"] == "refused":
+        with contextlib.suppress(AtollError):
+            return str(client.get("/1/publishing/reason", site=place["name"], model=model)["reason"])
+    return None
 
 
 def _without_lost_sites(client: AdminClient, expected: tuple[str, ...]) -> tuple[str, ...]:
@@ -242,12 +255,7 @@ def _report_paused(patience: Patience, named: str, paused: Sequence[str], progre
 
 def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollError:
     """Why a site does not serve the model; the site is asked for the full reason."""
-    reason = place["reason"]
-    if place["state"] == "refused":
-        with contextlib.suppress(AtollError):
-            found = client.get("/1/publishing/reason", site=place["name"], model=model)
-            reason = found["reason"] or reason
-    reason = reason.partition(REMOVES)[0]
+    reason = (_ask_reason(client, place, model) or place["reason"]).partition(REMOVES)[0]
     mend = (
         f"correct the model and push it as the next version; atoll model remove {model} takes this one out of service"
     )

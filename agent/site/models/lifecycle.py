@@ -18,7 +18,7 @@ from agent.site.code_permission import CodePermission
 from agent.site.site_events_and_effects import Judged, LoadModel, Noted, Persist, SiteEffect, UnloadModel
 from agent.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import ModelVersion
-from agent.wire.gateway_control_messages import BEING_LOADED, BEING_READ, model_key
+from agent.wire.gateway_control_messages import BEING_FETCHED, BEING_LOADED, BEING_READ, model_key
 from agent.wire.membership_records import Condition, Device
 
 CRASHES_MAX = 3
@@ -187,7 +187,7 @@ class SiteModels:
                     item.reason, item.is_damaged, item.failures = "", False, 0
                 elif now >= item.retry_at and not self._must_wait(key, item, now):
                     item.retry_at = NEVER
-                    item.reason = item.reason or (DAMAGED.format(item.version) if item.is_damaged else "being fetched")
+                    item.reason = item.reason or (DAMAGED.format(item.version) if item.is_damaged else BEING_FETCHED)
                     self._fetch(item.version)
             if item.stage == "held":
                 effects += self._load(key, item)

@@ -493,3 +493,19 @@ def test_a_push_that_moves_to_another_site_uploads_again_but_does_not_convert_ag
     found = push("--no-wait")
     assert (found.code, found.out.count("published"), opened.call_count) == (0, 1, 1)
     assert (canned.blob, len(canned.bodies)) == (b"\x08\x09model", 2)
+
+
+@pytest.mark.parametrize(("reason", "code"), [("being loaded", 0), ("", 0), ("opset 99 is not supported", 1)])
+def test_a_repeated_push_believes_a_site_rather_than_older_gossip_about_it(canned, push, monkeypatch, reason, code):
+    push()
+    get = AdminClient.get
+
+    def get_with_reason(client, path, **query):
+        return {"reason": reason} if path == "/1/publishing/reason" else get(client, path, **query)
+
+    monkeypatch.setattr(AdminClient, "get", get_with_reason)
+    monkeypatch.setattr(
+        model_push, "Patience", lambda *terms, **_: push_waiting.Patience(*terms, may_return_files=True)
+    )
+    canned.model_states = [("refused", "")] * 3 + [("ready", "")]
+    assert push().code == code
