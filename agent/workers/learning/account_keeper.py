@@ -143,7 +143,8 @@ class AccountKeeper:
         days = _merged(self._evicted, self._add_up(counted, answers))
         metric = metric_for(self._collector.task, budget.metric) or METRICS[self._collector.task][0]
         # Expired labels leave the account, so it may hold only a part of the year's losses.
-        points = budget.points * min(1.0, self._collector.terms.labelled_days / YEAR_DAYS)
+        share = self._collector.terms.labelled_days / YEAR_DAYS
+        points = budget.points if share >= 1 else float(f"{budget.points * share:.2g}")
         balance = strike_balance(metric, days, int(self._switched_s // DAY_S), points)
         recent = sum((sample.labelled_at or 0) > now_s - RECENT_DAYS * DAY_S for sample, _ in fair)
         obstacle = _TOO_FEW if recent < LABELS_MIN else _MISSED * (self._count_missed(days) > MISSED_DAYS_MAX)

@@ -89,7 +89,7 @@ def test_two_switches_on_a_lead_and_a_return_to_the_first_model_after_a_restart(
         # Seven more mistakes prove nothing either, but they use up the budget.
         visits(site, spread(50.2, 53.8, 7), lambda _: True)
         wait_until_served(site, 50)
-        assert post(site, "ask", {"age": 51})[0]["label"] == "ill"
+        wait_for(lambda: post(site, "ask", {"age": 51})[0]["label"] == "ill", 2, "the gateway follows", [site])
         wait_for(lambda: "has lost its budget" in json.dumps(site.get("/1/doctor")), 60, "the doctor says so", [site])
         assert "a new version needs proof" in site.cli("learning", "status").stdout
         assert all(row["verdict"] != "better" for row in learning(site)["comparisons"] if row["is_previous"])
