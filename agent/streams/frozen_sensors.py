@@ -1,6 +1,6 @@
 """Notices a sensor that has died and repeats its last value.
 
-Only its past tells it from a set point. So which fields used to waver outlasts a restart, though without their values.
+A set point repeats its value too, but has never wavered. So the names of the fields that have wavered are stored.
 """
 
 from collections.abc import Callable, Mapping

@@ -143,6 +143,7 @@ class AccountKeeper:
         days = _merged(self._evicted, self._add_up(counted, answers))
         metric = metric_for(self._collector.task, budget.metric) or METRICS[self._collector.task][0]
         # Expired labels leave the account, so it may hold only a part of the year's losses.
+        # That part of the budget is rounded, because the status shows it.
         share = self._collector.terms.labelled_days / YEAR_DAYS
         points = budget.points if share >= 1 else float(f"{budget.points * share:.2g}")
         balance = strike_balance(metric, days, int(self._switched_s // DAY_S), points)

@@ -136,7 +136,7 @@ class Inboxes:
     async def forget(self, meets: Condition, names_person: Condition) -> None:
         """Erase the readings that meet a condition as an event with their values would; raises ``StoreFault``.
 
-        What has no time of its own goes if it names the person.
+        The notes on frozen sensors cover no definite time, so ``names_person`` alone decides about them.
         """
         await self._is_loaded.wait()
         for name, intake in [*self._intakes.items()]:
