@@ -53,8 +53,6 @@ from learning_tables import (
     LEAF_ROWS,
     LOSS_BUDGET,
     LOSS_GOAL,
-    RATE,
-    TREES,
     YearTable,
     read_bikes,
     read_flights,
@@ -65,8 +63,14 @@ from threadpoolctl import threadpool_limits
 from year.year_machines import Clock, isolated
 
 from agent.learning.decision import FEEDBACK_MIN
+from agent.wire.boosted_trees import BINNING_ROUNDS
 
-TABLES = {"Flights": read_flights, "Bicycles": read_bikes}
+TABLES = {
+    "Flights": read_flights,
+    "Bicycles": read_bikes,
+    "Flights with 48 trees": lambda: read_flights().with_default_trees(),
+    "Bicycles with 48 trees": lambda: read_bikes().with_default_trees(),
+}
 VERDICT_DAYS = (1, 2, 3, 6, 10, 17, 0)
 """The days of a cycle on which the benchmark waits for the sites."""
 POLL_S = 1.0
@@ -96,7 +100,7 @@ def submit(sites: list[Daemon], year: YearTable) -> str:
     features = [*year.requests[0].cells]
     (path := sites[0].folder / "job.toml").write_text(
         f'name = "{SERVED}"\nrecipe = "trees"\ndataset = "{year.name}"\npublish = "{SERVED}"\nseed = 1\n'
-        f"sites_min = {len(sites)}\nrounds = {TREES + 2}\nlearning_rate = {RATE}\n"  # two rounds find the bins
+        f"sites_min = {len(sites)}\nrounds = {year.trees + BINNING_ROUNDS}\nlearning_rate = {year.rate}\n"
         + table("repeat", labels_new=200, hours_min=24)  # or released labels would start a second cycle at once
         + table("classes", **classes)
         + table("trees", target="label", features=features, depth=DEPTH, bins=BINS, leaf_rows_min=LEAF_ROWS)

@@ -37,8 +37,6 @@ from learning_tables import (
     LEAF_ROWS,
     LOSS_BUDGET,
     LOSS_GOAL,
-    RATE,
-    TREES,
     YEAR_DAYS,
     YearTable,
     read_bikes,
@@ -47,7 +45,6 @@ from learning_tables import (
 from report import Row, publish, row
 from threadpoolctl import threadpool_limits
 
-from agent.federation.job_spec_trees_keys import DEFAULTS
 from agent.learning.class_veto import ROWS_ENOUGH
 from agent.learning.decision import decide
 from agent.learning.evidence import Case, Evidence, case_of
@@ -234,9 +231,9 @@ def main() -> None:
             tables[f"Flights, {title}"] = measure([read_flights(seed) for seed in range(YEARS)])
             tables[f"Bicycles, {title}"] = measure([read_bikes()] * YEARS)
         tables["Versions from Atoll's own recipe"] = [
-            measure_recipe(replace(table, trees=trees, rate=rate))
+            measure_recipe(sized)
             for table in (read_flights(), read_bikes())
-            for trees, rate in ((TREES, RATE), (DEFAULTS["rounds"] - BINNING_ROUNDS, DEFAULTS["learning_rate"]))
+            for sized in (table, table.with_default_trees())
         ]
     publish("loss_budget", tables)
 

@@ -7,7 +7,7 @@ import sys
 import tarfile
 import zipfile
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date
 from functools import cached_property
 from pathlib import Path
@@ -18,6 +18,8 @@ import numpy as np
 from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor
 from sklearn.metrics import balanced_accuracy_score, mean_absolute_error
 
+from agent.federation.job_spec_trees_keys import DEFAULTS
+from agent.wire.boosted_trees import BINNING_ROUNDS
 from tests.llama_cpp_programs import CACHE
 
 FIRST_DAYS, LABEL_DAYS, CYCLE_DAYS, YEAR_DAYS = 21, 7, 28, 365
@@ -82,6 +84,10 @@ class YearTable:
     @cached_property
     def days(self) -> np.ndarray:
         return np.array([request.day for request in self.requests])
+
+    def with_default_trees(self) -> "YearTable":
+        """Return this table with the number of trees and the learning rate that the recipe has by default."""
+        return replace(self, trees=DEFAULTS["rounds"] - BINNING_ROUNDS, rate=DEFAULTS["learning_rate"])
 
     def fit(self, is_known: np.ndarray) -> np.ndarray:
         """Train on these rows, and return the answers to all."""
