@@ -22,8 +22,9 @@ The sites' wall clocks move on by a day for each replayed day. The benchmark wai
 cycle, so a switch can come some days later than it would. Sites draw their held-out rows at random, so runs differ.
 [The simulated years](loss_budget.md) show more of them, also with versions that go wrong, and without a loss budget.
 
-To save time, the job grows only ten trees. So few are weaker in Atoll than in scikit-learn, which explains most of the
-gain that the sites miss. The simulation's last table shows that, and the share with the recipe's defaults.
+The job grows ten trees, which saves time, unless a table's title names the recipe's default of 48. Ten trees are weaker
+in Atoll than in scikit-learn, which explains most of the gain that the sites miss with them. The simulation's last
+table has both sizes for both the flights and the bicycles.
 """
 
 import csv
