@@ -146,8 +146,11 @@ def post(site: Daemon, route: str, body: object, request: str = "") -> Any:
         return json.load(response)
 
 
-def wait_for_verdicts(sites: list[Daemon], sent: Counter[str]) -> None:
-    """Wait until the comparisons have taken the labels that were ``sent`` since the last cycle, and change no more."""
+def wait_for_verdicts(sites: list[Daemon], sent: Counter[str], restarted: set[tuple[str, str]]) -> None:
+    """Wait until the comparisons have taken the labels that were ``sent`` since they began, and change no more.
+
+    A comparison begins with a cycle, and again if the site returns to its first model. ``restarted`` notes those.
+    """
     before, changed_at = None, 0.0
 
     def is_settled() -> bool:
@@ -157,6 +160,10 @@ def wait_for_verdicts(sites: list[Daemon], sent: Counter[str]) -> None:
         if found != before:
             before, changed_at = found, time.monotonic()
         for site, (_, comparisons) in zip(sites, found, strict=True):
+            versions = [comparison["version"] for comparison in comparisons]
+            if versions and versions[0] in versions[1:] and (site.name, versions[0]) not in restarted:
+                restarted.add((site.name, versions[0]))
+                sent[site.name] = 0
             due = 0.9 * sent[site.name]  # equal rows count once
             for latest in comparisons[:1] if due >= FEEDBACK_MIN else ():
                 assert latest["verdict"] != "comparing" or latest["labels"] >= due, latest
@@ -169,7 +176,7 @@ def replay(year: YearTable, clock: Clock) -> dict[str, Any]:
     """Return the answers of the sites and of the first model, and under ``cycles`` those that each site served."""
     names = sorted({*year.sites.tolist()})
     answers = {model: [request.label for request in year.requests] for model in (SERVED, FIRST)}
-    sent, cycles = Counter[str](), {name: [1] for name in names}
+    sent, restarted, cycles = Counter[str](), set[tuple[str, str]](), {name: [1] for name in names}
 
     def rows_of(site: Daemon, day: int) -> list[int]:
         return np.flatnonzero((year.sites == site.name) & (year.days == day)).tolist()
@@ -184,7 +191,7 @@ def replay(year: YearTable, clock: Clock) -> dict[str, Any]:
                     post(site, f"{SERVED}/feedback", {"id": f"{SERVED}-{day - LABEL_DAYS}", "labels": labels})
                     sent[site.name] += len(rows) * (elapsed > CYCLE_DAYS)
             if elapsed % CYCLE_DAYS in VERDICT_DAYS:
-                wait_for_verdicts(sites, sent)
+                wait_for_verdicts(sites, sent, restarted)
                 for site, found in zip(sites, map(learning, sites), strict=True):
                     cycles[site.name].append(int(found["serving"][0].rpartition(".")[2]))
                     print(f"day {day + 1}, {site.name}: cycle {cycles[site.name][-1]};", describe(found), flush=True)
