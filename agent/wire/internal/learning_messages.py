@@ -177,6 +177,8 @@ class TaughtAlarm:
     begins_above: dict[str, float]
     begins_below: dict[str, float]
     """For each column of the symptom, a value that is a little milder than in the mildest alarm."""
+    state: int = 0
+    """Numbers the states of the devices, such as running and idle."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,9 @@ sample from jobs, or deletes it, therefore applies to them too.
 
 import asyncio
 import logging
+import math
 import sqlite3
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from heapq import nsmallest
 from itertools import zip_longest
 from typing import Final
@@ -29,6 +30,7 @@ from agent.learning.probes import (
     Cells,
     Symptom,
     UsualReading,
+    find_usual_readings,
 )
 from agent.wire.internal.learning_messages import TAUGHT_BYTES_MAX, TaughtAlarm
 from agent.wire.internal.learning_routes import ALARMS_PATH
@@ -86,12 +88,12 @@ async def teach_alarms(collector: Collector, models: LocalModels) -> list[Taught
             else:
                 return label_of(result, collector.classes)
 
-    usual, served = UsualReading(healthy), ProbedVersion(ask, lambda: normal)
+    served = ProbedVersion(ask, lambda: normal)
     taught, room = list[TaughtAlarm](), TAUGHT_BYTES_MAX
     try:
         async with asyncio.timeout(TEACHING_S_MAX):
-            async for symptom in served.find_symptoms(usual):
-                if alarm := await _Lesson(symptom, usual, served, readings).make(normal, collector.label_column):
+            async for lesson in _list_lessons(find_usual_readings(healthy), served, readings):
+                if alarm := await lesson.make(normal, collector.label_column):
                     if (room := room - len(orjson.dumps(alarm))) < 0:
                         break
                     taught.append(alarm)
@@ -105,13 +107,21 @@ async def teach_alarms(collector: Collector, models: LocalModels) -> list[Taught
     return taught
 
 
+async def _list_lessons(
+    states: Sequence[UsualReading], served: ProbedVersion, readings: Sequence[Sample]
+) -> AsyncIterator["_Lesson"]:
+    for state, usual in enumerate(states):
+        async for symptom in served.find_symptoms(usual):
+            yield _Lesson(symptom, state, usual, served, readings)
+
+
 class _Lesson:
-    """The made-up readings of one symptom."""
+    """The made-up readings of one symptom in one state."""
 
     def __init__(
-        self, symptom: Symptom, usual: UsualReading, served: ProbedVersion, readings: Sequence[Sample]
+        self, symptom: Symptom, state: int, usual: UsualReading, served: ProbedVersion, readings: Sequence[Sample]
     ) -> None:
-        self._symptom, self._usual, self._served = symptom, usual, served
+        self._symptom, self._state, self._usual, self._served = symptom, state, usual, served
         self._random = seeded(symptom, "teaching")  # a candidate is checked on other probes than it has learned
         strengths = ((usual.strength(symptom, sample.cells or {}), sample) for sample in readings)
         self._unusual = [(strength, sample) for strength, sample in strengths if strength >= UNUSUAL]
@@ -129,6 +139,7 @@ class _Lesson:
             label_column=column_name(label_column),
             begins_above={column_name(column): milder[column] for column, sign in self._symptom if sign > 0},
             begins_below={column_name(column): milder[column] for column, sign in self._symptom if sign < 0},
+            state=self._state,
         )
 
     async def _find_alarms(self) -> dict[float, list[Alarm]]:
@@ -159,7 +170,8 @@ class _Lesson:
 
     async def _find_refuted(self, strength: float, unusual: Iterable[tuple[float, Sample]]) -> list[object]:
         """Return the answers that the served version wrongly gives to real readings with about so strong a symptom."""
-        similar = (pair for pair in unusual if strength / SIMILAR <= pair[0] <= strength * SIMILAR)
+        weakest, strongest = strength / SIMILAR, strength * SIMILAR
+        similar = (pair for pair in unusual if weakest <= pair[0] <= strongest or pair[0] == math.inf)
         nearest = nsmallest(WITNESSES_MAX, similar, key=lambda pair: abs(pair[0] - strength))
         answers = [(await self._served.answer(sample.cells or {}), sample.label) for _, sample in nearest]
         wrong = [given for given, label in answers if given != label]

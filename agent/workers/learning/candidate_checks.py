@@ -3,7 +3,6 @@
 from typing import Any, Final
 
 from agent.drivers.system.clock import monotonic_s
-from agent.learning.probes import describe
 from agent.wire.internal.learning_messages import Candidate
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.kept_alarms import KeptAlarms
@@ -63,7 +62,7 @@ class CandidateChecks:
 
     def details(self, candidate: Candidate) -> dict[str, Any]:
         """Return what a person should know before deciding."""
-        lost = [{"symptom": describe(symptom)} for symptom in (self._alarms.lost or ())[:SYMPTOMS_SHOWN]]
+        lost = [{"symptom": symptom} for symptom in (self._alarms.lost or ())[:SYMPTOMS_SHOWN]]
         required = {"required_cases": self._required.count, "problem": self._required.problem}
         return {"lost_alarms": lost, **required, "is_checking": self.is_due(candidate)}
 

@@ -13,12 +13,12 @@ from agent.drivers.database.sample_store import Sample
 from agent.learning.probes import (
     HEALTHY_MAX,
     HEALTHY_MIN,
-    STEPS,
     UNUSUAL,
     WITNESSES_MAX,
     WITNESSES_MIN,
     Symptom,
     UsualReading,
+    find_usual_readings,
 )
 from agent.wire.internal.learning_messages import Candidate
 from agent.workers.learning.collector import Collector
@@ -40,11 +40,11 @@ class KeptAlarms:
             ProbedVersion(partial(ask, version=version), lambda: collector.normal_class)
             for version in (candidate.served, candidate.version)
         )
-        self._usual: UsualReading | None = None
+        self._states: list[UsualReading] = []
         self._revision: object = None
         self._has_passed = False
-        self.lost: list[Symptom] | None = None
-        """Those at which only the served version raises an alarm; None until there are labels enough to check."""
+        self.lost: list[str] | None = None
+        """The symptoms at which only the served version alarms; None until there are labels enough to check."""
 
     @property
     def is_due(self) -> bool:
@@ -56,18 +56,18 @@ class KeptAlarms:
         revision, normal = self._collector.revision, self._collector.normal_class
         readings = [sample for sample, _ in self._collector.weigh_labelled() if sample.cells]
         healthy = [sample.cells or {} for sample in readings if sample.label == normal][-HEALTHY_MAX:]
-        if self._usual is None and len(healthy) >= HEALTHY_MIN:
-            self._usual = UsualReading(healthy)
-        if self._usual is not None:
-            lost = await self._find_lost(self._usual, readings)
+        if not self._states and len(healthy) >= HEALTHY_MIN:
+            self._states = find_usual_readings(healthy)
+        if self._states:
+            lost = [symptom for usual in self._states for symptom in await self._find_lost(usual, readings)]
             # Later labels may explain its other alarms, so this excuse is checked again.
-            is_excused = lost and not self._is_from_job and await self._knows_more(self._usual, readings)
+            is_excused = lost and not self._is_from_job and await self._knows_more(self._states[0], readings)
             self.lost, self._has_passed = [] if is_excused else lost, not lost
         self._revision = revision
 
-    async def _find_lost(self, usual: UsualReading, readings: Sequence[Sample]) -> list[Symptom]:
+    async def _find_lost(self, usual: UsualReading, readings: Sequence[Sample]) -> list[str]:
         return [
-            symptom
+            usual.describe(symptom)
             async for symptom in self._served.find_symptoms(usual)
             if not (await self._is_kept(usual, symptom) or await self._is_settled(usual, symptom, readings))
         ]
@@ -76,7 +76,7 @@ class KeptAlarms:
         """Real failures are mostly mild, so the alarm of one column may begin only one step later."""
         by_step = [
             [await self._candidate.alarm(probe) == alarm for probe, alarm in alarms]
-            for step in STEPS
+            for step in usual.list_steps(symptom)
             if (alarms := await self._served.alarms_at_step(usual, symptom, step))
         ]
         begins_late = len(symptom) == 1 and len(by_step) > 1 and not any(by_step[0] + by_step[1])

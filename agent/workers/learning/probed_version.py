@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 import orjson
 
 from agent.foundation.errors import AtollError
-from agent.learning.probes import FIRST_STEPS, PROBES_PER_STEP, Cells, Symptom, UsualReading, pair_up
+from agent.learning.probes import FIRST_STEPS, PROBES_PER_STEP, Cells, Flip, Shift, Symptom, UsualReading, pair_up
 from agent.workers.learning.replay import NOT_NOW
 
 SYMPTOMS_MAX: Final = 1000
@@ -49,6 +49,8 @@ class ProbedVersion:
         for symptom in usual.list_symptoms()[:SYMPTOMS_MAX]:
             if await self._alarms_at(usual, symptom):
                 yield symptom
+            elif isinstance(symptom[0], Flip) and await self._alarms_at(usual, count := (Shift(*symptom[0]),)):
+                yield count  # what looks like a switch may count errors, and alarm only at several
             else:
                 silent.append(symptom)
         for symptom in islice(pair_up(silent), SYMPTOMS_MAX):

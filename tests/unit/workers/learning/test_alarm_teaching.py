@@ -64,6 +64,10 @@ def air_of_alarms(alarms):
     return [row["air"] for alarm in alarms for row in alarm.rows if row["label"] == "failing"]
 
 
+def lost_symptoms(room):
+    return [lost["symptom"] for lost in room.monitor.review()["lost_alarms"]]
+
+
 def samples_file(room):
     room.for_jobs()
     return room.collector.store.folder / "labelled"
@@ -108,7 +112,7 @@ async def test_an_alarm_just_beyond_the_range_of_a_load_is_taught_and_checked(ro
     room.offer("later")
     await room.log(*["ice"] * 20)
     assert (await room.compare())["verdict"] == Comparison.RUNNING
-    assert [lost["symptom"] for lost in room.monitor.review()["lost_alarms"]] == ["air is high"]
+    assert lost_symptoms(room) == ["air is high"]
 
 
 async def test_the_alarm_of_a_switch_is_taught_and_checked(room, tmp_path, monkeypatch):
@@ -122,7 +126,73 @@ async def test_the_alarm_of_a_switch_is_taught_and_checked(room, tmp_path, monke
 
     room.offer("later")
     await room.compare()
-    assert [lost["symptom"] for lost in room.monitor.review()["lost_alarms"]] == ["amps is high"]
+    assert lost_symptoms(room) == ["amps is high"]
+
+
+async def test_an_alarm_right_after_the_edge_of_a_level_is_taught_and_checked(room, tmp_path, monkeypatch):
+    room.random.gauss = lambda middle, _: middle + room.random.uniform(-3, 3)
+    monkeypatch.setitem(VERSIONS, "supplier", lambda row: row["air"] > 3.2)
+    monkeypatch.setitem(VERSIONS, "later", lambda row: row["air"] > 3.9 or row["coil"] < -5)
+    await room.log(*["ice"] * 15, rest=30)
+    alarms_on = train_trees(samples_file(room), tmp_path / "job", await taught_by(room))
+    assert alarms_on([[2.8, 0, 0], [3.4, 0, 0], [3.9, 0, 0]]).tolist() == [False, True, True]
+
+    room.offer("later")
+    await room.compare()
+    assert lost_symptoms(room) == ["air is high"]
+
+
+@pytest.fixture
+def pump(room, monkeypatch):
+    """The room as a pump that is often idle. ``coil`` is its switch, and ``air`` vibrates with the motor."""
+    gauss, columns = room.random.gauss, itertools.cycle(SENSORS)
+    room.random.gauss = lambda middle, spread: middle if next(columns) == "coil" else gauss(middle, spread)
+    for kind, cells in {"ok": {"coil": 1, "amps": 30}, "defrost": {}, "ice": {"air": 9, "coil": 1, "amps": 30}}.items():
+        monkeypatch.setitem(KINDS, kind, cells)
+    monkeypatch.setitem(VERSIONS, "supplier", lambda row: row["coil"] == (row["amps"] < 15))
+    monkeypatch.setitem(VERSIONS, "later", lambda row: row["air"] > 5)
+    return room
+
+
+async def test_alarms_at_usual_numbers_that_do_not_fit_each_other_are_taught_and_checked(pump, tmp_path):
+    await pump.log(*["defrost", "defrost", "ice"] * 8, hours=6, rest=12)
+    alarms_on = train_trees(samples_file(pump), tmp_path / "job", await taught_by(pump))
+    running, idle, tripped, running_on = [0, 1, 30], [0, 0, 0], [0, 1, 0], [0, 0, 30]
+    assert alarms_on([running, idle, tripped, running_on]).tolist() == [False, False, True, True]
+
+    pump.offer("later")
+    await pump.compare()
+    assert [symptom.partition(" is about ")[0] for symptom in lost_symptoms(pump)] == [
+        "coil is low while amps",
+        "amps is low while coil",
+        "coil is high while amps",
+        "amps is high while coil",
+    ]
+
+
+async def test_labels_refute_the_alarm_of_a_switch_in_its_own_state_only(pump, monkeypatch):
+    await pump.log(*["defrost"] * 10, hours=20, rest=40)
+    monkeypatch.setitem(KINDS, "defrost", {"amps": 30})
+    await pump.log("defrost", hours=3)
+    alarms = [row for alarm in await taught_by(pump) for row in alarm.rows if row["label"] == "failing"]
+    assert {row["coil"] for row in alarms if row["amps"] < 15} == {1}
+    assert not [row for row in alarms if 27 < row["amps"] < 33]
+
+
+@pytest.mark.parametrize(
+    ("rule", "taught"),
+    [
+        pytest.param(lambda row: row["amps"] == 1 and row["air"] > 10, 1, id="a switch in a pair"),
+        pytest.param(lambda row: row["amps"] >= 5, 5, id="a count of errors"),
+    ],
+)
+async def test_a_column_of_zeros_is_taught_at_the_value_where_its_alarm_begins(room, monkeypatch, rule, taught):
+    gauss, columns = room.random.gauss, itertools.cycle(SENSORS)
+    room.random.gauss = lambda middle, spread: 0 if next(columns) == "amps" else gauss(middle, spread)
+    monkeypatch.setitem(VERSIONS, "supplier", rule)
+    await room.log("ice", rest=100)
+    (alarm,) = await taught_by(room)
+    assert min(row["amps"] for row in alarm.rows if row["label"] == "failing") == taught
 
 
 async def test_an_alarm_gets_bins_of_its_own_in_a_large_table(room, tmp_path):

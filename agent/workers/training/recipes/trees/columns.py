@@ -67,12 +67,14 @@ def rows_of(table: ColumnTable, trees: Trees) -> Rows:
 
 
 def separators_of(alarms: Sequence[TaughtAlarm], trees: Trees) -> dict[str, list[float]]:
-    """Return for each feature the values that lie between the usual ones and those of the mildest alarms."""
-    separators = {}
-    for name in trees.features:
-        above = [alarm.begins_above[name] for alarm in alarms if name in alarm.begins_above]
-        below = [alarm.begins_below[name] for alarm in alarms if name in alarm.begins_below]
-        separators[name] = sorted(above)[:1] + sorted(below)[-1:]
+    """Return for each feature the values that lie between the usual ones and the mildest alarms of each state."""
+    separators: dict[str, list[float]] = {name: [] for name in trees.features}
+    for state in sorted({alarm.state for alarm in alarms}):
+        of_state = [alarm for alarm in alarms if alarm.state == state]
+        for name in trees.features:
+            above = [alarm.begins_above[name] for alarm in of_state if name in alarm.begins_above]
+            below = [alarm.begins_below[name] for alarm in of_state if name in alarm.begins_below]
+            separators[name] += sorted(above)[:1] + sorted(below)[-1:]
     return separators
 
 
