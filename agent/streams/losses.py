@@ -69,7 +69,7 @@ _TEXTS: Final[dict[Cause, tuple[str, str]]] = {
     ),
     "unreadable": (
         "messages have arrived that are broken JSON, or too large",
-        "let devices send whole JSON of at most 64 KiB, or narrow the topic",
+        "let devices send whole JSON of at most 64 KiB (1 MiB with `rows`), or narrow the topic",
     ),
 }
 

@@ -16,7 +16,17 @@ import orjson
 
 from agent.streams.losses import Cause
 from agent.streams.seen_readings import SeenReadings
-from agent.streams.sensor_values import ABSENT, MESSAGE_BYTES_MAX, is_gap, number_of, read_message, unix_time, value_at
+from agent.streams.sensor_values import (
+    ABSENT,
+    DROPPED_JSON,
+    MESSAGE_BYTES_MAX,
+    begins_as_json,
+    is_gap,
+    number_of,
+    read_message,
+    unix_time,
+    value_at,
+)
 from agent.streams.windows import DeviceTable
 
 JOIN_S: Final = 1.0
@@ -226,7 +236,8 @@ class RowMapper:
     def sender_of_broken(self, topic: str, payload: bytes) -> str | None:
         """Return the device whose unreadable message was meant as JSON, if its topic tells."""
         levels = wildcard_levels(self._topic, topic)
-        if levels is None or len(payload) > MESSAGE_BYTES_MAX or not payload.lstrip().startswith(b"{"):
+        is_too_large = len(payload) > MESSAGE_BYTES_MAX or payload == DROPPED_JSON
+        if levels is None or is_too_large or not begins_as_json(payload):
             return None
         return None if (device := self._device_of(topic, levels, {})) == _UNKNOWN else device
 

@@ -1,5 +1,6 @@
 """Reads messages, values and times as devices write them."""
 
+import codecs
 import math
 import re
 from contextlib import suppress
@@ -19,6 +20,9 @@ CLOCK_SET_S: Final = 1e9
 AHEAD_S_MAX: Final = 60.0
 ABSENT: Final = object()
 """The result of a path that leads nowhere, as opposed to one that leads to null."""
+DROPPED_JSON: Final = b"{\x01"
+DROPPED_OTHER: Final = b"\x01"
+"""These stand for payloads that are not kept. No mapping can read them, not even as a word."""
 
 _SWITCH: Final = {"on": 1, "true": 1, "off": 0, "false": 0}
 _NOT_FINITE: Final = r"[-+]?(?:nan|inf(?:inity)?)"
@@ -27,6 +31,13 @@ _STRING_OR_NOT_FINITE: Final = re.compile(rf'("(?:[^"\\]|\\.)*+"?)|{_NOT_FINITE}
 _YEAR_FIRST: Final = re.compile(r"^(\d{4})[./](\d\d)[./]")
 _WORD: Final = re.compile(r"(?!(?:online|offline)$)[\w.+-]{1,64}", re.IGNORECASE)
 """The two exceptions are last wills, which share a wildcard with the readings."""
+_JSON_START: Final = re.compile(
+    rf'[\s\0]*+(?:\{{|\[\s*+(?:[{{\["]|(?:-?\d[\d.]*+(?:e[-+]?\d+)?|true|false|null|{_NOT_FINITE})\s*+(?:,|\Z)))',
+    re.IGNORECASE,
+)
+"""A list must go on like one, because lines of a log begin with "[INFO]" or "[12:00:00]"."""
+_START_BYTES: Final = 4096
+"""Enough for any indentation, so that a large message need not be decoded."""
 
 
 def read_message(payload: bytes, *, takes_text: bool = False, bytes_max: int = MESSAGE_BYTES_MAX) -> Any:
@@ -55,6 +66,13 @@ def read_message(payload: bytes, *, takes_text: bool = False, bytes_max: int = M
     if _is_too_deep(value):
         raise ValueError("too deep")
     return value
+
+
+def begins_as_json(payload: bytes) -> bool:
+    """Whether a message was meant as a JSON object or list, unlike a picture or a word such as "offline"."""
+    is_utf_16 = payload.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    start = payload[:_START_BYTES].decode("utf-16" if is_utf_16 else "utf-8-sig", errors="replace")
+    return _JSON_START.match(start) is not None
 
 
 def _is_too_deep(value: object, levels: int = NESTING_MAX) -> bool:

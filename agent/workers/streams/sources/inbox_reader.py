@@ -13,6 +13,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.streams.inbox import Message, Place
 from agent.streams.sensor_rows import Outcome as MessageOutcome
 from agent.streams.sensor_rows import Row, RowMapper
+from agent.streams.sensor_values import begins_as_json
 from agent.workers.streams.sources.intake import Intake
 from agent.workers.streams.sources.source import Outcome, Reading, Source
 
@@ -87,7 +88,7 @@ class InboxReader:
             )
         except Exception:  # noqa: BLE001 - no message may hold up the later ones; it is counted as damaged
             outcome = MessageOutcome()
-            if message.payload.lstrip().startswith(b"{"):  # a topic may also have words such as "offline"
+            if begins_as_json(message.payload):
                 outcome.missed.append(("unreadable", message.unix_s))
         if outcome.senders:
             self._inbox.note_sender(number, (message.topic, message.is_retained, *sorted(outcome.senders)))

@@ -13,14 +13,13 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Refused
 from agent.streams.inbox import Inbox, Message
 from agent.streams.sensor_rows import BATCH_BYTES_MAX
+from agent.streams.sensor_values import DROPPED_JSON, DROPPED_OTHER, begins_as_json
 from agent.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.workers.streams.sources.credentials import password_of
 from agent.workers.streams.sources.subscription import Arrival, Subscription
 
 STOP_S_MAX: Final = 2.0
 """How long the end of a connection is awaited. One that takes longer is still dialling."""
-_UNREADABLE: Final = b"\xff"
-"""Stands for a payload that no mapping could read, so that it takes no room."""
 _FILES: Final = ("password_file", "ca_file", "certificate_file", "key_file")
 
 
@@ -146,12 +145,13 @@ class Intake:
         try:
             topic, payload = sent.topic, bytes(sent.payload)
         except UnicodeError:
-            topic, payload = "", _UNREADABLE
+            topic, payload = "", DROPPED_OTHER
         if sent.qos and session.is_repetition(sent.mid, topic, payload, unix_s, is_marked=sent.dup):
             return None
         packet_id = sent.mid if sent.qos else 0
         earliest_at = session.take(packet_id, topic, unix_s, self.inbox.losses, is_retained=sent.retain)
-        payload = payload if len(payload) <= BATCH_BYTES_MAX else _UNREADABLE
+        if len(payload) > BATCH_BYTES_MAX:  # no mapping could read it, but the streams must learn of lost readings
+            payload = DROPPED_JSON if begins_as_json(payload) else DROPPED_OTHER
         return Message(topic, payload, arrival.at, unix_s, sent.retain, earliest_at, session.epoch)
 
 

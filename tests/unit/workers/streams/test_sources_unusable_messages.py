@@ -1,13 +1,20 @@
 """Messages that make no rows do not go unnoticed."""
 
+import asyncio
+from functools import partial
+
 import pytest
+from paho.mqtt.client import MQTTMessage
 
 from agent.config.sections.streams import SourcePart
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.inbox import Message
+from agent.streams.inbox import Inbox, Message
 from agent.streams.sensor_rows import RowMapper
+from agent.workers.streams.sources.inbox_reader import InboxReader
+from agent.workers.streams.sources.intake import Intake
 from agent.workers.streams.sources.sensors import _Watcher
 from agent.workers.streams.sources.source import Source
+from agent.workers.streams.sources.subscription import Arrival
 
 
 def source_after(messages, **settings):
@@ -28,3 +35,31 @@ def test_a_mapping_that_fits_no_message_is_reported_until_one_fits(settings):
 def test_a_device_that_sends_only_broken_json_becomes_silent():
     source = source_after([("a", b'{"bar": 4,'), ("will", b"Offline")])
     assert source.devices.alive(monotonic_s() + 700) == {"a": False}
+
+
+@pytest.mark.parametrize("settings", [{}, {"rows": "metrics"}, {"fields": {"bar": "value"}}])
+@pytest.mark.parametrize("size", [100, 100_000, 1_100_000])
+@pytest.mark.parametrize(
+    ("start", "is_gap"),
+    [
+        (b'{"metrics": [', True),
+        (b'\n [ {"bar": 4},', True),
+        (b"[-4.1e3, 4.2,", True),
+        ('{"bar":'.encode("utf-8-sig"), True),
+        ('[{"bar":'.encode("utf-16"), True),
+        (b"\xff\xd8\xff\xe0\0\x10JFIF", False),
+        (b"[12:00:00] started", False),
+    ],
+)
+async def test_an_unreadable_message_of_any_size_is_a_gap_if_it_began_as_json(start, is_gap, size, settings):
+    source, intake = Source(SourcePart(**settings).spec("pumps")), Intake(Inbox(monotonic_s()))
+    new_mapper = partial(RowMapper, "pumps", "+", source.spec.mapping)
+    reader = InboxReader(source, intake, "s", new_mapper)
+    intake.watchers.append(_Watcher(source, new_mapper(), reader))
+    message = MQTTMessage(topic=b"a")
+    message.payload = start.ljust(size, b"a")
+    await intake.received([Arrival(message, monotonic_s(), wall_s())])
+    assert source.counts.damaged == 1
+    assert bool(source.devices.heard_at) == (is_gap and size == 100)
+    await asyncio.wait_for(reader._read(*intake.inbox.after(0)), 5)
+    assert [(loss.cause, loss.inputs) for loss in source.losses.recent(wall_s())] == [("unreadable", 1)] * is_gap
