@@ -18,6 +18,7 @@ import orjson
 from agent.streams.broker_session import BrokerSession
 from agent.streams.frozen_sensors import FrozenSensors
 from agent.streams.late_answers import LateAnswers
+from agent.streams.liveness import Devices
 from agent.streams.losses import Loss, Losses
 from agent.streams.retries import Retries
 from agent.streams.settings_check import SettingsCheck
@@ -102,6 +103,18 @@ class Inbox:
         self._by_sender: dict[Hashable, deque[int]] = {}
         self._changes: dict[Key, Message | bytes | None] = {}
         self._saved_states: dict[Key, bytes] = {}
+        self._devices: Devices | None = None
+        self._saved_devices: set[tuple[str, str]] = set()
+        """The new devices in the copy on disk, each as ``Devices.key`` and its name."""
+
+    def keep_new_devices(self, devices: Devices, now: float) -> None:
+        """Store the unsaved devices together with their messages, and give back those from before a restart."""
+        if devices is self._devices:
+            return
+        self._devices = devices
+        for key, name in sorted(self._saved_devices):
+            if key == devices.key:
+                devices.heard(name, now)
 
     def join(self, stream: str) -> Cursor:
         """Return a stream's cursor. A new stream begins with the next message."""
@@ -200,6 +213,7 @@ class Inbox:
                 changes |= {_failed_key(stream, failed): failed for failed in cursor.retries}
         for stream, cursor in self.cursors.items():
             changes |= _changed_devices(stream, cursor, is_complete=is_complete)
+        changes |= self._take_new_devices(is_complete=is_complete)
         states = {key: state for key, state in self._states() if state != self._saved_states.get(key)}
         self._saved_states |= states
         return {
@@ -224,6 +238,8 @@ class Inbox:
                 state = orjson.loads(value)
                 check = SettingsCheck(**state.get("settings_check", {}))
                 inbox._adopt(key, Cursor(state["began_after"], tuple(state["done"]), _losses(state["losses"]), check))
+            elif kind == "device":
+                inbox._saved_devices.add(tuple(orjson.loads(value)))
             elif kind == "failed":
                 failures.append((orjson.loads(value)["failed_at"], key.partition(" ")[0], value))
         for failed_at, stream, failed in sorted(failures):
@@ -234,6 +250,14 @@ class Inbox:
             elif kind == "wavering":
                 inbox.cursors[key.partition(" ")[0]].frozen_sensors.restore(value)
         return inbox
+
+    def _take_new_devices(self, *, is_complete: bool) -> dict[Key, bytes | None]:
+        before = self._saved_devices
+        if devices := self._devices:
+            self._saved_devices = {(devices.key, name) for name in devices.unsaved}
+        added = self._saved_devices if is_complete else self._saved_devices - before
+        changes: dict[Key, bytes | None] = {_device_key(device): None for device in before - self._saved_devices}
+        return changes | {_device_key(device): orjson.dumps(device) for device in added}
 
     def _states(self) -> Iterator[tuple[Key, bytes]]:
         source = {"residency": self.residency, "last_number": self.last_number, "losses": self.losses.as_rows()}
@@ -276,6 +300,10 @@ def _message_key(number: int) -> Key:
 
 def _failed_key(stream: str, failed: bytes) -> Key:
     return "failed", f"{stream} {hashlib.sha256(failed).hexdigest()[:32]}"
+
+
+def _device_key(device: tuple[str, str]) -> Key:
+    return "device", hashlib.sha256(orjson.dumps(device)).hexdigest()[:32]
 
 
 def _changed_devices(stream: str, cursor: Cursor, *, is_complete: bool) -> dict[Key, bytes | None]:

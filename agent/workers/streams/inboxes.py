@@ -17,6 +17,7 @@ from agent.drivers.network.mqtt_client import MqttSession
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, StoreFault
 from agent.streams.inbox import AGE_S_MAX, Inbox, Key
+from agent.streams.liveness import Devices
 from agent.streams.sensor_values import read_message
 from agent.streams.sink_addresses import topic_of
 from agent.streams.source_spec import SourceSpec
@@ -45,6 +46,7 @@ class Readers(NamedTuple):
     residency: Sequence[str]
     windows: Mapping[str, int]
     """By the stream's name."""
+    devices: Devices
 
 
 class Inboxes:
@@ -136,7 +138,7 @@ class Inboxes:
     async def forget(self, meets: Condition, names_person: Condition) -> None:
         """Erase the readings that meet a condition as an event with their values would; raises ``StoreFault``.
 
-        The notes on frozen sensors cover no definite time, so ``names_person`` alone decides about them.
+        The notes on new devices and frozen sensors cover no definite time, so only ``names_person`` decides on them.
         """
         await self._is_loaded.wait()
         for name, intake in [*self._intakes.items()]:
@@ -155,6 +157,8 @@ class Inboxes:
                     if meets(kept | {"source": name, "answer": kept["window"]}):
                         retries.remove(failed)
                     await asyncio.sleep(0)
+        for readers in self._readers.values():
+            readers.devices.forget(names_person)
         self._must_rewrite, self._fault_at = True, -math.inf
         await self.save()
         if self._fault:
@@ -173,8 +177,9 @@ class Inboxes:
         return self._was_empty and is_recent and not self._readers[source].spec.client_id
 
     def _configure(self, name: str) -> None:
-        inbox, (spec, residency, windows) = self._intakes[name].inbox, self._readers[name]
+        inbox, (spec, residency, windows, devices) = self._intakes[name].inbox, self._readers[name]
         inbox.residency = tuple(residency)
+        inbox.keep_new_devices(devices, monotonic_s())
         has_last_values = bool(spec.mapping.get("fields") or spec.mapping.get("time"))
         address = f"{login_of(spec, spec.url)['url']}/{topic_of(spec.url)}"
         for stream, window in windows.items():
@@ -198,7 +203,7 @@ class Inboxes:
 
     def _successor(self, inbox: Inbox) -> str | None:
         """Return the new source that connects as this inbox's has, for the same streams or with the same client id."""
-        for name, (spec, _, windows) in self._readers.items():
+        for name, (spec, _, windows, _) in self._readers.items():
             login = login_of(spec, spec.url)
             is_same_broker = login["url"] == inbox.session.login.get("url")
             is_same_client = login["client_id"] == inbox.session.login.get("client_id")
@@ -257,7 +262,7 @@ class Inboxes:
 
     def _is_in_use(self, login: Mapping[str, str]) -> bool:
         """Whether a source has taken over the session. One with ``url_file`` may have any broker."""
-        for name, (spec, _, _) in self._readers.items():
+        for name, (spec, *_) in self._readers.items():
             own_id = self._intakes[name].inbox.session.own_id if name in self._intakes else ""
             has_same_broker = not spec.url or login_of(spec, spec.url)["url"] == login["url"]
             if has_same_broker and (spec.client_id or own_id) == login["client_id"]:

@@ -18,7 +18,7 @@ from agent.streams.liveness import Devices
 from agent.streams.source_spec import SourceSpec
 
 SAVE_EVERY_S: Final = 10.0
-"""Devices that come and go must not wear out an SD card."""
+"""Devices that come and go must not wear out an SD card. Meanwhile, their source's inbox keeps the new ones."""
 
 _log = logging.getLogger("atoll.streams")
 
@@ -40,38 +40,50 @@ class KnownDevices:
         """Return the devices of these sources by the source's name, and forget all others."""
         now = monotonic_s()
         by_key = {_key_of(spec): spec for spec in specs}
-        self._devices = {key: self._devices.get(key) or Devices(math.inf, (), now) for key in by_key}
+        self._devices = {key: self._devices.get(key) or Devices(math.inf, (), now, key) for key in by_key}
         for key, spec in by_key.items():
             self._devices[key].configure(spec.silent_after_s, spec.expected_devices, now)
         return {spec.name: self._devices[key] for key, spec in by_key.items()}
 
     async def run(self) -> None:
-        """Save changes until cancelled."""
-        while True:
-            with suppress(StoreFault):  # tried again; the outbox reports a failing disk
-                await self.save()
-            await asyncio.sleep(SAVE_EVERY_S)
+        """Save changes until cancelled, and once more then."""
+        try:
+            while True:
+                await asyncio.shield(self._try_to_save())  # or the last write could overlap with this one
+                await asyncio.sleep(SAVE_EVERY_S)
+        finally:
+            await self._try_to_save()
 
     async def save(self) -> None:
         """Write the file if a device has come, gone or changed its state; raises ``StoreFault``."""
         async with self._saving:
-            now = monotonic_s()
-            offset_s = wall_s() - monotonic_s()
-            states = {}
-            for key, devices in self._devices.items():
-                alive = devices.alive(now)
-                if alive:
-                    states[key] = alive
-            if states == self._saved:
-                return
-            times = {key: _date_silences(self._devices[key], alive, offset_s) for key, alive in states.items()}
-            try:
-                await asyncio.to_thread(self._write, times)
-            except OSError as error:
-                what = "the list of devices cannot be written"
-                mend = "check the disk of state_dir"
-                raise StoreFault(what, why=str(error), mend=mend) from error
-            self._saved = states
+            covered = [(devices, {*devices.unsaved}) for devices in self._devices.values()]
+            await self._save_changes()
+            for devices, names in covered:  # others may have appeared during the write
+                devices.unsaved -= names
+
+    async def _try_to_save(self) -> None:
+        with suppress(StoreFault):  # the outbox reports a failing disk
+            await self.save()
+
+    async def _save_changes(self) -> None:
+        now = monotonic_s()
+        offset_s = wall_s() - monotonic_s()
+        states = {}
+        for key, devices in self._devices.items():
+            alive = devices.alive(now)
+            if alive:
+                states[key] = alive
+        if states == self._saved:
+            return
+        times = {key: _date_silences(self._devices[key], alive, offset_s) for key, alive in states.items()}
+        try:
+            await asyncio.to_thread(self._write, times)
+        except OSError as error:
+            what = "the list of devices cannot be written"
+            mend = "check the disk of state_dir"
+            raise StoreFault(what, why=str(error), mend=mend) from error
+        self._saved = states
 
     def _write(self, times: dict[str, dict[str, float | None]]) -> None:
         staged = self._path.with_name(f"{self._path.name}.new")
@@ -85,10 +97,11 @@ class KnownDevices:
 def _decode(content: bytes) -> dict[str, Devices]:
     by_source = {}
     for key, times in orjson.loads(content).items():
-        devices = Devices(math.inf, (), monotonic_s())
+        devices = Devices(math.inf, (), monotonic_s(), key)
         for name, heard_at in times.items():
             silent_s = 0.0 if heard_at is None else max(0.0, wall_s() - heard_at)
             devices.heard(name, monotonic_s() - silent_s)
+        devices.unsaved.clear()
         by_source[key] = devices
     return by_source
 

@@ -180,9 +180,7 @@ class StreamRun:
         if isinstance(self._input, Reading) and is_meant(self._input):
             self._input = None
         self._sensors.windows.forget(lambda device, rows: meets({"device": device, "answer": rows}))
-        heard_at = self.devices.heard_at
-        for device in [device for device in heard_at if meets({"topic": device, "device": device})]:
-            del heard_at[device]
+        self.devices.forget(meets)
 
     def watch_reading(self, reading: Reading) -> None:
         """Keep a reading for its device's page, and check it for frozen sensors."""

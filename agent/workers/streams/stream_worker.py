@@ -134,7 +134,8 @@ class StreamWorker:
         readers: dict[str, Readers] = {}
         for stream, source in wanted.runs:
             windows = {other.name: other.window for other, name in wanted.runs if name == source}
-            readers[source] = Readers(specs[stream.name, source], settings.sources[source].residency, windows)
+            residency = settings.sources[source].residency
+            readers[source] = Readers(specs[stream.name, source], residency, windows, devices[source])
         self._inboxes.follow(readers, wanted.restored_s)
         for (stream, source), normal in zip(wanted.runs, wanted.normal_answers, strict=True):
             key, part = (stream.name, source), settings.sources[source]

@@ -19,6 +19,7 @@ from agent.foundation.errors import NotFound, StoreFault
 from agent.serving.python_function_signature import read_signature
 from agent.streams import inbox, late_answers, retries
 from agent.streams.answers import Result
+from agent.streams.liveness import Devices
 from agent.wire.documents.stream import Stream
 from agent.workers.streams import inboxes, stream_run
 from agent.workers.streams.inboxes import Inboxes, Readers
@@ -90,13 +91,14 @@ class Plant:
         self.inboxes = Inboxes(self.path)
         await self.inboxes.load()
         windows = dict.fromkeys(streams, keys.get("window", 1))
-        self.inboxes.follow(
-            {source: Readers(part.spec(source), part.residency, windows)} if streams else {}, self.restored_s
-        )
+        devices = Devices(part.spec(source).silent_after_s, (), monotonic_s())
+        readers = Readers(part.spec(source), part.residency, windows, devices)
+        self.inboxes.follow({source: readers} if streams else {}, self.restored_s)
         tasks = [asyncio.create_task(self.inboxes.run())]
         for name in streams:
             stream = Stream("stream", name, source, name, **{"events": "all"} | keys)
             run = self.runs[name] = stream_run.StreamRun(stream, part, part.spec(source), self, self)
+            run.devices = devices
             run.intake_of = partial(self.inboxes.intake_of, source, name)
             run.configure(stream, part, 1.0)
             tasks.append(asyncio.create_task(run.run()))
