@@ -3,8 +3,10 @@
 A set point repeats its value too, but has never wavered. So the names of the fields that have wavered are stored.
 """
 
+from array import array
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 import orjson
@@ -17,6 +19,13 @@ REPEATS_MIN: Final = 30
 STEPS_REMEMBERED: Final = 30
 TURNS_MIN: Final = 12
 """Noise changes its direction in two steps of three. A set point, a counter or a coarse sensor hardly ever does."""
+TURNING_VALUES_MIN: Final = 6
+"""Noise turns at many values. A switch, a selector or a flickering last digit turns at the same few."""
+BEND_SHARE_MAX: Final = 0.5
+"""A bend is the difference between two successive steps. In a smooth curve, all are below this share of its largest
+step. The corner between two ramps is at least that large."""
+JUMP_BENDS_MIN: Final = 3
+"""A value that is so many of the largest bends away from a curve does not continue it."""
 RESTING_VALUES: Final = (0.0, 100.0)
 """A machine that is off, or a valve that is fully open, rightly stays at these."""
 DAY_S: Final = 86_400
@@ -25,7 +34,7 @@ ABSENT_S_MAX: Final = DAY_S
 SILENT_DAYS_MAX: Final = 7
 """A device's name may be a person's, so it is kept no longer than its readings."""
 FIELD_BYTES: Final = 240
-"""About what Python needs for each."""
+"""What each counts towards the limit of a table. That allows 70,000 fields, in about 40 MB."""
 _ALL_TURNS: Final = (1 << STEPS_REMEMBERED) - 1
 
 
@@ -37,8 +46,12 @@ class _Sensor:
     turns: int = 0
     """A bit for each of the steps before the present repeats, which is set if the value changed its direction."""
     repeats: int = 0
+    has_wavered: bool = False
+    """It has moved so that it should not rest at its present value."""
     was_frozen: bool = False
     """It was frozen before the first of its present readings, and has not changed since."""
+    earlier: "array[float]" = field(default_factory=lambda: array("d"))
+    """The value before each of those steps, oldest first. Steps from before a restart have none."""
 
     def read(self, value: float) -> None:
         if self.value is None:
@@ -46,16 +59,38 @@ class _Sensor:
             return
         if value == self.value:
             self.repeats += 1
+            if self.repeats == 1:
+                self.has_wavered = self.has_wavered or self._has_left_its_curve(value)
             return
         direction = 1 if value > self.value else -1
         steps = min(self.repeats, STEPS_REMEMBERED) + 1
         self.turns = (self.turns << steps | (direction == -self.direction)) % (1 << STEPS_REMEMBERED)
+        self.earlier.extend([self.value] * steps)
+        del self.earlier[:-STEPS_REMEMBERED]
         self.value, self.direction, self.repeats = value, direction, 0
         self.was_frozen = False
+        self.has_wavered = self._is_noisy()
 
-    @property
-    def has_wavered(self) -> bool:
-        return self.turns.bit_count() >= TURNS_MIN
+    def _is_noisy(self) -> bool:
+        if self.turns.bit_count() < TURNS_MIN:
+            return False
+        turned_at = {value for age, value in enumerate(reversed(self.earlier)) if self.turns >> age & 1}
+        turns_before_restart = (self.turns >> len(self.earlier)).bit_count()
+        return len(turned_at) + turns_before_restart >= TURNING_VALUES_MIN
+
+    def _has_left_its_curve(self, value: float) -> bool:
+        """Whether it rose and fell smoothly, and then jumped to this value.
+
+        A counter does not fall smoothly, ramps have corners, and a tank comes to rest without a jump.
+        """
+        if len(self.earlier) < STEPS_REMEMBERED:
+            return False
+        steps = [after - before for before, after in pairwise(self.earlier)]
+        bend = max(abs(after - before) for before, after in pairwise(steps))
+        is_smooth = min(steps) < 0 < max(steps) and bend < BEND_SHARE_MAX * max(map(abs, steps))
+        # A movement that ends between two readings makes only a part of its next step.
+        low, high = sorted((self.earlier[-1], self.earlier[-1] + steps[-1]))
+        return is_smooth and max(low - value, value - high) > JUMP_BENDS_MIN * bend
 
     @property
     def is_frozen(self) -> bool:
@@ -86,7 +121,7 @@ class FrozenSensors:
         """Take a device's newest reading. Fields beyond those that have a curve are not watched."""
         before = self._wavering.get(device)
         sensors = self._devices.get(device) or {
-            name: _Sensor(unix_s, turns=_ALL_TURNS, was_frozen=is_frozen)
+            name: _Sensor(unix_s, turns=_ALL_TURNS, has_wavered=True, was_frozen=is_frozen)
             for name, is_frozen in (before.is_frozen.items() if before else ())
         }
         for name in sensors.keys() - values.keys():

@@ -653,7 +653,7 @@ async def test_a_frozen_sensor_is_known_after_a_restart_until_it_is_repaired_or_
         await plant.answered(count)
 
     async with plant.running():
-        await send(*[4.1, 4.2] * 20)
+        await send(*[4.1, 4.6, 4.2, 4.7, 4.0, 4.5] * 7)
     async with plant.running():
         await send(*[4.3] * 31)
         assert frozen() == ["bar"]
@@ -662,6 +662,6 @@ async def test_a_frozen_sensor_is_known_after_a_restart_until_it_is_repaired_or_
         assert frozen() == ["bar"]
         await send(4.4, 4.1)
         assert frozen() == []
-        await send(*[4.1, 4.2] * 20)
+        await send(*[4.1, 4.6, 4.2, 4.7, 4.0, 4.5] * 7)
         await forget(plant, "Lovelace", before=wall_s())
         assert b"Lovelace" not in b"".join(file.read_bytes() for file in tmp_path.glob("inbox.db*"))
