@@ -1,13 +1,14 @@
 """The label of a sample: a class, a number, or boxes in the picture's pixels."""
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final, Literal, TypeAlias, TypedDict
+from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypedDict
 
 from agent.bundles.cell_values import OTHERS, ClassNumbers
 from agent.foundation.errors import UsageError
 from agent.streams.answers import CORNERS, DETECTIONS_MAX, SCORE_MIN, Result
+from agent.wire.internal.learning_messages import CollectionTerms
 
 
 class LabelledBox(TypedDict):
@@ -27,6 +28,23 @@ CLASS_BYTES_MAX: Final = 200
 """A picture's class is the name of a folder."""
 CLASSES_SHOWN: Final = 20
 _BOXES: Final = 'send a list such as [{"label": "person", "box": [left, top, right, bottom]}] in pixels, or []'
+
+
+class LabelRules(NamedTuple):
+    """What the labels of a data set look like."""
+
+    task: Task
+    classes: Sequence[str]
+    """Empty: any."""
+    column: str
+
+
+def find_label_rules(terms: CollectionTerms, model: Mapping[str, Any]) -> LabelRules:
+    """Combine the operator's settings with what the ``model`` has told about its labels. The settings win."""
+    classes, task = terms.classes or model.get("classes", ()), model.get("task", "class")
+    if task == "value" and (classes or model.get("has_pictures")):
+        task = "class"
+    return LabelRules(task, classes, terms.label_column or str(model.get("target", "label")))
 
 
 def task_of(result: Result) -> Task:

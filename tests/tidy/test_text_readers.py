@@ -25,7 +25,7 @@ READERS = {
     "drivers/network/gateway_certificate.py": {"read_pem"},
     "hardware/machine_type_profiles.py": {"_content"},
     "workers/streams/sources/credentials.py": {"_secret"},
-    "workers/learning/required_cases.py": {"_read_text"},
+    "drivers/training/required_case_file.py": {"_read_text"},
     "workers/data/folders.py": {"Folder._text", "Folder._key"},
     "workers/data/images/coco.py": {"read_coco"},
     "workers/data/images/yolo.py": {"_text"},

@@ -62,7 +62,7 @@ def site_findings(settings: SiteSettings, *, is_running: bool, config: Path | No
     if settings.network.proxy is not None:
         yield guarded("proxy", partial(proxy_finding, settings))
     for name, bound in settings.datasets.items():
-        yield guarded(f"dataset {name}", partial(dataset_finding, name, bound))
+        yield guarded(f"dataset {name}", partial(dataset_finding, name, bound, settings.samples_dir))
     if settings.training.launcher.command:
         yield guarded("launcher", partial(launcher_finding, settings))
     if settings.tracing.collector is not None:

@@ -25,11 +25,14 @@ def review(args: argparse.Namespace) -> int:
     print()
     for alarm in found["lost_alarms"]:
         print(clean(f"Only version {served} raises an alarm when {alarm['symptom']}, and no label refutes that."))
-    if found["is_checking"]:
+    if found["is_checking"] and not found["problem"]:
         print("The site is still checking which alarms the candidate keeps, and the required cases.")
     if note := found["problem"] or comparison["obstacle"]:
         print(_as_sentence(f"no verdict yet: {note}"))
-    print(clean(f"To decide now: atoll learning accept {args.dataset} {version}, or decline in place of accept."))
+    if found["problem"]:
+        print(clean(f"Correct that before you accept it, or run: atoll learning decline {args.dataset} {version}"))
+    else:
+        print(clean(f"To decide now: atoll learning accept {args.dataset} {version}, or decline in place of accept."))
     return 0
 
 

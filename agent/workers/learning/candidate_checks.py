@@ -16,7 +16,7 @@ LINES_SHOWN, SYMPTOMS_SHOWN = 10, 100
 
 
 class CandidateChecks:
-    """Of one comparison. Only ``details`` names columns or quotes a file, as other sites may get the other texts."""
+    """Of one comparison. Other sites may get ``fault`` and ``doubt``, so these name no column and quote no file."""
 
     def __init__(self, candidate: Candidate, collector: Collector, models: LocalModels) -> None:
         self._collector = collector
@@ -55,6 +55,10 @@ class CandidateChecks:
             return f"it lacks alarms of the served version that no label refutes; {look}"
         return ""
 
+    def find_problem(self, candidate: Candidate) -> str:
+        """Say why the required cases cannot be checked; empty if nothing is known against their file."""
+        return self._required.find_problem(candidate)
+
     def veto(self, candidate: Candidate) -> str:
         """Say why not even a person may accept the candidate now."""
         if self._required.is_due(candidate) or (self._alarms.lost is None and self._are_alarms_due(candidate)):
@@ -64,7 +68,7 @@ class CandidateChecks:
     def details(self, candidate: Candidate) -> dict[str, Any]:
         """Return what a person should know before deciding."""
         lost = [{"symptom": describe(symptom)} for symptom in (self._alarms.lost or ())[:SYMPTOMS_SHOWN]]
-        required = {"required_cases": self._required.count, "problem": self._required.problem}
+        required = {"required_cases": self._required.count, "problem": self.find_problem(candidate)}
         return {"lost_alarms": lost, **required, "is_checking": self.is_due(candidate)}
 
     def _are_alarms_due(self, candidate: Candidate) -> bool:

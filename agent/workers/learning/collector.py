@@ -23,7 +23,16 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.training.labelled_residency import add_marks, write_marks
 from agent.foundation.errors import UsageError
 from agent.learning.feedback_bias import FeedbackCounts
-from agent.learning.labels import Label, Task, checked_label, declared_class, label_of, task_of
+from agent.learning.labels import (
+    Label,
+    LabelRules,
+    Task,
+    checked_label,
+    declared_class,
+    find_label_rules,
+    label_of,
+    task_of,
+)
 from agent.learning.sampling import DAY_S, Reason, Sampler
 from agent.learning.silence import outcome_of
 from agent.serving.model_signature import Signature
@@ -121,15 +130,19 @@ class Collector:
         self._written_at, self._expire_at, self._forgotten_at = monotonic_s(), 0.0, 0.0
 
     @property
+    def label_rules(self) -> LabelRules:
+        """What its labels look like."""
+        return find_label_rules(self.terms, self._model)
+
+    @property
     def classes(self) -> Sequence[str]:
         """The classes that labels may have; empty: any."""
-        return self.terms.classes or self._model.get("classes", ())
+        return self.label_rules.classes
 
     @property
     def task(self) -> Task:
         """The kind of its labels."""
-        found: Task = self._model.get("task", "class")
-        return "class" if found == "value" and (self.classes or self._model.get("has_pictures")) else found
+        return self.label_rules.task
 
     @property
     def normal_class(self) -> str:
@@ -144,7 +157,7 @@ class Collector:
     @property
     def label_column(self) -> str:
         """The column in which jobs find the label of a row."""
-        return self.terms.label_column or str(self._model.get("target", "label"))
+        return self.label_rules.column
 
     @property
     def waiting(self) -> SampleStore | None:

@@ -244,6 +244,8 @@ class Shadow:
 
     def veto(self) -> str:
         """Say why a person cannot accept the candidate now; empty if that is possible."""
+        if problem := self._checks.find_problem(self.candidate):  # first, because waiting does not end it
+            return problem
         if self.candidate.is_ready and self.candidate.is_served_refused:  # the site would otherwise answer nobody
             return self._checks.veto(self.candidate)
         if not (self.candidate.is_ready and self._knows_contract):

@@ -64,7 +64,7 @@ export function reviewPanel(site, dataset, onDecided) {
       const { version, served } = review.comparison;
       setText(heading, `Decide between candidate ${version} and version ${served}`);
       const lost = review.lost_alarms.map((alarm) => `Only version ${served} raises an alarm when ${alarm.symptom}, and no label refutes that.`);
-      const checking = review.is_checking && "The site is still checking which alarms the candidate keeps, and the required cases.";
+      const checking = review.is_checking && !review.problem && "The site is still checking which alarms the candidate keeps, and the required cases.";
       setChildren(findings, [...lost, review.problem, checking].filter(Boolean).map((text) => element("p", {}, text)));
       list.update(review.disputes);
       const older = review.disputes_total - review.disputes.length;

@@ -1,3 +1,4 @@
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -5,6 +6,7 @@ import pytest
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, guarded
 from agent.config.sections.datasets import DatasetPart
+from agent.drivers.database.sample_store import SampleStore
 
 pytestmark = pytest.mark.process
 
@@ -15,7 +17,7 @@ def look(tmp_path: Path):
         path = tmp_path / "visits.csv"
         path.write_text(content)
         bound = DatasetPart(path=path, **settings)
-        return guarded("dataset visits", lambda: dataset_finding("visits", bound))
+        return guarded("dataset visits", lambda: dataset_finding("visits", bound, tmp_path / "samples"))
 
     return found
 
@@ -50,3 +52,34 @@ def test_required_cases_that_are_not_there_are_a_problem_before_any_candidate_co
         True,
         True,
     )
+
+
+def look_at_cases(folder, text, **settings) -> Finding:
+    (cases := folder / "cases.csv").write_text(text)
+    bound = DatasetPart(path=folder / "visits" / "labelled", collect="risk", required_cases=cases, **settings)
+    return dataset_finding("visits", bound, folder)
+
+
+@pytest.mark.parametrize(
+    ("text", "evidence"),
+    [
+        ("", "cases.csv"),
+        ("age,label\n", "cases.csv"),
+        ("age,outcome\n70,ill\n", "cases.csv has no column label"),
+        ("age,label\n70,ill\n20,wel\n", "cases.csv line 3: unknown class 'wel'"),
+    ],
+)
+def test_required_cases_that_the_site_cannot_use_are_a_problem(tmp_path, text, evidence) -> None:
+    found = look_at_cases(tmp_path, text, classes=("well", "ill"))
+    assert (found.ok, evidence in found.evidence, bool(found.mend)) == (False, True, True)
+
+
+def test_required_cases_are_read_with_what_the_site_knows_about_the_model(tmp_path) -> None:
+    assert look_at_cases(tmp_path, "age,label\n70,ill\n").ok
+    assert look_at_cases(tmp_path, "age,outcome\n70,ill\n", label_column="outcome").ok
+    with closing(SampleStore(tmp_path / "visits")) as store:
+        store.set_fact("model", {"target": "outcome", "classes": ["well", "ill"]})
+        assert look_at_cases(tmp_path, "age,outcome\n70,ill\n").ok
+        assert "unknown class" in look_at_cases(tmp_path, "age,outcome\n70,sick\n").evidence
+        store.set_fact("model", {"task": "value"})
+        assert "give rows a class" in look_at_cases(tmp_path, "age,label\n70,1.5\n").evidence

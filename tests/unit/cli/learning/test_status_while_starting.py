@@ -1,9 +1,9 @@
-"""``atoll learning status`` for data sets that lack figures."""
+"""``atoll learning status`` and ``review`` for data sets that lack figures, or have small ones."""
 
 import json
 from unittest.mock import Mock
 
-from agent.cli.learning import status
+from agent.cli.learning import review, status
 from agent.foundation.fleet_answers import FleetAnswers
 
 
@@ -31,3 +31,17 @@ def test_another_site_whose_samples_are_not_open_is_named(monkeypatch, capsys):
     assert "shop: data set door is not open" in capsys.readouterr().out
     status.status(Mock(model="", json=True, fleet=True))
     assert json.loads(capsys.readouterr().out)["unanswered"][0]["sites"] == ["shop"]
+
+
+def print_review(monkeypatch, capsys, **more):
+    found = {"comparison": {"model": "m", "version": "2", "served": "1", "obstacle": ""}, "problem": ""}
+    found |= {"disputes": [], "disputes_total": 0, "lost_alarms": [], "is_checking": True} | more
+    monkeypatch.setattr(review, "admin_client", lambda _: Mock(get=Mock(return_value=found)))
+    review.review(Mock(dataset="door", json=False))
+    return capsys.readouterr().out
+
+
+def test_a_review_does_not_ask_to_wait_or_accept_while_the_required_cases_are_unusable(monkeypatch, capsys):
+    assert "still checking" in print_review(monkeypatch, capsys)
+    text = print_review(monkeypatch, capsys, problem="/srv/cases.csv has 0 cases")
+    assert ("/srv/cases.csv" in text, "still checking" in text, "learning accept" in text) == (True, False, False)

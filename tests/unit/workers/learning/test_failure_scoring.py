@@ -350,6 +350,19 @@ async def test_nobody_accepts_a_candidate_until_the_required_cases_can_be_checke
     assert (await room.compare())["verdict"] == Comparison.BETTER
 
 
+@pytest.mark.parametrize("is_ready", [False, True])
+async def test_a_missing_file_of_required_cases_is_named_before_any_check_has_run(room, tmp_path, is_ready):
+    await room.log("ice")
+    room.offer("both", required_cases=str(file := tmp_path / "cases.csv"), is_ready=is_ready)
+    assert str(file) in room.monitor.review()["problem"]
+    with pytest.raises(UsageError) as refusal:
+        room.monitor.decide("both", is_accepted=True, is_trial=True)
+    assert str(file) in refusal.value.why
+    await room.compare()
+    file.write_text("air,coil,amps,label\n12,0,-12,failing\n")
+    assert not room.monitor.review()["problem"]
+
+
 @pytest.mark.parametrize(("is_accepted", "verdict"), [(True, Comparison.BETTER), (False, Comparison.NOT_BETTER)])
 async def test_a_persons_verdict_is_for_one_version_and_survives_a_restart(room, is_accepted, verdict):
     room.offer("both")

@@ -35,7 +35,7 @@ def damaged(tmp_path: Path) -> Path:
 
 @pytest.mark.usefixtures("forks")
 def test_doctor_names_a_damaged_parquet_file(damaged: Path) -> None:
-    found = dataset_finding("visits", DatasetPart(path=damaged, code="approved"))
+    found = dataset_finding("visits", DatasetPart(path=damaged, code="approved"), damaged.parent)
     assert found.evidence.startswith("cannot read visits.parquet: it is damaged")
     assert found.mend.startswith("write the Parquet file again")
 
