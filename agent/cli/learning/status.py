@@ -1,6 +1,7 @@
 """``atoll learning status``: versions, samples, labels, quality, comparisons and drift, of this site or of all."""
 
 import argparse
+import math
 from collections.abc import Iterator
 
 from agent.cli.shared.client import Json
@@ -135,7 +136,8 @@ def _describe_account(account: Json) -> Iterator[str]:
             f"since {utc(account['opened_s'])}, the answers to {account['labels']} labelled requests are"
             f" {abs(account['gain']):.1f} points {side} the first model, version {account['first']}"
         )
-    spent = f"{account['loss']:.2f} of the loss budget of {account['budget']:g} points are spent"
+    decimals = max(2, 1 - math.floor(math.log10(account["budget"] or 1)))  # enough for two digits of a small budget
+    spent = f"{account['loss']:.{decimals}f} of the loss budget of {account['budget']:g} points are spent"
     if account["obstacle"]:
         yield f"{spent}; a new version needs proof, because the account cannot be kept: {account['obstacle']}"
     else:

@@ -9,6 +9,7 @@ from typing import Any, Final
 from agent.drivers.database.sample_store import RESERVE
 from agent.foundation.errors import UsageError
 from agent.learning.drift import Drift
+from agent.learning.returns import explain_return, note_cause
 from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.account_keeper import AccountKeeper
@@ -63,6 +64,8 @@ class Monitor:
         self._account.follow(watched.budget, now_s)
         for shadow in self._shadows.values():
             shadow.count(now_s, is_lead_enough=self._is_lead_enough(shadow.candidate, watched))
+            if shadow.candidate.is_previous:
+                shadow.report = note_cause(shadow.report, self._account.status())
         self._keep_reports()
         self._free_scored_labels(watched, now_s)
         verdicts = (result["verdict"] for result in self._results if not result.get("is_previous"))
@@ -183,7 +186,8 @@ class Monitor:
         wanted = {version.holder: version for version in (watched.candidate, watched.previous) if version}
         for holder in self._store.holders() - {RESERVE, *wanted}:
             self._store.release(holder)
-        self._keep_results([result if result["holder"] in wanted else _ended(result) for result in self._results])
+        results = [result if result["holder"] in wanted else _ended(result) for result in self._results]
+        self._keep_results(explain_return(results, watched.serving.split()))
         earlier = {result["holder"]: result for result in self._results}
         if watched.candidate and watched.candidate.holder not in earlier:
             self._reserve.make_room()

@@ -92,4 +92,6 @@ def test_two_switches_on_a_lead_and_a_return_to_the_first_model_after_a_restart(
         wait_for(lambda: post(site, "ask", {"age": 51})[0]["label"] == "ill", 2, "the gateway follows", [site])
         wait_for(lambda: "has lost its budget" in json.dumps(site.get("/1/doctor")), 60, "the doctor says so", [site])
         assert "a new version needs proof" in site.cli("learning", "status").stdout
+        returned = "returned from version 54 to version 50, because the loss budget of 0.002 points was spent"
+        wait_for(lambda: returned in site.cli("learning", "status").stdout, 30, "the status says why", [site])
         assert all(row["verdict"] != "better" for row in learning(site)["comparisons"] if row["is_previous"])

@@ -3,6 +3,8 @@
 import json
 from unittest.mock import Mock
 
+import pytest
+
 from agent.cli.learning import review, status
 from agent.foundation.fleet_answers import FleetAnswers
 
@@ -45,3 +47,11 @@ def test_a_review_does_not_ask_to_wait_or_accept_while_the_required_cases_are_un
     assert "still checking" in print_review(monkeypatch, capsys)
     text = print_review(monkeypatch, capsys, problem="/srv/cases.csv has 0 cases")
     assert ("/srv/cases.csv" in text, "still checking" in text, "learning accept" in text) == (True, False, False)
+
+
+@pytest.mark.parametrize(
+    ("loss", "budget", "shown"), [(0.00123, 0.003, "0.0012"), (0.123, 0.25, "0.12"), (0, 5, "0.00")]
+)
+def test_the_loss_has_as_many_decimals_as_its_budget_needs(loss, budget, shown):
+    account = {"gain": 0, "labels": 0, "loss": loss, "budget": budget, "obstacle": "", "is_spent": False}
+    assert next(status._describe_account(account)).startswith(f"{shown} of the loss budget of {budget} points")

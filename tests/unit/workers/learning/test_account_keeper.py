@@ -9,7 +9,7 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, UsageError
 from agent.learning.decision import ON_A_LEAD
 from agent.learning.sampling import DAY_S
-from agent.wire.internal.learning_messages import LossBudget
+from agent.wire.internal.learning_messages import Candidate, LossBudget
 from agent.wire.membership_records import Comparison
 from tests.unit.workers.learning.test_monitor import COMPARING, IDLE, Rig, traffic
 
@@ -139,3 +139,48 @@ async def test_an_account_that_reaches_back_for_a_part_of_the_year_has_that_part
     account = await live(rig, 4)
     assert account["loss"] < SWITCHED.budget.points
     assert (account["budget"], account["must_return"]) == (pytest.approx(SWITCHED.budget.points / 5), True)
+
+
+async def switch_on_a_lead(rig):
+    """Leave version 200 for 140."""
+    rig.follow(replace(AT_FIRST, candidate=replace(AT_FIRST.candidate, version="140", metric="accuracy")))
+    await rig.feed_back([value + 0.5 for value in range(300)], high_from=168)
+    await settle(rig)
+    assert (await rig.send())["reason"] == ON_A_LEAD
+    previous = Candidate("m", "200", "140", "back", is_previous=True)
+    rig.follow(replace(IDLE, serving="m:140", previous=previous, budget=replace(AT_FIRST.budget, served="140")))
+
+
+def reasons(rig):
+    return [report["reason"] for report in rig.monitor.status()["comparisons"]]
+
+
+@pytest.mark.parametrize("days", [0, 15])
+async def test_both_versions_say_once_that_the_budget_made_the_site_return(rig, monkeypatch, days):
+    await switch_on_a_lead(rig)
+    rig.follow(after_s=days * DAY_S)
+    account = rig.monitor._account.status()
+    for must_return in (True, False):  # more labels may lower the loss before the site has returned
+        monkeypatch.setattr(rig.monitor._account, "status", lambda due=must_return: account | {"must_return": due})
+        rig.follow()
+    rig.follow(replace(rig.watched, previous=None))
+    assert "returned" not in str(reasons(rig))
+    for _ in range(2):
+        rig.restart(replace(IDLE, budget=AT_FIRST.budget))
+    text = "the site has returned from version 140 to version 200, because the loss budget of 0.5 points was spent"
+    assert reasons(rig)[0] == f"{ON_A_LEAD}; {text}"
+    assert reasons(rig)[1].count(text) == 1
+
+
+async def test_a_return_on_proof_names_that_reason(rig):
+    await switch_on_a_lead(rig)
+    await rig.feed_back(traffic(200, 1), high_from=200)
+    await settle(rig)
+    rig.follow(IDLE)
+    assert ["because version 200 proved better" in reason for reason in reasons(rig)] == [True, True]
+
+
+async def test_a_rollback_by_an_admin_is_not_put_down_to_the_budget(rig):
+    await switch_on_a_lead(rig)
+    rig.follow(IDLE)
+    assert reasons(rig) == [ON_A_LEAD, ""]
