@@ -6,6 +6,15 @@ from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table, utc
 
+_NO_DISPUTES = (
+    "This comparison has not counted a labelled case on which the versions differ yet."
+    " Cases from before it began may not count, as after a decline."
+)
+_DECLINED = (
+    "This site keeps its version until a later candidate is better."
+    " The cases compared so far no longer count, even if you compare this version again. Their labels are kept."
+)
+
 
 def review(args: argparse.Namespace) -> int:
     """Print how both versions have done, and each case on which they differ."""
@@ -43,7 +52,7 @@ def accept(args: argparse.Namespace) -> int:
 
 def decline(args: argparse.Namespace) -> int:
     """End the comparison, and keep the served version."""
-    return _decide(args, "This site keeps its version until a later candidate is better.", is_accepted=False)
+    return _decide(args, _DECLINED, is_accepted=False)
 
 
 def _decide(args: argparse.Namespace, consequence: str, *, is_accepted: bool) -> int:
@@ -76,7 +85,7 @@ def _print_disputes(found: Json, version: str, served: str) -> None:
     print_table(
         ("case", "from", "until", "label", f"version {served}", f"version {version}", "for the candidate"),
         rows,
-        nothing="The versions have not differed on any labelled case yet.",
+        nothing=_NO_DISPUTES,
     )
     if older := found["disputes_total"] - len(rows):
         print(f"{older} older cases are not shown.")

@@ -4,6 +4,12 @@ import { actionButton } from "./actions.js";
 import { badge, element, explanation, instant, number, setChildren, setText, table } from "./elements.js";
 
 const OUTCOMES = { win: ["good", "candidate"], loss: ["bad", "served version"], tie: ["off", "neither"] };
+const NO_DISPUTES =
+  "This comparison has not counted a labelled case on which the versions differ yet." +
+  " Cases from before it began may not count, as after a decline.";
+const CHECKING = "The site is still checking which alarms the candidate keeps, and the required cases.";
+const DISCARDED =
+  "The cases compared so far no longer count, even if you compare this version again. Their labels are kept.";
 
 const labelText = (label) => (Array.isArray(label) ? `${label.length} boxes` : typeof label === "number" ? number(label) : label);
 export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
@@ -20,7 +26,7 @@ export function reviewPanel(site, dataset, onDecided) {
   const list = table({
     caption: "Cases on which the versions differ",
     key: (row) => `${row.device ?? row.sample} ${row.start_s}`,
-    empty: "The versions have not differed on any labelled case yet.",
+    empty: NO_DISPUTES,
     sortBy: 1,
     columns: [
       { title: "Case", value: (row) => row.device ?? row.sample },
@@ -42,7 +48,7 @@ export function reviewPanel(site, dataset, onDecided) {
       title: `${isAccepted ? "Accept" : "Decline"} ${model}:${version}`,
       consequence: isAccepted
         ? `It replaces version ${served} at this site, without proof that it is better.${losses}`
-        : `This site keeps version ${served} until a later candidate is better.`,
+        : `This site keeps version ${served} until a later candidate is better. ${DISCARDED}`,
       answer: isAccepted ? "Accept" : "Decline",
       async run() {
         await site.post(path, { version, served, is_accepted: isAccepted });
@@ -64,7 +70,7 @@ export function reviewPanel(site, dataset, onDecided) {
       const { version, served } = review.comparison;
       setText(heading, `Decide between candidate ${version} and version ${served}`);
       const lost = review.lost_alarms.map((alarm) => `Only version ${served} raises an alarm when ${alarm.symptom}, and no label refutes that.`);
-      const checking = review.is_checking && !review.problem && "The site is still checking which alarms the candidate keeps, and the required cases.";
+      const checking = review.is_checking && !review.problem && CHECKING;
       setChildren(findings, [...lost, review.problem, checking].filter(Boolean).map((text) => element("p", {}, text)));
       list.update(review.disputes);
       const older = review.disputes_total - review.disputes.length;

@@ -110,7 +110,7 @@ function accountFacts(account) {
   if (!account) return [];
   const lead = `${Math.abs(account.gain).toFixed(1)} points ${account.gain < 0 ? "behind" : "ahead of"} version ${account.first}`;
   const needs = account.obstacle ? `proof, because the account cannot be kept: ${account.obstacle}` : account.is_spent ? "proof" : "only a lead";
-  const decimals = Math.max(2, 1 - Math.floor(Math.log10(account.budget || 1))); // enough for two digits of a small budget
+  const decimals = Math.max(2, 1 - Math.floor(Math.log10(account.budget || 1))); // two digits of a small budget
   return [
     ["Against the first model", account.labels ? `${lead}, on ${plural(account.labels, "label")}` : "no labels yet"],
     ["Loss budget", `${account.loss.toFixed(Math.min(decimals, 100))} of ${account.budget} points are spent`],

@@ -55,3 +55,11 @@ def test_a_review_does_not_ask_to_wait_or_accept_while_the_required_cases_are_un
 def test_the_loss_has_as_many_decimals_as_its_budget_needs(loss, budget, shown):
     account = {"gain": 0, "labels": 0, "loss": loss, "budget": budget, "obstacle": "", "is_spent": False}
     assert next(status._describe_account(account)).startswith(f"{shown} of the loss budget of {budget} points")
+
+
+def test_a_decline_and_the_next_review_say_that_earlier_cases_do_not_count(monkeypatch, capsys):
+    client = Mock(post=Mock(return_value={"model": "m", "version": "2"}))
+    monkeypatch.setattr(review, "admin_client", lambda _: client)
+    review.decline(Mock(json=False))
+    assert "cases compared so far no longer count" in capsys.readouterr().out
+    assert "Cases from before it began may not count" in print_review(monkeypatch, capsys)

@@ -329,3 +329,13 @@ async def test_a_verdict_on_another_served_version_is_refused(rig):
     with pytest.raises(UsageError, match="now serves version 200"):
         rig.monitor.decide("100", "300", is_accepted=True, is_trial=False)
     assert rig.follow()["verdict"] == Comparison.RUNNING
+
+
+async def test_a_decline_keeps_the_labels_but_not_even_reserved_ones_count_again(rig):
+    rig.follow(comparing(holder="second"))
+    await rig.feed_back(traffic(100))
+    assert rig.for_jobs() < 100
+    rig.monitor.decide("100", is_accepted=False, is_trial=False)
+    rig.follow(IDLE)
+    rig.follow(comparing(holder="again"))
+    assert ((await rig.send())["labels"], rig.for_jobs()) == (0, 100)
