@@ -19,6 +19,7 @@ from agent.foundation.errors import NotFound, StoreFault
 from agent.serving.python_function_signature import read_signature
 from agent.streams import inbox, late_answers, retries
 from agent.streams.answers import Result
+from agent.streams.liveness import Devices
 from agent.wire.documents.stream import Stream
 from agent.workers.streams import inboxes, stream_run
 from agent.workers.streams.inboxes import Inboxes, Readers
@@ -90,13 +91,14 @@ class Plant:
         self.inboxes = Inboxes(self.path)
         await self.inboxes.load()
         windows = dict.fromkeys(streams, keys.get("window", 1))
-        self.inboxes.follow(
-            {source: Readers(part.spec(source), part.residency, windows)} if streams else {}, self.restored_s
-        )
+        devices = Devices(part.spec(source).silent_after_s, (), monotonic_s())
+        readers = Readers(part.spec(source), part.residency, windows, devices)
+        self.inboxes.follow({source: readers} if streams else {}, self.restored_s)
         tasks = [asyncio.create_task(self.inboxes.run())]
         for name in streams:
             stream = Stream("stream", name, source, name, **{"events": "all"} | keys)
             run = self.runs[name] = stream_run.StreamRun(stream, part, part.spec(source), self, self)
+            run.devices = devices
             run.intake_of = partial(self.inboxes.intake_of, source, name)
             run.configure(stream, part, 1.0)
             tasks.append(asyncio.create_task(run.run()))
@@ -651,7 +653,7 @@ async def test_a_frozen_sensor_is_known_after_a_restart_until_it_is_repaired_or_
         await plant.answered(count)
 
     async with plant.running():
-        await send(*[4.1, 4.2] * 20)
+        await send(*[4.1, 4.6, 4.2, 4.7, 4.0, 4.5] * 7)
     async with plant.running():
         await send(*[4.3] * 31)
         assert frozen() == ["bar"]
@@ -660,6 +662,6 @@ async def test_a_frozen_sensor_is_known_after_a_restart_until_it_is_repaired_or_
         assert frozen() == ["bar"]
         await send(4.4, 4.1)
         assert frozen() == []
-        await send(*[4.1, 4.2] * 20)
+        await send(*[4.1, 4.6, 4.2, 4.7, 4.0, 4.5] * 7)
         await forget(plant, "Lovelace", before=wall_s())
         assert b"Lovelace" not in b"".join(file.read_bytes() for file in tmp_path.glob("inbox.db*"))
