@@ -226,12 +226,19 @@ _TRAINING = (
     Headline(
         "Learning for a year with a loss budget: per cent of the error saved on bicycle rentals",
         "learning_year",
-        "Bicycles",
+        "Bicycles with 48 trees",
         "washington: gain on *",
         is_more_better=True,
     ),
     Headline(
         "The same on flights from three airports: share of the gain of pooled retraining",
+        "learning_year",
+        "Flights with 48 trees",
+        "share of the pooled gain",
+        is_more_better=True,
+    ),
+    Headline(
+        "The same with ten trees instead of the default 48",
         "learning_year",
         "Flights",
         "share of the pooled gain",
