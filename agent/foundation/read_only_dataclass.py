@@ -18,7 +18,7 @@ def read_only(kind: type[T]) -> type[T]:
     return dataclass(slots=True, unsafe_hash=True)(kind)
 
 
-def copy_with(original: T, **changes: object) -> T:
+def copy_with(original: T, /, **changes: object) -> T:
     """As ``dataclasses.replace``, but several times faster.
 
     The class must have slots and several fields. It may be ``read_only``, but not frozen.

@@ -253,6 +253,22 @@ class OutlierDetection(Generic[H]):
 
     def take_hedge(self, attempt: Attempt[H], deadline: float, now: float) -> bool:
         """Return whether a second host should get the request now, and count that hedge."""
+        is_due = self.is_hedge_due(attempt, deadline, now)
+        if is_due:
+            self.note_hedge(attempt.host, now)
+        return is_due
+
+    def is_at_work(self, attempt: Attempt[H], now: float) -> bool:
+        """Whether the host has lately answered other requests, after it got this one."""
+        heard_at = self._host(attempt.host).heard_at
+        return heard_at > attempt.begun_at and now - heard_at < self.patience_s(attempt.host, is_stream=False)
+
+    def note_hedge(self, host: H, now: float) -> None:
+        """Note that a second host gets a request that is late at this one."""
+        self._host(host).hedged_at = now
+
+    def is_hedge_due(self, attempt: Attempt[H], deadline: float, now: float) -> bool:
+        """Return whether a second host should get the request now."""
         if attempt.has_begun or attempt.is_over:
             return False
         left_s = deadline - attempt.begun_at
@@ -263,10 +279,7 @@ class OutlierDetection(Generic[H]):
         is_within_range = now - attempt.begun_at < min(LONGEST_FACTOR * longest_s, left_s / 2)
         if is_within_range and attempt.host not in self.troubled:
             return False
-        if now < state.hedged_at + HEDGE_PAUSE_S and not self.is_out(attempt.host):
-            return False
-        state.hedged_at = now
-        return True
+        return now >= state.hedged_at + HEDGE_PAUSE_S or self.is_out(attempt.host)
 
     def outliers(self, now: float) -> Iterator[Outlier[H]]:
         """Yield the hosts that fail, also if they still get requests for lack of others."""

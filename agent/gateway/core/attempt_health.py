@@ -6,8 +6,9 @@ from itertools import islice
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.ids import SiteId
-from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
 from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.routing.decisions.attempt_log import Attempt as LogEntry
 from agent.routing.router import Router
 from agent.routing.site_selection import Host
 from agent.serving.error_responses import UNAVAILABLE
@@ -26,20 +27,25 @@ class AttemptHealth:
         self._workers = OutlierDetection[tuple[int, bytes]]()
         """By a worker's index and a model's key."""
 
-    def begin(self, request: InferenceRequest, site: SiteId, outcome: RequestOutcome) -> Attempt[Host]:
+    def begin(self, request: InferenceRequest, site: SiteId, entry: LogEntry, outcome: RequestOutcome) -> Attempt[Host]:
         """Note that a site gets the request, and follow the pieces of its answer."""
         host = site, request.routing.model.key
-        earlier = tuple(request.attempts)
-        attempt = self.detection.begin(host, request.application, outcome.begun_s, earlier, is_stream=request.is_stream)
-        request.attempts.append(attempt)
-        outcome.on_piece = lambda: self.detection.heard(attempt, monotonic_s())
+        attempt = entry.health = self.detection.begin(
+            host, request.application, outcome.begun_s, entry.earlier, is_stream=request.is_stream
+        )
+        if request.is_stream or request.wants_last_only:
+            outcome.on_piece = lambda: self.detection.heard(attempt, monotonic_s())
+        return attempt
+
+    def avoid_failing_workers(self, run: Run, now_s: float) -> None:
+        """Set the workers that the run gets only if there is no other."""
         if self._workers.troubled:
-            request.avoided_workers = frozenset(
+            request = run.request
+            run.avoided_workers = frozenset(
                 index
                 for index, key in self._workers.troubled
-                if key == request.model.key and self._workers.rest_s((index, key), outcome.begun_s, request.application)
+                if key == request.model.key and self._workers.rest_s((index, key), now_s, request.application)
             )
-        return attempt
 
     def end_run(self, attempt: Attempt[Host], outcome: RequestOutcome, worker: int | None) -> None:
         """As ``end``, for a run at this site, which also counts for or against its worker."""
@@ -70,11 +76,6 @@ class AttemptHealth:
         elif ending is Ending.OVERLOADED and outcome.is_from_model and self.detection.note_refusal(attempt, now_s):
             ending = Ending.FAILED
         self.detection.end(attempt, ending, now_s, _describe(outcome), is_grave=outcome.is_lost)
-
-    def overtake(self, request: InferenceRequest) -> None:
-        """Note that the latest attempt has answered, before the others are cancelled; its piece may lack tokens."""
-        if request.attempts and not request.attempts[-1].is_over:
-            self.detection.heard(request.attempts[-1], monotonic_s())
 
     def failing(self, now_s: float) -> tuple[FailingModel, ...]:
         """Return ``Traffic.failing``, this site's models first."""

@@ -18,9 +18,11 @@ from weakref import WeakValueDictionary
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.gateway.core.fair_places import FairPlaces, ServerPlaces
-from agent.gateway.core.inference_dataclasses import InferenceRequest, extended_deadline
+from agent.gateway.core.inference_dataclasses import Run
 from agent.gateway.core.model_to_model_connection import CallsLink
-from agent.gateway.core.worker_link import Reply, WorkerGone, WorkerLink
+from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone, WorkerLink
+from agent.routing.decisions.attempt_log import RunHere
+from agent.routing.decisions.situation import extended_deadline
 from agent.serving.admission import Admission, QueueTooLong, Ticket, flow_requests_max
 from agent.serving.error_responses import OK, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
@@ -45,8 +47,6 @@ SERVER_SLOWING = 0.05
 SHARED_S = 600.0
 """After a second application has used a model's code, a process stays free for so long. A single request, such as an
 operator's test, must not cost the usual application a process for ever."""
-LOST_MAX = 2
-"""A request fails once this many processes were ended from outside while they ran it."""
 
 
 class CodeEnded(AtollError):
@@ -247,81 +247,72 @@ class CodeWorkerPool:
         if not self._processes:
             self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._fail_waiting)
 
-    async def infer(
-        self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn, *, is_patient: bool = True
-    ) -> Reply:
+    async def infer(self, run: Run, header_bytes: int | None, turn: QueueTurn, *, is_patient: bool = True) -> Reply:
         """Run a request in the first free process, and return its reply.
 
         Raises:
             CodeEnded: the code ended its process.
             RequestLost: others ended the process, and the request may not run again.
+            WorkerGone: others ended the process, and it may run again.
             Unreachable: there is no process.
             DeadlineExceeded: no process was free in time, or the code did not answer.
             QueueTooLong: the model is unloaded, and without ``is_patient`` the request tries other sites first.
         """
         if self.is_movable and not (self._processes or is_patient):
             raise QueueTooLong("no process has the model now", why="it is being loaded again")
-        received_at, lost = monotonic_s(), 0
-        while True:
-            process = await self._acquire(request, turn)
-            try:
-                return await process.link.infer(
-                    request.body, header_bytes, self.key, request.deadline, turn, received_at, request.answer_to
-                )
-            except WorkerGone as error:
-                lost += error.was_running
-                await _check_repeatable(request, process, error, is_allowed=lost < LOST_MAX)
-            finally:
-                self._abandon(process, turn)
+        request, received_at = run.request, monotonic_s()
+        process = await self._acquire(run, turn)
+        try:
+            return await process.link.infer(
+                request.body, header_bytes, self.key, request.deadline, turn, received_at, request.answer_to
+            )
+        except WorkerGone as error:
+            raise await _explain_loss(run, process, error) from error
+        finally:
+            self._abandon(process, turn)
 
     async def stream(
-        self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn, *, is_patient: bool = True
+        self, run: Run, header_bytes: int | None, turn: QueueTurn, *, is_patient: bool = True
     ) -> AsyncGenerator[Reply, None]:
         """Run a request and yield every reply; errors as for ``infer``.
 
         ``is_patient``: wait for a new process if there is none.
         """
-        received_at, lost, has_answered = monotonic_s(), 0, False
-        while True:
-            if not is_patient:
-                self._check_room(turn)
-            process = await self._acquire(request, turn)
-            replies = process.link.stream(
-                request.body, header_bytes, self.key, request.deadline, turn, received_at, request.text_until
-            )
-            try:
-                async with aclosing(replies):
-                    async for reply in replies:
-                        has_answered = not request.wants_last_only
-                        if request.text_until and not reply.is_last and self.meter is None:  # only code calls models
-                            now_s = monotonic_s()
-                            process.calls.extend(extended_deadline(request.deadline, request.text_until, now_s))
-                        yield reply
-            except WorkerGone as error:
-                lost += error.was_running
-                is_allowed = lost < LOST_MAX and not has_answered
-                await _check_repeatable(request, process, error, is_allowed=is_allowed)
-            else:
-                return
-            finally:
-                self._abandon(process, turn)
+        request, received_at = run.request, monotonic_s()
+        if not is_patient:
+            self._check_room(turn)
+        process = await self._acquire(run, turn)
+        replies = process.link.stream(
+            request.body, header_bytes, self.key, request.deadline, turn, received_at, request.text_until
+        )
+        try:
+            async with aclosing(replies):
+                async for reply in replies:
+                    if request.text_until and not reply.is_last and self.meter is None:  # only code calls models
+                        process.calls.extend(extended_deadline(request.deadline, request.text_until, monotonic_s()))
+                    yield reply
+        except WorkerGone as error:
+            raise await _explain_loss(run, process, error) from error
+        finally:
+            self._abandon(process, turn)
 
     def _check_room(self, turn: QueueTurn) -> None:
         """Raise if there is no process, or if a text request would have to wait although one is free."""
         if not self._processes:
-            raise _no_process()
+            raise QueueTooLong("no process runs the model's code now", why="it is being started again")
         if self.meter is None:
             return
         if self._places.are_reserved(turn) or (self._shared is not None and self._shared.are_reserved(turn)):
-            raise self._busy("the last free place is for other applications")
+            raise self._busy("the last free place is for other applications", QueueTooLong)
         if not any(one.link.has_room for one in self._processes):
-            raise self._busy("the requests in progress leave no memory for this one")
+            raise self._busy("the requests in progress leave no memory for this one", QueueTooLong)
 
-    def _busy(self, why: str) -> Busy:
+    def _busy(self, why: str, kind: type[Busy] = Busy) -> Busy:
         wait_s = self.admission.wait_s(self.runners)
-        return Busy("the site is busy", why=why, mend="try again later", retry_after_s=wait_s)
+        return kind("the site is busy", why=why, mend="try again later", retry_after_s=wait_s)
 
-    async def _acquire(self, request: InferenceRequest, turn: QueueTurn) -> CodeProcess:
+    async def _acquire(self, run: Run, turn: QueueTurn) -> CodeProcess:
+        request = run.request
         if not self.is_up:
             raise _no_process()
         if self.meter is None:
@@ -341,13 +332,13 @@ class CodeWorkerPool:
                 raise
             raise self._busy("the requests before this one take longer than expected") from None
         if not request.routing.model.kind.is_concurrent:  # otherwise these are connections to a single process
-            avoided = request.avoided_workers
+            avoided = run.avoided_workers
             if process.link.index in avoided and process in self._processes:
                 process = self._places.exchange(process, lambda other: other.link.index not in avoided)
-            request.worker = process.link.index
+            run.worker = process.link.index
         process.held[id(turn)] = _Held(turn, monotonic_s(), server, is_removed=process not in self._processes)
         self._running += 1
-        process.calls.begin(request)
+        process.calls.begin(run)
         return process
 
     def _abandon(self, process: CodeProcess, turn: QueueTurn) -> None:
@@ -450,19 +441,21 @@ class CodeModels:
         return index in self.processes
 
 
-async def _check_repeatable(
-    request: InferenceRequest, process: CodeProcess, error: WorkerGone, *, is_allowed: bool
-) -> None:
-    """Raise if the request of a process that has ended may not run in another one."""
-    name = request.model.name
+async def _explain_loss(run: Run, process: CodeProcess, error: WorkerGone) -> AtollError:
+    """Return the error for the request of a process that has ended: a ``WorkerGone`` if it may run in another one."""
+    process.link.close()  # a failed write shows the end before the doorbell does
+    name, target = run.request.model.name, run.attempt.target
+    if not error.was_running and not run.attempt.has_sent:
+        return WorkerChanged()
     if error.was_running and not await process.link.is_blameless():
-        raise CodeEnded(
+        return CodeEnded(
             f"model {name!r} ended its process while it ran this request",
             why="it crashed, exited or took more memory than it may",
             mend=f"see atoll model logs {name}",
-        ) from error
-    if not is_allowed or (error.was_running and request.idempotency_key):
-        raise RequestLost(f"the process that ran the code of model {name!r} was stopped") from error
+        )
+    if run.attempt.has_sent or run.request.idempotency_key or (isinstance(target, RunHere) and target.is_last_worker):
+        return RequestLost(f"the process that ran the code of model {name!r} was stopped")
+    return WorkerGone(was_running=True)
 
 
 def _no_process() -> Unreachable:

@@ -27,28 +27,15 @@ class PeerFailures:
         self._sites: Mapping[SiteId, RemoteSite] = {}
         self._requests: dict[asyncio.Timeout, tuple[RemoteSite, bool]] = {}
         """Time-outs of requests in progress, with the receiver and whether the request may be repeated."""
-        self._suspicions: dict[SiteId, asyncio.Future[None]] = {}
 
     def follow(self, sites: Mapping[SiteId, RemoteSite]) -> None:
         """Take the current list of members, which are alive or suspected."""
         self._sites = sites
-        for site in [site for site in self._suspicions if not self._is_alive(site)]:
-            self._suspicions.pop(site).set_result(None)
         now_s = asyncio.get_running_loop().time() if self._requests else 0.0
         for limit, (remote, may_repeat) in self._requests.items():
             found = self._sites.get(remote.site)
             if found is None or (may_repeat and _where(found) != _where(remote)):
                 limit.reschedule(now_s)
-
-    def suspicion(self, site: SiteId) -> "asyncio.Future[None]":
-        """Return a future that is done when the site is suspected or dead. Callers share it and must not cancel it."""
-        if (found := self._suspicions.get(site)) is None:
-            found = asyncio.get_running_loop().create_future()
-            if self._is_alive(site):
-                self._suspicions[site] = found
-            else:
-                found.set_result(None)
-        return found
 
     @contextlib.asynccontextmanager
     async def watch(self, remote: RemoteSite, *, may_repeat: bool) -> AsyncIterator[None]:
@@ -71,10 +58,6 @@ class PeerFailures:
             raise _ended(remote, self._sites.get(remote.site)) from None
         finally:
             self._requests.pop(limit, None)
-
-    def _is_alive(self, site: SiteId) -> bool:
-        remote = self._sites.get(site)
-        return remote is not None and remote.status == "alive"
 
 
 def _where(remote: RemoteSite) -> tuple[str, int]:

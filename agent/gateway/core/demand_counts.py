@@ -1,6 +1,5 @@
 """Counts the requests for models that follow demand, until the control process takes them (``agent.placement``)."""
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Final
@@ -9,6 +8,7 @@ from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.gateway.core.release_pace import ReleasePace
 from agent.gateway.core.request_outcomes import RequestOutcome
+from agent.routing.decisions.situation import Flow
 from agent.routing.policy_residency_labels import forwarded_label
 from agent.routing.site_eligibility import RESIDENCY_MAX, THROTTLED_S, RoutingRequest
 from agent.routing.view import View
@@ -24,9 +24,6 @@ REFUSED_S: Final = 1.0
 """What a request is taken to have lost if the other site had no room for it."""
 CHECK_EVERY_S: Final = 5.0
 """A balancer checks every second, and each question to the sites costs calls."""
-
-Flow = tuple[str, tuple[str, ...]]
-"""A model's name, and where its requests may be answered."""
 
 
 class DemandCounts:
@@ -45,8 +42,7 @@ class DemandCounts:
         """The control process's last word that no site takes a model, and when it came."""
         self.decided_at: dict[Flow, float] = {}
         """When it has last said for certain whether a request would get a copy."""
-        self.changed = asyncio.Event()
-        """Set, and then replaced, when a waiting request should look again."""
+        self.on_verdict: Callable[[], None] = lambda: None
         self.post: Callable[[DemandCounted], None] = lambda _: None
 
     def flow_of(self, routing: RoutingRequest) -> Flow:
@@ -171,13 +167,7 @@ class DemandCounts:
             self.refusals[flow] = verdict, now
         if isinstance(verdict, HostFound) or verdict.is_final:
             self.decided_at[flow] = now
-        self.wake_waiting()
-
-    def wake_waiting(self) -> None:
-        """Have the waiting requests look again."""
-        if self.waiting:
-            self.changed.set()
-            self.changed = asyncio.Event()
+        self.on_verdict()
 
     def _row(self, flow: Flow) -> ModelCounts:
         row = self._rows.get(flow) or ModelCounts(*flow)

@@ -1,48 +1,30 @@
 """An inference request and its response, as the gateway's parts pass them on."""
 
-from collections.abc import AsyncGenerator, Callable, Mapping
-from dataclasses import dataclass, field
-from typing import Final, Protocol
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Protocol
 
+from agent.foundation.errors import AtollError
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.called_tokens import CalledTokens
 from agent.gateway.core.stopped_work import StoppedAttempt
+from agent.routing.decisions.attempt_log import Attempt
 from agent.routing.site_eligibility import RoutingRequest
-from agent.routing.site_selection import Host
-from agent.serving.error_responses import CALL_LIMITED
+from agent.serving.error_responses import CALL_LIMITED, SERVER_ERROR
 from agent.serving.fair_queue import Priority
 from agent.serving.model_signature import Signature
-from agent.serving.outlier_detection import Attempt
+from agent.serving.request_endings import TIMED_OUT
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import Trace
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.internal.calls import Caller
 
-PAUSE_S: Final = 60.0
-"""Longest time between two pieces of a text: to generate the next one, and for the client to read the last."""
 
-
-class AttemptWatch(Protocol):
-    """Follows a request that another model could take over; see ``agent.gateway.requests.fallback_watch``."""
-
-    @property
-    def is_late(self) -> bool:
-        """Whether the attempt is cancelled for its delay."""
-
-    def check(self, request: "InferenceRequest") -> None:
-        """Take a request for one answer, or raise."""
-
-    def follow(
-        self, request: "InferenceRequest", answers: AsyncGenerator["InferenceResponse", None]
-    ) -> AsyncGenerator["InferenceResponse", None]:
-        """Pass on the answers to a request for several."""
-
-
-@dataclass(slots=True)
+@read_only
 class InferenceRequest:
-    """An inference request whose headers have been read. Only the handler that reads its body changes it."""
+    """An inference request. It never changes: a stage that adds the body, or converts it, makes a copy."""
 
     id: str
     routing: RoutingRequest
@@ -83,31 +65,14 @@ class InferenceRequest:
     """For ``ask``: the body and its Content-Type as they came, and the signature by which they became ``body``."""
     headers: Mapping[str, str] | None = None
     """As the application has sent them."""
-    cause: "InferenceRequest | None" = None
-    """For a call between models: the request with which the chain began."""
-    identified: tuple[tuple[str, ...], tuple[tuple[str, str], ...]] | None = None
-    """The ids and persons that the tap has read from the body, once for all calls that the request causes."""
-    on_answer: Callable[[], None] | None = None
-    """Called when an answer in pieces has begun; see ``agent.gateway.requests.stand_in_fallback``."""
+    cause: "Run | None" = None
+    """For a call between models: the run with which the chain began."""
     has_failed_before: bool = False
     """It was forwarded after an error at another site, so a further error says nothing about this one."""
     is_guarded: bool = False
     """The caller has made the tensors itself, and named no version; see ``agent.gateway.requests.tensor_guard``."""
     is_stream: bool = False
     """The caller gets each piece of the answer as it comes."""
-    attempts: list[Attempt[Host]] = field(default_factory=list, compare=False)
-    """Its runs and forwards so far; the copies that are made for them share the list."""
-    unread: list["InferenceResponse"] = field(default_factory=list, compare=False)
-    """The answer for an idempotency key, if it has come after the client had left. Copies share the list."""
-    stopped: list[StoppedAttempt] = field(default_factory=list, compare=False)
-    """Its runs, forwards and calls that were cancelled. Copies share the list."""
-    avoided_workers: frozenset[int] = frozenset()
-    """The indexes of this site's workers that are set aside for it."""
-    worker: int | None = None
-    """The index of the worker that has got it last."""
-    called: CalledTokens | None = None
-    """Set when the code of a model gets the request."""
-    watch: AttemptWatch | None = None
     is_fallback: bool = False
     """``model`` answers in place of the one that the caller has named."""
     account: str = ""
@@ -116,8 +81,6 @@ class InferenceRequest:
     """Requests share a queue, or anything that is remembered, only if this is the same (``agent.serving.tenants``)."""
     permit: Permit | None = None
     """Set at the entry site and for a call between models, if the application has limits."""
-    may_be_repeated: bool = False
-    """An outer caller repeats it if its version is replaced, and converts the body anew; inner ones must not."""
 
     @property
     def is_call(self) -> bool:
@@ -160,7 +123,66 @@ class InferenceResponse:
         """Whether the application's limits have stopped the model's code. No other site or model may be asked then."""
         return self.work.error_status == CALL_LIMITED
 
+    @property
+    def is_failure(self) -> bool:
+        """Whether a model has answered with an error that it might not have at another site."""
+        status = self.work.error_status or self.status
+        return status >= SERVER_ERROR and status != TIMED_OUT
 
-def extended_deadline(deadline: float, text_until: float, now_s: float) -> float:
-    """Return the deadline of the next answer, after one was taken; arguments as in ``InferenceRequest``."""
-    return max(deadline, min(text_until, now_s + PAUSE_S))
+
+OnPiece = Callable[[InferenceResponse], Awaitable[None]]
+"""Takes an answer that is not the last, and returns when there is room for the next."""
+
+
+async def drop_piece(_piece: InferenceResponse) -> None:
+    """Take a piece of an answer that nobody wants."""
+
+
+class ReceiverFailed(Exception):
+    """An ``OnPiece`` has raised this exception's cause. That stops the attempt, and says nothing about its site."""
+
+
+class ModelAttempt(Protocol):
+    """A model version's try at a request that another version could take over; see ``requests.model_attempts``."""
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the attempt is cancelled for its delay."""
+
+    @property
+    def has_alternative(self) -> bool:
+        """Whether the request has fallbacks."""
+
+    def expect(self, request: InferenceRequest) -> None:
+        """Take the request in the form that the model gets; raises ``Refused`` if this model may not answer it."""
+
+    def note_start(self) -> None:
+        """Note that a site gets the request."""
+
+    def note_piece(self, *, has_content: bool) -> None:
+        """Note that a piece of the answer has come."""
+
+    def offer(self, *, has_content: bool) -> bool:
+        """Return whether the caller may get this attempt's pieces. If so, all other attempts are stopped."""
+
+    def late_error(self) -> AtollError:
+        """Return the error of an attempt that another one has overtaken."""
+
+
+@dataclass(slots=True, eq=False)
+class Run:
+    """A request's turn in this site's workers, and what is found out during it."""
+
+    request: InferenceRequest
+    attempt: Attempt
+    stopped_attempts: list[StoppedAttempt]
+    """Those of the whole request; see ``RequestOutcome``."""
+    model_attempt: ModelAttempt | None = None
+    avoided_workers: frozenset[int] = frozenset()
+    """The indexes of the workers that are ejected for it."""
+    worker: int | None = None
+    """The index of the worker that has got it."""
+    called: CalledTokens | None = None
+    """Set when the code of a model gets the request."""
+    identified: tuple[tuple[str, ...], tuple[tuple[str, str], ...]] | None = None
+    """The ids and persons that the tap has read from the body, once for all calls that the request causes."""

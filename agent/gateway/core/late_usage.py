@@ -11,7 +11,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s
-from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, read_report
 from agent.gateway.core.peer_calls import ID_HEADER, TENANT_HEADER, PeerClient
 from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome
@@ -27,7 +27,6 @@ from agent.gateway.core.stopped_work import (
 )
 from agent.serving.called_models import subtract_calls
 from agent.serving.fair_queue import QueueTurn
-from agent.serving.token_authentication import LOCAL
 from agent.wire.gateway_control_messages import RemoteSite
 
 PATH: Final = "/v2/stopped"
@@ -46,7 +45,7 @@ _Key = tuple[SiteId, str, str]
 
 
 class LateUsage:
-    """The requests whose clients have just left."""
+    """The requests that have just ended before their models did: the client has left, or the deadline has passed."""
 
     def __init__(self, state: SiteState, peers: PeerClient) -> None:
         self._state = state
@@ -54,31 +53,31 @@ class LateUsage:
         self._billing: set[asyncio.Task[Spent]] = set()
         self._kept: dict[_Key, deque[list[StoppedAttempt]]] = {}
 
-    def note_run(self, request: InferenceRequest, outcome: RequestOutcome, turn: QueueTurn) -> None:
-        """Note a run that was cancelled."""
-        state = self._state
+    def note_run(self, run: Run, outcome: RequestOutcome, turn: QueueTurn) -> None:
+        """Note a run that was cancelled or has timed out."""
+        state, request = self._state, run.request
         links = [*state.workers.values(), *(process.link for process in state.code.processes.values())]
         end = next((link.watch_end(turn) for link in links if link.holds(turn)), None)
-        ask = partial(wait_for_run, end, outcome.ran, request.called)
-        request.stopped.append(StoppedAttempt(request.id, request.model.name, state.view.name, monotonic_s(), ask))
+        ask = partial(wait_for_run, end, outcome.ran, run.called)
+        run.stopped_attempts.append(StoppedAttempt(request.id, request.model.name, state.view.name, monotonic_s(), ask))
 
-    def note_forward(self, request: InferenceRequest, receiver: SiteId) -> None:
-        """Note a forward that was cancelled after it had left."""
+    def note_forward(self, request: InferenceRequest, receiver: SiteId, whole: RequestOutcome) -> None:
+        """Note a forward that was cancelled or has timed out after it had left."""
         if (remote := self._state.remote(receiver)) is not None:
             ask = partial(self._ask_site, remote, {ID_HEADER: request.id, TENANT_HEADER: request.tenant})
-            request.stopped.append(StoppedAttempt(request.id, request.model.name, remote.name, monotonic_s(), ask))
+            stopped = StoppedAttempt(request.id, request.model.name, remote.name, monotonic_s(), ask)
+            whole.stopped_attempts.append(stopped)
 
     def note_call(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
         """Note a call of another model that was cancelled. If it has had tokens, its caller knows them."""
         if request.cause is not None and outcome.usage == NO_USAGE:
-            model = request.cause.model.name
-            calls = (replace(attempt, model=model, called_model=attempt.model) for attempt in request.stopped)
-            request.cause.stopped.extend(calls)
+            model = request.cause.request.model.name
+            calls = (replace(attempt, model=model, called_model=attempt.model) for attempt in outcome.stopped_attempts)
+            request.cause.stopped_attempts.extend(calls)
 
-    def keep(self, request: InferenceRequest, sender: SiteId) -> None:
-        """Keep the attempts at a request for the site that has forwarded and then cancelled it."""
-        key = (sender, (request.headers or {}).get(TENANT_HEADER, LOCAL), request.id)
-        self._kept.setdefault(key, deque(maxlen=SAME_ID_MAX)).append(request.stopped)
+    def keep(self, sender: SiteId, tenant: str, request_id: str, outcome: RequestOutcome) -> None:
+        """Keep the attempts at a request for the site that has forwarded it, and has not waited for its end."""
+        self._kept.setdefault((sender, tenant, request_id), deque(maxlen=SAME_ID_MAX)).append(outcome.stopped_attempts)
         if len(self._kept) > REQUESTS_MAX:
             del self._kept[next(iter(self._kept))]
 
@@ -90,14 +89,15 @@ class LateUsage:
                 return await add_up(kept.pop())
         return UNKNOWN
 
-    def bill(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
+    def bill(self, outcome: RequestOutcome) -> None:
         """Add to usage and limits later what ``outcome`` lacks. Call it before that is counted."""
-        if outcome.has_begun and request.model.kind.takes_text:  # each piece has brought its figures
+        model = outcome.model
+        if model is None or (outcome.has_begun and model.kind.takes_text):  # each piece has brought its figures
             return
         if not (outcome.has_begun or outcome.has_parts):  # keepalives also come while a server hangs
             outcome.compute_us = 0
-        if request.stopped and not outcome.site:
-            outcome.site = request.stopped[0].site
+        if outcome.stopped_attempts and not outcome.site:
+            outcome.site = outcome.stopped_attempts[0].site
         now = wall_s()
         if len(self._billing) >= REQUESTS_MAX:
             self._count(outcome, UNKNOWN, now)
@@ -108,7 +108,7 @@ class LateUsage:
             self._state.usage.under_way -= outcome.is_awaited
             self._count(outcome, UNKNOWN if task.cancelled() else task.result(), now)
 
-        task = asyncio.create_task(_add_up_last(request.stopped, request.model.name, monotonic_s()))
+        task = asyncio.create_task(_add_up_last(outcome.stopped_attempts, model.name, monotonic_s()))
         self._billing.add(task)
         self._state.usage.under_way += outcome.is_awaited
         task.add_done_callback(count)

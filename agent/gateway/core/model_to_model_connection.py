@@ -16,7 +16,7 @@ from agent.drivers.processes.shared_memory import SharedSlots
 from agent.foundation.errors import AtollError, Malformed, Refused
 from agent.gateway.core.called_tokens import CalledTokens
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
-from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, Run
 from agent.serving.error_responses import CANCELLED, INTERNAL_ERROR, SERVER_ERROR, TooLarge, error_body, status_of
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 
@@ -48,6 +48,8 @@ class Call:
     """See ``AttachWorker``."""
     send_piece: Callable[[InferenceResponse], Awaitable[None]] | None = None
     """Takes each answer before the last; None if the code wants only the last."""
+    run: Run | None = None
+    """The run of ``request``."""
 
 
 class _Stream:
@@ -95,6 +97,7 @@ class CallsLink:
         """Calls by slot."""
         self._streams: dict[int, _Stream] = {}
         self._request: InferenceRequest | None = None
+        self._current: Run | None = None
         self._is_loading = True
         self._number = 0
         self._is_closed = False
@@ -106,12 +109,12 @@ class CallsLink:
         """Whether the code may write into the memory now."""
         return self._request is not None or self._is_loading
 
-    def begin(self, request: InferenceRequest) -> None:
-        """Attribute all further calls to ``request``."""
+    def begin(self, run: Run) -> None:
+        """Attribute all further calls to this run."""
         self._free_tokens()
-        self._request, self._number = request, 0
-        if request.routing.model.kind.calls_models:
-            request.called = CalledTokens()
+        self._request, self._current, self._number = run.request, run, 0
+        if run.request.routing.model.kind.calls_models:
+            run.called = CalledTokens()
 
     def extend(self, deadline: float) -> None:
         """Extend the deadline of further calls to that of their request."""
@@ -121,14 +124,14 @@ class CallsLink:
     def end(self) -> None:
         """Cancel all calls, as their request has ended or the model is loaded."""
         self._free_tokens()
-        self._request, self._is_loading = None, False
+        self._request, self._current, self._is_loading = None, None, False
         for task in self._running.values():
             task.cancel()
         while self._streams:
             self._stop(next(iter(self._streams)))
 
     def _free_tokens(self) -> None:
-        called = None if self._request is None else self._request.called
+        called = None if self._current is None else self._current.called
         if called is not None and called.limits is not None:
             called.limits.close()
 
@@ -228,6 +231,7 @@ class CallsLink:
             self._request,
             self._residency,
             self._stays_here,
+            run=self._current,
         )
         if ring.stream:
             response = await self._find_stream(ring.stream, call).take()

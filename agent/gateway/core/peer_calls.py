@@ -42,10 +42,10 @@ from agent.foundation.private_addresses import is_private
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.fair_places import add_count
 from agent.gateway.core.forwarded_answer_framing import read_frame
-from agent.gateway.core.inference_dataclasses import extended_deadline
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER
 from agent.gateway.core.relay_watch import RelayWatch
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
+from agent.routing.decisions.situation import extended_deadline
 from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
 from agent.serving.request import HEADER_NAME
 from agent.serving.tenants import has_room

@@ -7,14 +7,16 @@ Only one of them has ``is_entry``. Summing those counts a request once, however 
 import asyncio
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.application_limits import Permit
-from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, ModelAttempt, ReceiverFailed
+from agent.gateway.core.stopped_work import StoppedAttempt
+from agent.routing.decisions.situation import extended_deadline
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.called_models import CalledModel
 from agent.serving.error_responses import (
@@ -44,6 +46,7 @@ class Declined(Unreachable):
 
     def __init__(self, what: str, *, why: str, response: InferenceResponse) -> None:
         super().__init__(what, why=why)
+        self.response = response
         self.failure_status = _find_hidden_failure(response)
 
 
@@ -108,11 +111,24 @@ class RequestOutcome:
     account: str = ""
     """See ``InferenceRequest.account``."""
     routing: RoutingRequest | None = None
-    """Set at the end, if the request was read."""
+    """Set once the request is read."""
     permit: Permit | None = None
     """What the request holds of its application's limits."""
-    stopped: InferenceRequest | None = None
-    """Set at the end to the request, if its client has left."""
+    is_fallback: bool = False
+    """``model`` answers in place of the one that the caller has named."""
+    model_attempt: ModelAttempt | None = None
+    """Set while a model version has the request that another one could take over."""
+    deadline: float = math.inf
+    text_until: float = 0.0
+    """As in ``InferenceRequest``."""
+    has_own_deadline: bool = False
+    """The client has chosen the deadline, so to miss it is like hanging up."""
+    is_stopped: bool = False
+    """It has ended before its model did, so that the figures of the work come later."""
+    stopped_attempts: list[StoppedAttempt] = field(default_factory=list)
+    """The request's runs, forwards and calls that have ended so."""
+    unread: InferenceResponse | None = None
+    """The answer for an idempotency key, if it has come after the client had left."""
 
     ending: Ending = Ending.FAILED
     status: int = 0
@@ -132,7 +148,7 @@ class RequestOutcome:
     is_cut_off: bool = False
     """It is limited only because the site cannot get a larger share."""
     is_cut_short: bool = False
-    """The time for the whole answer has ended after some of its text had come. Usage counts that as stopped."""
+    """The client's own deadline, or the time for a whole text, has ended it. Usage counts that as stopped."""
     blames_input: bool = False
     """The stream's error has blamed the request. For its model, a broken stream is a failure all the same."""
     is_unsent: bool = False
@@ -190,6 +206,14 @@ class RequestOutcome:
             # much. vLLM, for one, gives its own faults this status there.
             return self.has_begun and (kind.passes_through or not kind.takes_text)
         return (self.has_begun or self.is_lost) and self.status != CALL_LIMITED
+
+    def take(self, request: InferenceRequest) -> None:
+        """Note what is asked, and until when."""
+        self.account = request.account
+        self.routing = request.routing
+        self.model = request.routing.model
+        self.deadline = request.deadline
+        self.text_until = request.text_until
 
     def answered(self, response: InferenceResponse) -> None:
         """Take an answer, or one piece of a stream; an error has its reason in the body."""
@@ -256,19 +280,12 @@ class RequestOutcome:
 class Measurement:
     """Finishes the outcome of a ``with`` block, and passes it to ``record``."""
 
-    __slots__ = ("_record", "outcome", "request")
+    __slots__ = ("_record", "outcome")
 
-    def __init__(
-        self, outcome: RequestOutcome, record: Callable[[RequestOutcome], None], request: InferenceRequest | None = None
-    ) -> None:
+    def __init__(self, outcome: RequestOutcome, record: Callable[[RequestOutcome], None]) -> None:
         outcome.begun_s = monotonic_s()
-        if request is not None:
-            outcome.account = request.account
-            outcome.model = request.routing.model
         self.outcome = outcome
         self._record = record
-        self.request = request
-        """Set as soon as it is read."""
 
     def __enter__(self) -> RequestOutcome:
         """Return the outcome."""
@@ -278,9 +295,6 @@ class Measurement:
         """Record it."""
         outcome = self.outcome
         outcome.took_s = monotonic_s() - outcome.begun_s
-        if self.request is not None:
-            outcome.routing = self.request.routing
-            outcome.model = self.request.routing.model  # a stand-in may have taken over
         if error is not None:
             self._note_exception(error)
         outcome.ending = ending_of(outcome.status, is_broken=outcome.status >= CLIENT_ERROR and outcome.is_broken)
@@ -288,45 +302,48 @@ class Measurement:
             outcome.blames_input = outcome.status == CLIENT_ERROR
             outcome.status = SERVER_ERROR
         if outcome.status == CANCELLED:
-            outcome.stopped = self.request
-        elif outcome.ending is Ending.HUNG and outcome.has_begun and outcome.usage.answer_tokens:
-            outcome.is_cut_short = self._has_used_all_time()
+            outcome.is_stopped = True
+        elif outcome.ending is Ending.HUNG:
+            outcome.is_stopped = True
+            if outcome.has_own_deadline:
+                outcome.is_cut_short = outcome.took_s >= self._time_out_s()
+            elif outcome.has_begun and outcome.usage.answer_tokens:
+                outcome.is_cut_short = self._has_used_all_time()
         self._record(outcome)
 
     def _has_used_all_time(self) -> bool:
         """A time-out that comes sooner is for a model that has fallen silent."""
-        request = self.request
-        return request is not None and monotonic_s() >= max(request.deadline, request.text_until) - EARLY_S_MAX
+        return monotonic_s() >= max(self.outcome.deadline, self.outcome.text_until) - EARLY_S_MAX
 
     def _note_exception(self, error: BaseException) -> None:
         outcome = self.outcome
-        if outcome.is_entry and self.request is not None and self.request.unread:
-            outcome.answered(self.request.unread.pop())  # the client gets it as a replay, which is not counted
+        if outcome.is_entry and outcome.unread is not None:
+            outcome.answered(outcome.unread)  # the client gets it as a replay, which is not counted
         if isinstance(error, AtollError):
             outcome.fail(error)
-        elif isinstance(error, asyncio.CancelledError) and outcome.took_s >= self._time_out_s():
+        elif isinstance(error, asyncio.CancelledError) and self._has_timed_out():
             outcome.fail(deadline_exceeded())
-        elif isinstance(error, asyncio.CancelledError | GeneratorExit):  # the latter ends a stream
+        elif isinstance(error, asyncio.CancelledError | ReceiverFailed):
             outcome.stop()
         else:
             outcome.status = SERVER_ERROR
             outcome.error = "a defect"
 
-    def _time_out_s(self) -> float:
-        """Return the time after which a cancellation is a time-out.
-
-        gRPC, a forwarding site and the sender of a stream all cancel the work when its deadline passes.
-        """
+    def _has_timed_out(self) -> bool:
+        """gRPC, a forwarding site and the sender of a stream all cancel the work when its deadline passes."""
         outcome = self.outcome
-        request = self.request
-        if request is None or outcome.is_complete:
-            return math.inf
-        if request.watch is not None and request.watch.is_late:
-            return 0.0
-        deadline = request.deadline
+        if outcome.is_complete:
+            return False
+        is_late = outcome.model_attempt is not None and outcome.model_attempt.is_late
+        return is_late or outcome.took_s >= self._time_out_s()
+
+    def _time_out_s(self) -> float:
+        """Return the time after which the end of the request is that of its deadline."""
+        outcome = self.outcome
+        deadline = outcome.deadline
         if outcome.heard_s:
-            deadline = extended_deadline(deadline, request.text_until, outcome.begun_s + outcome.heard_s)
+            deadline = extended_deadline(deadline, outcome.text_until, outcome.begun_s + outcome.heard_s)
         elif outcome.begun_s + outcome.took_s > deadline + EARLY_S_MAX:  # only its attempt has seen the keepalives
-            deadline = max(deadline, request.text_until)
+            deadline = max(deadline, outcome.text_until)
         allowed_s = deadline - outcome.begun_s
         return allowed_s - min(EARLY_S_MAX, EARLY_SHARE_MAX * allowed_s)

@@ -14,7 +14,7 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.failed_and_slow_request_log import RequestLog
-from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
 from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.metrics import ApplicationMetrics
 from agent.gateway.core.peer_calls import CertificateExpired, NoFreeConnection
@@ -22,6 +22,7 @@ from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOu
 from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.version_blame import RunCopy, VersionBlame
+from agent.routing.decisions.attempt_log import Attempt
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
     CALL_LIMITED,
@@ -35,6 +36,7 @@ from agent.serving.error_responses import (
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.named.model_names import load_version
 from agent.serving.request_endings import Ending, ending_of
+from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import SPAN_BYTES
 from agent.serving.usage.latency_targets import meets_target
 from agent.wire.gateway_control_messages import KnownModel
@@ -71,10 +73,12 @@ class RequestRecorder:
         self._audit = audit
         self._log = RequestLog()
 
-    def request(self, request_id: str, application: str, *, sender: SiteId | None = None) -> Measurement:
+    def request(
+        self, request_id: str, application: str, *, sender: SiteId | None = None, sent_tenant: str = LOCAL
+    ) -> Measurement:
         """Count a request from its arrival to its answer; a failed or slow one gets a line in the log.
 
-        ``sender``: the site that has forwarded it.
+        ``sender``: the site that has forwarded it; ``sent_tenant``: the tenant that this site has named.
         """
         is_received = sender is not None
         metrics = self._state.metrics
@@ -85,8 +89,11 @@ class RequestRecorder:
 
         def record(outcome: RequestOutcome) -> None:
             self._state.usage.under_way -= outcome.is_awaited
-            if outcome.stopped is not None:
-                self._follow_stopped(outcome.stopped, outcome, sender)
+            if outcome.is_stopped and self._late is not None:
+                if sender is not None:
+                    self._late.keep(sender, sent_tenant, request_id, outcome)
+                elif outcome.is_entry and (outcome.ending is Ending.STOPPED or outcome.is_cut_short):
+                    self._late.bill(outcome)
             if outcome.permit is not None:
                 self._settle(outcome.permit, outcome)
             status = _counted_status(outcome)
@@ -109,15 +116,6 @@ class RequestRecorder:
 
         return Measurement(RequestOutcome(application, is_entry=not is_received), record)
 
-    def _follow_stopped(self, request: InferenceRequest, outcome: RequestOutcome, sender: SiteId | None) -> None:
-        outcome.stopped = None  # its body must not wait for the figures
-        if self._late is None:
-            return
-        if sender is not None:
-            self._late.keep(request, sender)
-        elif outcome.is_entry:
-            self._late.bill(request, outcome)
-
     def _count_usage(self, outcome: RequestOutcome, metrics: ApplicationMetrics) -> None:
         if outcome.usage is not NO_USAGE:
             metrics.add_tokens(outcome.usage)
@@ -127,7 +125,8 @@ class RequestRecorder:
         entry = self._state.applications[outcome.account]
         has_met = None
         if outcome.is_cut_off or not (outcome.is_limited or outcome.is_rejected):
-            ending = Ending.STOPPED if outcome.is_cut_short else outcome.ending
+            # A request that ends at its deadline without any token has missed every target.
+            ending = Ending.STOPPED if outcome.is_cut_short and outcome.has_begun else outcome.ending
             has_met = meets_target(entry, ending, outcome.first_s, outcome.took_s)
             metrics.target_met += has_met is True
             metrics.target_missed += has_met is False
@@ -143,14 +142,16 @@ class RequestRecorder:
         outcome = RequestOutcome(application, account=application, status=status, ending=ending_of(status))
         self._count_usage(outcome, self._state.metrics.of_application(application))
 
-    def admit(self, request: InferenceRequest, outcome: RequestOutcome) -> None:
-        """Count a request against its application's limits where it enters the fleet.
+    def admit(self, routing: RoutingRequest, outcome: RequestOutcome) -> Permit | None:
+        """Count a request against its application's limits where it enters the fleet; return what it holds of them.
 
         Raises:
             OverLimit: it exceeds one.
             Busy: the site is retired.
         """
-        outcome.requested = request.routing.model.name
+        outcome.routing = routing
+        outcome.model = routing.model
+        outcome.requested = routing.model.name
         usage = self._state.usage
         if outcome.is_entry and usage.is_retired:
             self._check_retired(outcome)
@@ -160,14 +161,14 @@ class RequestRecorder:
         limits = self._state.application_limits
         if outcome.is_entry and outcome.account in limits.entries:
             try:
-                outcome.permit = limits.admit(outcome.account, request.routing.model)
+                outcome.permit = limits.admit(outcome.account, routing.model)
             except OverLimit as error:
                 outcome.is_limited = True
                 outcome.is_cut_off = isinstance(error, ShareUsedUp)
                 raise
-            request.permit = outcome.permit
-        if request.routing.model.follows_demand:
-            self._state.demand.note_arrival(request.routing)
+        if routing.model.follows_demand:
+            self._state.demand.note_arrival(routing)
+        return outcome.permit
 
     def _check_retired(self, outcome: RequestOutcome) -> None:
         """No report will have the request. In 0.4, a retired site has still run its own models, so that stays."""
@@ -187,12 +188,15 @@ class RequestRecorder:
         """Count a call by the code of another model, for its model only: the application's request counts already."""
 
         def record(outcome: RequestOutcome) -> None:
-            if outcome.stopped is not None and self._late is not None:
+            if outcome.is_stopped and self._late is not None:
                 self._late.note_call(request, outcome)
-            self._record(request.id, request.model, outcome)
-            self._span("internal", "call", request.id, request.model, outcome, {})
+            model = outcome.model or request.model
+            self._record(request.id, model, outcome)
+            self._span("internal", "call", request.id, model, outcome, {})
 
-        return Measurement(RequestOutcome(request.application, trace=request.trace), record, request)
+        outcome = RequestOutcome(request.application, trace=request.trace)
+        outcome.take(request)
+        return Measurement(outcome, record)
 
     def note_failed_model(self, request_id: str, outcome: RequestOutcome, status: int) -> None:
         """Count the failure of a model whose request has also gone to another, for that model only."""
@@ -252,13 +256,16 @@ class RequestRecorder:
         elif status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE and key not in self._state.router.view.previous_keys:
             self._state.version_counts[key].invalid += 1
 
-    def run(self, request: InferenceRequest, turn: QueueTurn | None = None) -> Measurement:  # noqa: C901 - a call would cost every request
+    def run(self, run: Run, turn: QueueTurn | None = None) -> Measurement:  # noqa: C901 - a call would cost every request
         """Count a run in this site's workers for or against the model version, and its tokens."""
+        request = run.request
         routing = request.routing
         model = routing.model
         blame = self._blame
+        measured = RequestOutcome(request.application, model_attempt=run.model_attempt)
+        measured.take(request)
         if blame is not None and blame.copies and id(request) in blame.copies:
-            return Measurement(RequestOutcome(request.application), blame.copies[id(request)].append, request)
+            return Measurement(measured, blame.copies[id(request)].append)
         count = None
         if blame is not None and model.key in self._state.router.view.previous_keys:
             count = blame.begin(request, self._state.version_counts[model.key])
@@ -270,28 +277,26 @@ class RequestRecorder:
                 outcome = _excuse_limit(outcome)
                 outcome.is_from_model = outcome.is_complete and not model.kind.is_shared
                 self._count_for_other_versions(request, outcome)
-                self._note_stopped_run(outcome, turn)
+                if outcome.is_stopped and self._late is not None and turn is not None:
+                    self._late.note_run(run, outcome, turn)
             elif model.follows_demand:
                 self._state.demand.note_run(routing, outcome)
             judged = outcome
             if request.has_failed_before and outcome.ending is Ending.FAILED and not outcome.is_broken:
                 judged = replace(outcome, ending=Ending.INVALID)
-            self._state.health.end_run(attempt, judged, request.worker)
+            self._state.health.end_run(attempt, judged, run.worker)
             keeps_failing = bool(attempt.failure) and self._state.health.detection.keeps_failing(attempt.host)
             if count is not None:
                 count(outcome, keeps_failing)
             elif model.key in self._state.version_counts:
                 self._state.version_counts[model.key].note(outcome, keeps_failing=keeps_failing)
-            if outcome.usage is not NO_USAGE and request.called is None:  # a called model counts its own
+            if outcome.usage is not NO_USAGE and run.called is None:  # a called model counts its own
                 self._state.metrics.of(model.name, model.version).add_tokens(outcome.usage)
 
-        measurement = Measurement(RequestOutcome(request.application), record, request)
-        attempt = self._state.health.begin(request, self._state.router.view.site, measurement.outcome)
+        measurement = Measurement(measured, record)
+        attempt = self._state.health.begin(request, self._state.router.view.site, run.attempt, measured)
+        self._state.health.avoid_failing_workers(run, measured.begun_s)
         return measurement
-
-    def _note_stopped_run(self, outcome: RequestOutcome, turn: QueueTurn | None) -> None:
-        if outcome.stopped is not None and self._late is not None and turn is not None:
-            self._late.note_run(outcome.stopped, outcome, turn)
 
     def _note_labels(self, routing: RoutingRequest) -> None:
         if routing.residency:
@@ -313,10 +318,12 @@ class RequestRecorder:
                 self._state.version_counts[model.key].note(outcome)
 
     @contextmanager
-    def forward(self, request: InferenceRequest, receiver: SiteId, label: tuple[str, ...]) -> Iterator[Forward]:
+    def forward(
+        self, request: InferenceRequest, receiver: SiteId, label: tuple[str, ...], entry: Attempt, whole: RequestOutcome
+    ) -> Iterator[Forward]:
         """Let the block write the audit entry of a forward, and note how the forward ended.
 
-        The block must await ``Forward.written`` before the first byte leaves.
+        The block must await ``Forward.written`` before the first byte leaves. ``whole``: the outcome of the request.
         """
         if label:
             self._state.history.note_label(label)
@@ -326,12 +333,14 @@ class RequestRecorder:
 
         def write_entry(relay: SiteId | None) -> asyncio.Future[None]:
             if relay not in entries:
-                entry = self._audit.forward(request.id, request.model, receiver, label, len(request.body), trace, relay)
-                entries[relay] = asyncio.ensure_future(entry)
+                written = self._audit.forward(
+                    request.id, request.model, receiver, label, len(request.body), trace, relay
+                )
+                entries[relay] = asyncio.ensure_future(written)
             return entries[relay]
 
         def record(outcome: RequestOutcome) -> None:
-            self._end_forward(request, receiver, outcome, entries)
+            self._end_forward(request, receiver, outcome, entries, whole)
             self._state.health.end(attempt, outcome)
 
             def note(written: asyncio.Future[None]) -> None:
@@ -343,8 +352,10 @@ class RequestRecorder:
             if entries:
                 [*entries.values()][-1].add_done_callback(note)
 
-        with Measurement(RequestOutcome(request.application), record, request) as outcome:
-            attempt = self._state.health.begin(request, receiver, outcome)
+        outcome = RequestOutcome(request.application, model_attempt=whole.model_attempt)
+        outcome.take(request)
+        with Measurement(outcome, record):
+            attempt = self._state.health.begin(request, receiver, entry, outcome)
             if request.trace is not None:
                 outcome.trace = request.trace.passed_on(os.urandom(SPAN_BYTES))
             try:
@@ -360,9 +371,10 @@ class RequestRecorder:
         receiver: SiteId,
         outcome: RequestOutcome,
         entries: Mapping[SiteId | None, asyncio.Future[None]],
+        whole: RequestOutcome,
     ) -> None:
-        if outcome.stopped is not None and self._late is not None and any(map(_is_written, entries.values())):
-            self._late.note_forward(request, receiver)
+        if outcome.is_stopped and self._late is not None and any(map(_is_written, entries.values())):
+            self._late.note_forward(request, receiver, whole)
         if (remote := self._state.remote(receiver)) is not None:
             self._span("client", "forward", request.id, request.model, outcome, {"atoll.receiver": remote.name})
             if outcome.model is not None and outcome.model.follows_demand:

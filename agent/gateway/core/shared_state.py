@@ -6,10 +6,12 @@ busy.
 
 import asyncio
 import os
+from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from itertools import islice
 from random import Random
+from typing import Protocol
 
 from agent.audit.refusals import Refusals
 from agent.drivers.system.clock import monotonic_s
@@ -28,6 +30,8 @@ from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.core.usage_counts import UsageCounts
 from agent.gateway.core.worker_link import WorkerLink
+from agent.routing.decisions.attempt_log import Awaited
+from agent.routing.retry_budget import new_hedge_budget, new_retry_budget
 from agent.routing.router import Router
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
 from agent.routing.view import View
@@ -54,16 +58,28 @@ WAITING_MAX = 4096
 connection or stream, some 30 KB; ``BodyReader`` limits the memory for their bodies."""
 
 
+class WaitingRequest(Protocol):
+    """A request whose next step may depend on the view."""
+
+    def advance(self) -> None:
+        """Decide again."""
+
+
 class SiteState:
     """State shared by everything in the gateway process."""
 
-    def __init__(self, limits: GatewayLimits, rng: Random | None = None) -> None:
+    def __init__(self, limits: GatewayLimits, rng: Random | None = None) -> None:  # noqa: PLR0915 - one line for each part
         self.limits = limits
         self.tenants = Tenants(os.urandom(SECRET_BYTES), limits.weights)
         self.admission = self._new_admission()
         """Admission control of the model workers; each model with code has its own."""
-        self.waiting_for_stand_ins = 0
-        """Requests that wait until a stand-in is loaded."""
+        self.retries = new_retry_budget()
+        self.hedges = new_hedge_budget()
+        self.held = Counter[Awaited]()
+        self.under_way: Mapping[SiteId, int] = {}
+        """These four as in ``routing.decisions.situation.Situation``, which this class provides."""
+        self.waiting_requests: set[WaitingRequest] = set()
+        """They decide again when the view changes."""
         self.rejoins_until = 0.0
         """Until then, this restarted site may not have met the servers of a model again; monotonic seconds."""
         self.metrics = GatewayMetrics()
@@ -79,6 +95,7 @@ class SiteState:
         self.site_latency, self.checks = self.router.latency, self.router.checks
         self.health = AttemptHealth(self.router)
         self.demand = DemandCounts(self.router.view, monotonic_s())
+        self.demand.on_verdict = self._wake_requests
         self.peer_failures = PeerFailures()
         self.access: TokenAuthenticator | None = None
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
@@ -156,7 +173,6 @@ class SiteState:
         rules = view.vocabulary, view.groups, view.policies
         self.router.apply(change, monotonic_s())
         self.peer_failures.follow(view.sites)
-        self.demand.wake_waiting()
         for model in change.local:
             self.admission.seed(model.key, model.service_us)
             if model.key not in self.version_counts:
@@ -175,6 +191,21 @@ class SiteState:
             self.rules_digest = rules_digest(view.vocabulary, view.groups, view.policies)
         self._view = view
         self._has_started = self._has_started or _can_start(view)
+        self._wake_requests()
+
+    def _wake_requests(self) -> None:
+        for request in tuple(self.waiting_requests):
+            request.advance()
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the site has been told to stop."""
+        return self.shutdown.is_begun
+
+    @property
+    def request_bytes_max(self) -> int:
+        """The largest body that this site accepts."""
+        return self.limits.request_bytes_max
 
     def local(self, key: bytes) -> LocalModel | None:
         """Return a model that this site is to serve; None for others."""
@@ -208,6 +239,25 @@ class SiteState:
         # A gateway that has just started is not connected to a language model's process yet.
         is_up = self.is_up(key) and (key in self.code.pools or not routing.model.kind.takes_text)
         return evaluate_local(self.view, routing, is_worker_up=is_up)
+
+    def predict_here(self, routing: RoutingRequest, local: Eligibility, size: int) -> tuple[Eligibility, float] | None:
+        """Return this site with its run time for the request, and the wait here in milliseconds."""
+        key = routing.model.key
+        pool = self.code.pools.get(key) if routing.model.kind.passes_through else None
+        if pool is not None and pool.awaits_measurement:
+            return None  # a model server's speed is only assumed, and would stay so if its requests went elsewhere
+        admission, runners = self.queue(key)
+        wait_ms = admission.wait_s(runners) * 1000
+        if (service_us := self.text_us(routing)) is not None:
+            local = replace(local, service_us=service_us, wait_us=0)
+        elif wait_ms:
+            local = local.with_times(admission.service_us(key, size), 0, 0.0)
+            if 0 < admission.in_flight < runners:  # a long request on another runner is no reason to leave
+                wait_ms = min(wait_ms, local.service_us / 1000)
+            if routing.text is None and (times := admission.run_times.get(key)) is not None:
+                # This site's times show how those of sites that have not answered yet grow with size.
+                self.router.run_times_reported(local.site, key, times.report, 1, monotonic_s())
+        return local, wait_ms
 
     def queue(self, key: bytes) -> tuple[Admission, int]:
         """Return the admission control for a model, and how many of its requests run at once."""
@@ -302,21 +352,18 @@ class SiteState:
         """How many requests all workers together hold at once."""
         return sum(link.slots for link in self.workers.values() if link.is_up)
 
-    def worker_for(
-        self, key: bytes, tried: Collection[WorkerLink] = (), avoided: Collection[int] = ()
-    ) -> tuple[WorkerLink, bool]:
+    def worker_for(self, key: bytes, avoided: Collection[int] = ()) -> tuple[WorkerLink, bool]:
         """Return the worker for an admitted request, and whether its run may use the idle cores.
 
         At a quiet site that is the first worker that has the model, so that no other needs a second session for it.
-        Otherwise it is the least busy one. ``tried``: workers to leave out. ``avoided``: the indexes of those that
-        are used only if there is no other.
+        Otherwise it is the least busy one. ``avoided``: the indexes of those that are used only if there is no other.
 
         Raises:
             Unreachable: there is no such worker.
         """
         best = None
         for link in self.workers.values():
-            if link.is_up and key in link.models and link not in tried and link.index not in avoided:
+            if link.is_up and key in link.models and link.index not in avoided:
                 if best is None and self._is_quiet(link):
                     self._quiet_worker = link
                     return link, True
@@ -325,7 +372,7 @@ class SiteState:
         if best is not None:
             return best, False
         if avoided:
-            return self.worker_for(key, tried)
+            return self.worker_for(key)
         if not self.is_worker_up:
             raise Unreachable("the model worker has stopped", why="it is being restarted")
         raise Unreachable("no model worker has the model now", why="it is being loaded again")

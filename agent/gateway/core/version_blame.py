@@ -52,7 +52,7 @@ class VersionBlame:
         counts.asked += 1
         counts.running += 1
         if request.cause is not None:
-            self._callers.append((request.cause.id, request.model.key))
+            self._callers.append((request.cause.request.id, request.model.key))
         # The answer to a model's call may overwrite the body.
         return partial(self._end, request, bytes(request.body), counts)
 
@@ -124,10 +124,11 @@ class VersionBlame:
         allowed_s = max(COPY_S_MIN, PATIENCE_FACTOR * outcome.took_s)
         if outcome.ending in _WITHOUT_REPLY:
             allowed_s = outcome.took_s
-        copy = replace(request, routing=routing, body=body, attempts=[], on_answer=None, answer_to=None)
-        copy.deadline = monotonic_s() + allowed_s
-        copy.text_until = 0.0
-        return copy
+        deadline = monotonic_s() + allowed_s
+        # The original is the sample for a data set that collects.
+        return replace(
+            request, routing=routing, body=body, deadline=deadline, text_until=0.0, answer_to=None, is_own=False
+        )
 
     async def _compare(
         self, copy: InferenceRequest, counts: VersionCounts, outcome: RequestOutcome, *, is_error: bool

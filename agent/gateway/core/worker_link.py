@@ -21,7 +21,7 @@ from agent.foundation.errors import Malformed, Unreachable
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.fair_places import FairPlaces
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
-from agent.gateway.core.inference_dataclasses import extended_deadline
+from agent.routing.decisions.situation import extended_deadline
 from agent.serving.error_responses import OK, TooLarge, deadline_exceeded
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.shared_memory_doorbell import (
@@ -51,6 +51,10 @@ class WorkerGone(Unreachable):
         """``was_running``: the model was running the request, which may be why the worker ended."""
         super().__init__("the model worker has stopped", why="it is being restarted")
         self.was_running = was_running
+
+
+class WorkerChanged(WorkerGone):
+    """The worker had ended, or had given up the model, before it began with the request."""
 
 
 @read_only

@@ -13,7 +13,7 @@ import asyncio
 import logging
 import secrets
 import socket
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final
@@ -27,7 +27,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, ConfigError
 from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.gateway.core.peer_calls import ID_HEADER, PRIORITY_HEADER, SERVED_BY_HEADER
+from agent.gateway.core.peer_calls import DEADLINE_HEADER, ID_HEADER, PRIORITY_HEADER, SERVED_BY_HEADER
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
 from agent.gateway.core.shared_state import SiteState
@@ -57,7 +57,7 @@ from agent.gateway.requests.headers import (
 )
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.gateway.requests.model_fallback import ModelFallback, fallback_headers
+from agent.gateway.requests.model_choice import ModelChoice, fallback_headers
 from agent.gateway.requests.model_repository import FilesInLoad, Repository
 from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.rest.http_listeners import Port, listen
@@ -191,7 +191,7 @@ class GrpcServer:
         """Needs a running loop."""
         self._state, self._authorizer = state, authorizer
         self._inference, self._metadata = inference, server_metadata
-        self._fallback = ModelFallback(state, inference, server_metadata)
+        self._models = ModelChoice(state, inference.recorder, server_metadata)
         self._columns = NamedColumns(state, inference, server_metadata)
         self._repository = repository
         self._largest = state.limits.request_bytes_max + FRAME_BYTES
@@ -310,11 +310,18 @@ class GrpcServer:
     async def _signature(self, request: Any, context: Context) -> Signature:
         headers = _headers(context)
         routing = self._routing(request.name, request.version, headers)
-        asked = InferenceRequest(read_request_id(headers), routing, None, b"", NEVER, headers=headers)
-        asked.is_default = not request.version
-        if (application := self._authorizer.authenticate(_tokens(context), self._host(context)).name) != LOCAL:
-            asked.account = application
-        return await self._fallback.signature(asked)
+        application = self._authorizer.authenticate(_tokens(context), self._host(context)).name
+        asked = InferenceRequest(
+            read_request_id(headers),
+            routing,
+            None,
+            b"",
+            NEVER,
+            headers=headers,
+            is_default=not request.version,
+            account="" if application == LOCAL else application,
+        )
+        return await self._models.signature(asked)
 
     async def _model_config(self, request: Any, context: Context) -> Any:
         signature = await self._signature(request, context)
@@ -370,53 +377,60 @@ class GrpcServer:
         request_id = read_request_id(headers)
         await context.send_initial_metadata(((ID_HEADER.lower(), request_id),))
         with self._received(request, context, headers, request_id) as (converted, outcome):
-            answered = await self._fallback.answer(converted, outcome, self._columns.answer)
-            outcome.answered(answered)
+            answered = await self._models.respond(converted, outcome, self._columns.answer)
             response = _response(answered)
-        trailers = {SERVED_BY_HEADER: answered.served_by, **fallback_headers(converted)}
+        trailers = {SERVED_BY_HEADER: answered.served_by, **fallback_headers(outcome)}
         context.set_trailing_metadata(tuple((name.lower(), value) for name, value in trailers.items()))
         return response
 
-    async def _infer_stream(self, requests: AsyncIterator[Any], context: Context) -> Any:
+    async def _infer_stream(self, requests: AsyncIterator[Any], context: Context) -> None:
         """Answer the requests of a stream in order; an error does not end the stream."""
         headers = _headers(context)
-        wrap = message("ModelStreamInferResponse")
         headers.pop(IDEMPOTENCY_HEADER, None)  # a key is for one request, not for a stream
         shutdown, ahead_bytes_max = self._state.shutdown, self._state.limits.request_bytes_max
         try:
             async with aclosing(received(requests, shutdown, ahead_bytes_max)) as arrived:
                 async for request in arrived:
-                    async with aclosing(self._stream_answers(request, context, headers)) as answers:
-                        async for text, response in answers:
-                            yield wrap(error_message=text, infer_response=response)
+                    await self._stream_answers(request, context, headers)
         except Busy as error:
             await context.abort(*_failure(error))
 
-    async def _stream_answers(
-        self, request: Any, context: Context, headers: CIMultiDict[str]
-    ) -> AsyncGenerator[tuple[str, Any], None]:
-        """Yield the error text, empty on success, and the response, for each answer to one request."""
+    async def _stream_answers(self, request: Any, context: Context, headers: CIMultiDict[str]) -> None:
+        """Write each answer to one request, or its error."""
+        wrap = message("ModelStreamInferResponse")
+
+        async def write(answered: InferenceResponse) -> None:
+            response = _response(answered)
+            response.parameters[FINAL].bool_param = answered.is_last
+            if response.outputs or _parameter(request, EMPTY_FINAL):
+                await _write(context, wrap(infer_response=response))
+
+        def respond(asked: InferenceRequest, outcome: RequestOutcome) -> Awaitable[InferenceResponse]:
+            async def pass_on(piece: InferenceResponse) -> None:
+                outcome.answered(piece)
+                await write(piece)
+
+            return self._columns.answer(asked, outcome, pass_on)
+
         try:
             _check_size(request)
             request_id = read_request_id(CIMultiDict())
-            with self._connections.asking(context.peer()), self._state.shutdown.request(has_begun=True):
-                with self._received(request, context, headers, request_id) as (converted, outcome):
-                    async with aclosing(self._fallback.stream(converted, outcome, self._columns.stream)) as answers:
-                        async for answered in answers:
-                            outcome.answered(answered)
-                            response = _response(answered)
-                            response.parameters[FINAL].bool_param = answered.is_last
-                            if response.outputs or _parameter(request, EMPTY_FINAL):
-                                yield "", response
-                return
+            with (
+                self._connections.asking(context.peer()),
+                self._state.shutdown.request(has_begun=True),
+                self._received(request, context, headers, request_id) as (converted, outcome),
+            ):
+                await write(await self._models.respond(converted, outcome, respond))
         except AtollError as error:
             text = error_text(str(error))
         except Exception:  # noqa: BLE001 - as for a single request: see _handle_call
             _log.exception("request failed: ModelStreamInfer")
             text = INTERNAL_ERROR
+        else:
+            return
         response = message("ModelInferResponse")(id=request.id)
         response.parameters[FINAL].bool_param = True
-        yield text, response
+        await _write(context, wrap(error_message=text, infer_response=response))
 
     @contextmanager
     def _received(
@@ -437,26 +451,30 @@ class GrpcServer:
             # The deadline of a client is fixed.
             if routing.model.kind.takes_text and context.time_remaining() is None:
                 until = text_until(self._state, headers)
+            deadline = limited_deadline(self._deadline(context, headers), begun, timeout)
+            priority, key = _priority(request, headers), read_idempotency_key(headers)
+            has_timeout = limited_deadline(NEVER, begun, timeout) < NEVER
+            outcome.has_own_deadline = has_timeout or DEADLINE_HEADER in headers or context.time_remaining() is not None
             converted = InferenceRequest(
                 id=request_id,
                 routing=routing,
                 header=str(json_bytes),
                 body=body,
-                deadline=limited_deadline(self._deadline(context, headers), begun, timeout),
+                deadline=deadline,
                 text_until=limited_deadline(until, begun, timeout),
                 trace=outcome.trace,
                 application=requester.application,
                 account=requester.account,
                 tenant=requester.tenant,
-                priority=_priority(request, headers),
+                priority=priority,
                 is_default=not request.model_version,
                 is_guarded=not request.model_version,
-                idempotency_key=read_idempotency_key(headers),
+                idempotency_key=key,
+                permit=self._inference.recorder.admit(routing, outcome),
                 is_own=True,
                 headers=headers,
             )
-            measurement.request = converted
-            self._inference.recorder.admit(converted, outcome)
+            outcome.take(converted)
             yield converted, outcome
 
     async def _handle_call(self, name: str, method: Method, request: Any, context: Context) -> Any:
@@ -520,6 +538,14 @@ class _ReadLimit(grpc.aio.ServerInterceptor):
             assert task is not None, "the library handles each call in a task"
             task.add_done_callback(lambda _: self._room.release())
         return await continuation(call)
+
+
+async def _write(context: Context, response: Any) -> None:
+    """Write to a stream. The library fails the write of a client that has left before it cancels the call's task."""
+    try:
+        await context.write(response)
+    except (grpc.aio.InternalError, grpc.aio.UsageError):
+        raise asyncio.CancelledError from None
 
 
 async def _refuse(error: AtollError, _: AsyncIterator[Any], context: Context) -> None:

@@ -10,7 +10,7 @@ reference, "Rerank".
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Literal
@@ -27,13 +27,12 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai import document
 from agent.gateway.openai.many_embeddings import ManyEmbeddings, has_several_texts
 from agent.gateway.openai.several_prompts import answer_each, has_several_prompts
-from agent.gateway.openai.text_exchange import content_of, headers_of, response_of, text_of, upstream_body, with_content
+from agent.gateway.openai.text_exchange import content_of, response_of, text_of, upstream_body, with_content
 from agent.gateway.openai.translated_routes import CALLER_TOKEN, ItemMemory, answer_translated
 from agent.gateway.requests.authorization import APPLICATION, READ_MODEL, READ_SITE, RUN_MODEL, Scope
 from agent.gateway.requests.headers import priority_of, read_request_id, text_until
-from agent.gateway.requests.inference import last_answer, takes_no_key
-from agent.gateway.requests.stand_in_fallback import try_versions
-from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
+from agent.gateway.requests.inference import takes_no_key
+from agent.gateway.rest.answer_streams import EVENTS, AnswerStream, Encoding
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import Responder, errors_as_json, json_response
 from agent.gateway.rest.openapi import Schema, documented
@@ -257,9 +256,9 @@ class OpenAiApi:
                 signature = await self._server_metadata.tensors(asked.routing, asked.id)
                 converted, json_bytes = form_request(wanted.fields(signature), signature)
                 priority = priority_of(request.headers, None, b"")
-                asked.text_until = text_until(self._state, request.headers)
-                asked = replace(asked, header=str(json_bytes), body=converted, priority=priority)
-                found = await last_answer(self._inference, asked)
+                until = text_until(self._state, request.headers)
+                asked = replace(asked, header=str(json_bytes), body=converted, priority=priority, text_until=until)
+                found = await self._inference.last_answer(asked, outcome)
                 outcome.answered(found)
                 response = response_of(asked, found)
                 if found.status == OK:
@@ -294,11 +293,8 @@ class OpenAiApi:
     async def _respond(self, request: web.Request, answer: Responder) -> web.StreamResponse:
         """Return what ``answer`` makes of the request, with the default version, its stand-in or a fallback."""
 
-        def try_model(asked: InferenceRequest, outcome: RequestOutcome) -> Awaitable[web.StreamResponse]:
-            return try_versions(self._state, asked, lambda attempt: answer(request, attempt, outcome))
-
         def respond(_: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> Awaitable[web.StreamResponse]:
-            return self._endpoints.fallback.respond(asked, outcome, try_model)
+            return self._endpoints.models.respond(asked, outcome, partial(answer, request))
 
         return await self._endpoints.recorded(request, respond)
 
@@ -346,21 +342,15 @@ class OpenAiApi:
         asked = with_content(request, asked, content, stream=is_stream)
         if not is_stream:
             return await self._answer_at_end(asked, outcome, lambda text: form.whole(content_of(text)))
-        async with aclosing(self._inference.stream(asked)) as answers:
-            first = await anext(answers)
-            outcome.answered(first)
-            if first.status != OK:
-                return response_of(asked, first)
-            response = web.StreamResponse(headers=headers_of(asked, first))
-            encoding, shutdown = _events(form), self._state.shutdown
-            await send_answers(request, response, first, answers, encoding, outcome, asked, shutdown)
-        return response
+        return await AnswerStream(request, asked, outcome, _events(form)).send(
+            partial(self._inference.stream, asked, outcome), partial(response_of, asked), self._state.shutdown
+        )
 
     async def _answer_at_end(
         self, asked: InferenceRequest, outcome: RequestOutcome, form: Callable[[str], bytes]
     ) -> web.Response:
         """Answer when the model has finished; ``form`` returns the body for what a model at a site has written."""
-        last = await last_answer(self._inference, asked)
+        last = await self._inference.last_answer(asked, outcome)
         outcome.answered(last)
         response = response_of(asked, last)
         if last.status == OK:

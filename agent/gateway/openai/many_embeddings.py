@@ -15,11 +15,12 @@ from aiohttp import web
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy
-from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai.text_exchange import not_passed_on, response_of, text_of, upstream_body, with_content
-from agent.gateway.requests.inference import InferenceHandler, last_answer
+from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.rest.gateway_parts import Gateway
+from agent.routing.decisions.situation import extended_deadline
 from agent.serving.error_responses import OK, TooLarge
 from agent.serving.language.encoder_request import BASE64_NUMBER_BYTES, ITEM_BYTES, ONLY_FIRST, TEXTS_MAX
 from agent.serving.language.openai_response_bodies import list_response
@@ -45,12 +46,18 @@ class _Texts:
     """The texts of one request. They wait as JSON, which takes a tenth of the memory."""
 
     def __init__(
-        self, inference: InferenceHandler, content: dict[str, Any], request: web.Request, asked: InferenceRequest
+        self,
+        inference: InferenceHandler,
+        content: dict[str, Any],
+        request: web.Request,
+        asked: InferenceRequest,
+        outcome: RequestOutcome,
     ) -> None:
         """``content`` is emptied."""
         self._inference = inference
         self._request = request
         self._asked = asked
+        self._outcome = outcome
         try:
             self._texts = [orjson.Fragment(orjson.dumps(text)) for text in content.pop("input")]
             self._options = orjson.dumps(content)
@@ -67,8 +74,7 @@ class _Texts:
         """Ask for some vectors. With the first part, the model checks all texts, so that no work is in vain."""
         asked = self._asked
         deadline = extended_deadline(asked.deadline, asked.text_until, monotonic_s())
-        # Vectors of two versions cannot be compared, so all parts go to this one.
-        part = replace(asked, id=f"{asked.id[:56]}-{start}", deadline=deadline, is_default=False, idempotency_key=None)
+        part = replace(asked, id=f"{asked.id[:56]}-{start}", deadline=deadline, idempotency_key=None)
         if start == 0 and not asked.model.kind.passes_through:
             answer = await self._ask(part, {"input": self._texts, ONLY_FIRST: count})
             is_older_site = answer.status == HTTPStatus.BAD_REQUEST and ONLY_FIRST.encode() in answer.body
@@ -78,7 +84,7 @@ class _Texts:
 
     async def _ask(self, asked: InferenceRequest, fields: dict[str, Any]) -> InferenceResponse:
         asked = with_content(self._request, asked, orjson.loads(self._options), task=EMBED, **fields)
-        return await last_answer(self._inference, asked)
+        return await self._inference.last_answer(asked, self._outcome)
 
 
 class _JoinedAnswer:
@@ -137,7 +143,7 @@ class ManyEmbeddings:
         vector_bytes = 0
         if len(content["input"]) * UNKNOWN_VECTOR_BYTES > limit:
             vector_bytes = await self._estimate_vector_bytes(content, asked)
-        texts = _Texts(self._inference, content, request, asked)
+        texts = _Texts(self._inference, content, request, asked, outcome)
         if texts.count * (vector_bytes or UNKNOWN_VECTOR_BYTES) <= limit:
             answer = await texts.ask_all()
             if answer.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE:  # the serving site may have a lower limit

@@ -13,11 +13,12 @@ from aiohttp import web
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import UsageError
-from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.openai.text_exchange import content_of, not_passed_on, response_of, text_of, with_content
-from agent.gateway.requests.inference import InferenceHandler, last_answer
+from agent.gateway.requests.inference import InferenceHandler
+from agent.routing.decisions.situation import extended_deadline
 from agent.serving.error_responses import OK
 from agent.serving.language.openai_response_bodies import TextResponse, joined_answers
 
@@ -48,10 +49,10 @@ async def answer_each(
 
     async def work() -> InferenceResponse | None:
         """Ask for one prompt after the other; return an answer that is an error."""
-        for index, one in waiting:
+        for index, prompt in waiting:
             deadline = extended_deadline(asked.deadline, asked.text_until, monotonic_s())
             part = replace(asked, id=f"{asked.id[:60]}-{index}", deadline=deadline)
-            answer = await last_answer(inference, with_content(request, part, one, stream=False))
+            answer = await inference.last_answer(with_content(request, part, prompt, stream=False), outcome)
             outcome.add_part(answer)
             if answer.status != OK:
                 return answer

@@ -11,7 +11,6 @@ from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.requests.headers import priority_of
-from agent.gateway.requests.model_fallback import fallback_headers
 from agent.serving.language.model_interface import AFTER_REQUEST, BEFORE_REQUEST
 from agent.serving.plain_output_conversion import JSON
 
@@ -45,8 +44,6 @@ def response_of(asked: InferenceRequest, answer: InferenceResponse) -> web.Respo
 def headers_of(asked: InferenceRequest, answer: InferenceResponse) -> dict[str, str]:
     """Return the headers of the response that begins with this answer."""
     headers = {SERVED_BY_HEADER: answer.served_by, ID_HEADER: asked.id}
-    if asked.is_fallback:
-        headers.update(fallback_headers(asked))
     if answer.retry_after is not None:
         headers[RETRY_AFTER] = answer.retry_after
     return headers

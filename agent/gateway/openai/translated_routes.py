@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Iterable
-from contextlib import aclosing
+from functools import partial
 from typing import Any, Final
 
 import orjson
@@ -11,12 +11,13 @@ from aiohttp import web
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.openai.text_exchange import content_of, headers_of, not_passed_on, response_of, text_of, with_content
-from agent.gateway.requests.inference import InferenceHandler, last_answer, takes_no_key
-from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
+from agent.gateway.openai.text_exchange import content_of, not_passed_on, response_of, text_of, with_content
+from agent.gateway.requests.inference import InferenceHandler, takes_no_key
+from agent.gateway.rest.answer_streams import EVENTS, AnswerStream, Encoding
 from agent.serving.error_responses import OK
 from agent.serving.language.translation.answer_blocks import AnswerBlocks
 from agent.serving.language.translation.recent_items import RecentItems, items_of_body, items_of_events
@@ -97,24 +98,17 @@ async def answer_translated(
             memory.remember(request, items_of_events(events))
         return events
 
-    async with aclosing(inference.stream(asked)) as answers:
-        first = await anext(answers)
-        outcome.answered(first)
-        if first.status != OK:
-            return response_of(asked, first)
-        response = web.StreamResponse(headers=headers_of(asked, first))
-        encoding = Encoding(EVENTS, encode)
-        await send_answers(request, response, first, answers, encoding, outcome, asked, state.shutdown)
-    return response
+    return await AnswerStream(request, asked, outcome, Encoding(EVENTS, encode)).send(
+        partial(inference.stream, asked, outcome), partial(response_of, asked), state.shutdown
+    )
 
 
 async def _ask_whole(
     inference: InferenceHandler, route: Route, asked: InferenceRequest, outcome: RequestOutcome
 ) -> InferenceResponse:
     """Return the last answer. Counting a prompt's tokens uses none, also if the client leaves."""
-    if route.count is not None:
-        asked.stopped = []
-    last = await last_answer(inference, asked)
+    billed = outcome if route.count is None else copy_with(outcome, stopped_attempts=[])
+    last = await inference.last_answer(asked, billed)
     outcome.answered(last)
     if route.count is not None:
         outcome.usage = NO_USAGE

@@ -13,7 +13,7 @@ from typing import Final
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.requests.cold_start import UNREADY_S, find_refusal, has_copy, is_loaded_on_request, may_be_loaded
+from agent.routing.decisions.replicas import UNREADY_S, find_refusal, has_replica, is_loaded_on_request, may_be_loaded
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import WHOLE_SITE
 
@@ -41,10 +41,10 @@ def can_get_answer(state: SiteState, routing: RoutingRequest, application: str, 
     is_failing = state.health.detection.is_failing
     if not state.eligibility(routing).removed and not is_failing((state.view.site, key), now_s, application):
         return True
-    if routing.model.follows_demand and not has_copy(state, routing):
+    if routing.model.follows_demand and not has_replica(state, routing, now_s):
         if may_be_loaded(state, routing):
             state.demand.note_check(state.demand.flow_of(routing), now_s)
-        return is_loaded_on_request(state, routing)
+        return is_loaded_on_request(state, routing, now_s)
     # A site without requests has only the word of the others. The router would pass over the same sites in time.
     trusted = _without_failing_sites(state, routing)
     usable = [
@@ -74,7 +74,7 @@ def name_answering_version(state: SiteState, routing: RoutingRequest, *, is_defa
     """
     model = routing.model
     former = state.view.known.get(model.former_key)
-    if former is None or has_copy(state, routing):
+    if former is None or has_replica(state, routing, monotonic_s()):
         return f"{model.name}:{model.version}"
     if is_default:
         return f"{model.name}:{former.version}"
@@ -89,17 +89,17 @@ async def wait_for_verdicts(state: SiteState, routings: Sequence[RoutingRequest]
     """Have the sites asked about models without a copy, unless that was done lately. Their verdict comes in moments."""
     give_up_at = monotonic_s() + VERDICT_S
     for routing in routings:
-        if not routing.model.follows_demand or has_copy(state, routing):
+        if not routing.model.follows_demand or has_replica(state, routing, monotonic_s()):
             return
         if not may_be_loaded(state, routing):
             continue
         flow = state.demand.flow_of(routing)
         state.demand.note_check(flow, monotonic_s())
         while state.demand.decided_at.get(flow, -math.inf) < monotonic_s() - UNREADY_S:
-            if monotonic_s() > give_up_at or has_copy(state, routing):
+            if monotonic_s() > give_up_at or has_replica(state, routing, monotonic_s()):
                 return
             await asyncio.sleep(LOOK_S)
-        if is_loaded_on_request(state, routing):
+        if is_loaded_on_request(state, routing, monotonic_s()):
             return
 
 
@@ -128,7 +128,7 @@ def first_available(
 def _explain(state: SiteState, routing: RoutingRequest, now_s: float) -> str:
     if not state.eligibility(routing).removed or state.router.can_answer(routing, now_s):
         return "its recent requests have failed at every site that may answer"
-    if reason := find_refusal(state, routing):
+    if reason := find_refusal(state, routing, now_s):
         return f"no site can take it: {reason}"
     error = state.router.no_site_error(routing, is_worker_up=state.is_up(routing.model.key))
     return error.why or error.what

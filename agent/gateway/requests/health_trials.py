@@ -13,10 +13,12 @@ from typing import Final
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.failover import may_repeat
 from agent.gateway.forwarding.forwarding import Forwarding
+from agent.routing.decisions.attempt_log import AttemptLog
+from agent.routing.decisions.situation import may_repeat
+from agent.serving.error_responses import OK
 from agent.serving.outlier_detection import WARM_UP_S
 
 TRIALS_MAX: Final = 16
@@ -34,30 +36,36 @@ class HealthTrials:
         self._run_here = run_here
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def offer(self, request: InferenceRequest) -> None:
-        """Take a request that has just been answered."""
+    def offer(self, request: InferenceRequest, log: AttemptLog, last: InferenceResponse) -> None:
+        """Take a request that has just ended with this answer."""
         state = self._state
+        attempts = [attempt.health for attempt in log.attempts if attempt.health is not None]
+        if last.status != OK or last.is_failure or not attempts:
+            return
         # The answer to a model's call may have overwritten the body.
-        if request.is_call or not may_repeat(request) or state.shutdown.is_begun or not request.attempts:
+        if request.is_call or not may_repeat(request) or state.shutdown.is_begun:
             return
         now_s = monotonic_s()
-        asked = {attempt.host for attempt in request.attempts}
+        asked = {attempt.host for attempt in attempts}
         detection = state.health.detection
         due = [host for host in detection.due(now_s, is_stream=request.is_stream) if host not in asked]
-        cold = detection.cold_hosts(request.attempts, now_s) if request.model.kind.passes_through else []
+        cold = detection.cold_hosts(attempts, now_s) if request.model.kind.passes_through else []
         for host in (*cold, *due):
             site, key = host
             if key != request.model.key or len(self._tasks) >= TRIALS_MAX:
                 continue
             if (run := self._way_to(site, request)) is None:
                 continue
-            allowed_s = detection.start_copy(host, now_s - request.attempts[-1].begun_at, now_s)
+            allowed_s = detection.start_copy(host, now_s - attempts[-1].begun_at, now_s)
             if host in cold:
                 allowed_s = WARM_UP_S
-            copy = replace(request, body=bytes(request.body), attempts=[], on_answer=None)
-            copy.deadline = now_s + min(allowed_s, state.limits.deadline_max_s)
-            if request.text_until or host in cold:
-                copy.text_until = now_s + allowed_s
+            copy = replace(
+                request,
+                body=bytes(request.body),
+                deadline=now_s + min(allowed_s, state.limits.deadline_max_s),
+                text_until=now_s + allowed_s if request.text_until or host in cold else 0.0,
+                is_own=False,  # the original is the sample for a data set that collects
+            )
             state.metrics.routing["trial copy"] += 1
             task = asyncio.create_task(_drop_answer(run, copy, allowed_s))
             self._tasks.add(task)

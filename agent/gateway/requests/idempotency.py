@@ -4,7 +4,7 @@ A key belongs to one application at one site. It is on disk before the request g
 survives a restart of this process and of the site. It is released if the request certainly did not run (it was refused,
 or there was no room); code that has used language models before its refusal has run. A request with a key continues
 when its caller disconnects, as the caller will repeat it. It is not hedged, and not given to a second worker or site if
-the first may have begun to run it (``inference``).
+the first may have begun to run it (``routing.decisions``).
 
 If the response is no longer kept, a repeated request is refused (409) and does not run again. After ``ONCE_KEYS_MAX``
 newer keys, a key is forgotten, and its request would run again. When keys or responses have to go, the tenant that has
@@ -24,6 +24,7 @@ from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.fair_places import add_count
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR, KeyReused, KeySpent, deadline_exceeded, status_of
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.serving.tenants import has_room
@@ -66,7 +67,7 @@ class IdempotencyCache:
         """Requests that were answered with an earlier response."""
 
     async def answer(
-        self, request: InferenceRequest, run: Callable[[], Awaitable[InferenceResponse]]
+        self, request: InferenceRequest, outcome: RequestOutcome, run: Callable[[], Awaitable[InferenceResponse]]
     ) -> InferenceResponse:
         """Return the response of ``run``, or the earlier one if the request is repeated.
 
@@ -80,7 +81,7 @@ class IdempotencyCache:
         digest = _digest(request.tenant, request.model.key, request.header, request.body)
         known = self._known.get(key)
         if known is None:
-            return await _await_even_if_cancelled(request, self._begin(request.tenant, key, digest, run))
+            return await _await_even_if_cancelled(outcome, self._begin(request.tenant, key, digest, run))
         if known.digest != digest:
             raise KeyReused(
                 "the idempotency key was used for another request",
@@ -200,7 +201,7 @@ def _digest(*parts: str | bytes | None) -> bytes:
 
 
 async def _await_even_if_cancelled(
-    request: InferenceRequest, running: "asyncio.Task[InferenceResponse]"
+    outcome: RequestOutcome, running: "asyncio.Task[InferenceResponse]"
 ) -> InferenceResponse:
     """Return the task's result. After a cancellation, wait for its end, so that the request's memory stays counted."""
     try:
@@ -208,7 +209,7 @@ async def _await_even_if_cancelled(
     except asyncio.CancelledError:
         await asyncio.wait({running})
         if not running.cancelled() and running.exception() is None:
-            request.unread.append(running.result())
+            outcome.unread = running.result()
         raise
 
 

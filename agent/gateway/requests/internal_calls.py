@@ -10,6 +10,7 @@ import os
 import socket
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import cast
 
 from agent.drivers.processes.process_channel import Channel
@@ -17,12 +18,13 @@ from agent.drivers.processes.shared_memory import SharedSlots
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Malformed, Unreachable
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.call_routing import routing_of_call
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
+from agent.gateway.requests.model_attempts import try_versions
 from agent.gateway.requests.named_questions import NamedQuestions
-from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.routing.policy_residency_labels import RequestOrigin
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, RequestLost, TooLarge, error_body, status_of
@@ -109,20 +111,16 @@ class InternalCallServer:
     async def _answer(self, call: InternalCall, body: bytes, bytes_max: int) -> tuple[InternalReply, bytes]:
         caller, request_id = call.caller, os.urandom(8).hex()
         if call.route == "metadata":
-            request = self._request(call, request_id, b"")
-            body = (await self._try_versions(call, request)).body
-            return InternalReply(OK, len(body), version=request.model.version), body
+            outcome = RequestOutcome()
+            body = (await self._try_versions(call, self._request(call, request_id, b""), outcome)).body
+            return InternalReply(OK, len(body), version=_version_of(outcome)), body
         if caller.recorded_at:  # a recording is read as fast as the model answers, which may outrun the learning worker
             await self._inference.tap.make_room()
-        measurement = self._inference.recorder.request(request_id, caller.application)
-        with measurement:
-            request = self._request(call, request_id, body)
-            measurement.request = request
-            response = await self._try_versions(call, request)
+        with self._inference.recorder.request(request_id, caller.application) as outcome:
+            response = await self._try_versions(call, self._request(call, request_id, body), outcome)
             if (size := len(response.body)) > bytes_max:
                 raise TooLarge(f"the answer of model {call.model!r} has {size} bytes", why=f"the limit is {bytes_max}")
-            measurement.outcome.answered(response)
-        version, run_us = request.model.version, response.ran.run_us
+        version, run_us = _version_of(outcome), response.ran.run_us
         reply = InternalReply(
             response.status, size, response.json_bytes, version, response.served_by, request_id, run_us
         )
@@ -144,25 +142,32 @@ class InternalCallServer:
             is_own=bool(caller.source),
         )
 
-    async def _try_versions(self, call: InternalCall, request: InferenceRequest) -> InferenceResponse:
-        async def attempt(asked: InferenceRequest) -> InferenceResponse:
-            asked.is_default = False  # the reply names the version, so it must not change unnoticed
-            if call.route == "metadata":
-                # A cached signature would hide from an idle stream that no site may answer it.
-                is_unserved = call.caller.source and not self._metadata.is_ready(asked.routing)
-                read = self._metadata.signature if is_unserved else self._metadata.tensors
-                signature = await read(asked.routing, asked.id)
-                return InferenceResponse(OK, signature.metadata(), None, "")
-            return await (self._ask(asked, call.content_type) if call.route == "ask" else self._inference.answer(asked))
-
-        model = request.model
+    async def _try_versions(
+        self, call: InternalCall, request: InferenceRequest, outcome: RequestOutcome
+    ) -> InferenceResponse:
+        outcome.take(request)
         try:
-            return await try_versions(self._state, request, attempt)
+            return await try_versions(self._state, request, outcome, partial(self._answer_version, call))
         finally:
-            if request.model is not model:
+            if outcome.model is not request.model:
                 now_s = monotonic_s()
                 lasting = {name: until for name, until in self._stand_in_until.items() if now_s < until}
-                self._stand_in_until = lasting | {model.name: now_s + STAND_IN_S}
+                self._stand_in_until = lasting | {request.model.name: now_s + STAND_IN_S}
+
+    async def _answer_version(
+        self, call: InternalCall, request: InferenceRequest, outcome: RequestOutcome
+    ) -> InferenceResponse:
+        if call.route == "metadata":
+            # A cached signature would hide from an idle stream that no site may answer it.
+            is_unserved = call.caller.source and not self._metadata.is_ready(request.routing)
+            read = self._metadata.signature if is_unserved else self._metadata.tensors
+            return InferenceResponse(OK, (await read(request.routing, request.id)).metadata(), None, "")
+        if call.route == "ask":
+            response = await self._ask(request, outcome, call.content_type)
+        else:
+            response = await self._inference.answer(request, outcome)
+        outcome.answered(response)
+        return response
 
     def _routing(self, call: InternalCall) -> RoutingRequest:
         view, caller = self._state.view, call.caller
@@ -179,18 +184,23 @@ class InternalCallServer:
         )
         return replace(routing, is_pinned=True) if caller.pins else routing
 
-    async def _ask(self, request: InferenceRequest, content_type: str) -> InferenceResponse:
+    async def _ask(self, request: InferenceRequest, outcome: RequestOutcome, content_type: str) -> InferenceResponse:
         signature, plain = await self._metadata.tensors(request.routing, request.id), None
         ignored = self._inference.tap.person_fields
         if (question := read_question(request.body, content_type, signature, ignored)) is not None:
-            response, plain = await self._named.answer(question, request, request.body, content_type)
+            response, plain = await self._named.answer(question, request, outcome, request.body, content_type)
         else:
             signature = signature_for_body(signature, request.body, content_type)
-            request.original = request.body, content_type, signature
-            request.body, json_bytes = infer_request(request.body, content_type, signature, ignored)
-            request.header = str(json_bytes)
-            response = await self._inference.answer(request)
+            tensors, json_bytes = infer_request(request.body, content_type, signature, ignored)
+            original = request.body, content_type, signature
+            request = replace(request, body=tensors, header=str(json_bytes), original=original)
+            response = await self._inference.answer(request, outcome)
         if response.status != OK:
             return response
         plain = plain or plain_response(response.body, response.json_bytes, signature, JSON)
         return replace(response, body=plain.body, json_bytes=None)
+
+
+def _version_of(outcome: RequestOutcome) -> str:
+    assert outcome.model is not None
+    return outcome.model.version

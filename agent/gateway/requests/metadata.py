@@ -12,12 +12,12 @@ from agent.foundation.errors import NotFound
 from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.long_responses import in_turns
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.forwarding import METADATA_TIMEOUT_S, Forwarding
-from agent.gateway.requests.cold_start import is_loaded_on_request
-from agent.gateway.requests.replaced_version import GoneThere
-from agent.gateway.requests.stand_in_fallback import try_versions
-from agent.routing.site_eligibility import RoutingRequest, evaluate_local
+from agent.gateway.forwarding.forwarding import METADATA_TIMEOUT_S, Forwarding, GoneThere
+from agent.gateway.requests.model_attempts import try_versions
+from agent.routing.decisions.replicas import is_ready
+from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import OK, error_message, error_of
 from agent.serving.model_signature import Signature, signature_of_metadata
 from agent.wire.gateway_control_messages import KnownModel
@@ -52,11 +52,7 @@ class ServerMetadata:
 
     def is_ready(self, routing: RoutingRequest) -> bool:
         """Return whether any site can answer a request now, or would load the model for it."""
-        state = self._state
-        local = evaluate_local(state.view, routing, is_worker_up=state.is_up(routing.model.key))
-        if not local.removed:
-            return True
-        return state.router.can_answer(routing, monotonic_s()) or is_loaded_on_request(state, routing)
+        return is_ready(self._state, routing, monotonic_s())
 
     async def repository(self, *, is_ready_only: bool) -> AsyncIterator[list[dict[str, str]]]:
         """List the models of the catalog and their state here, some at a time (model repository extension)."""
@@ -112,8 +108,11 @@ class ServerMetadata:
         may_wait = routing.model.follows_demand and routing.model.name not in self._state.view.stand_ins
         deadline = monotonic_s() + (self._state.limits.deadline_max_s if may_wait else METADATA_TIMEOUT_S)
         request = InferenceRequest(request_id, routing, None, b"", deadline, is_default=is_default)
-        found = await try_versions(self._state, request, lambda asked: self._signature(asked.routing, request_id))
-        model = request.model
+        outcome = RequestOutcome()
+        found = await try_versions(
+            self._state, request, outcome, lambda asked, _: self._signature(asked.routing, request_id)
+        )
+        model = outcome.model or routing.model
         others = tuple(
             known.version
             for known in self._state.view.versions(model.name)

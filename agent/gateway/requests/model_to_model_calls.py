@@ -11,7 +11,6 @@ The models that it needs may still be loading themselves, so its calls are repea
 
 import asyncio
 import os
-from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -28,7 +27,8 @@ from agent.gateway.requests.call_routing import routing_of_call
 from agent.gateway.requests.headers import REQUEST_ID_CHARS_MAX
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.gateway.requests.model_fallback import ModelFallback
+from agent.gateway.requests.model_attempts import try_versions
+from agent.gateway.requests.model_choice import ModelChoice
 from agent.identity.publishers import matches
 from agent.routing.policy_residency_labels import PolicyLabel, RequestOrigin, forwarded_label
 from agent.routing.site_eligibility import RoutingRequest
@@ -67,7 +67,7 @@ class ModelCallServer:
 
     def __init__(self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata) -> None:
         self._state, self._inference, self._metadata = state, inference, server_metadata
-        self._fallback = ModelFallback(state, inference, server_metadata)
+        self._models = ModelChoice(state, inference.recorder, server_metadata)
 
     async def answer(self, call: Call) -> InferenceResponse:
         """Return the response of the called model, or its metadata.
@@ -80,10 +80,10 @@ class ModelCallServer:
             try:
                 return await self._answer(call, self._caller(call.request, call.number))
             except AtollError as error:
-                if call.request.called is not None:
+                if call.run is not None and call.run.called is not None:
                     name = call.model.partition(":")[0]
                     known = name if self._state.view.versions(name) else ""
-                    call.request.called.note_error(call.number, known, error)
+                    call.run.called.note_error(call.number, known, error)
                 raise
         until = monotonic_s() + LOADING_S
         while True:
@@ -115,6 +115,7 @@ class ModelCallServer:
         _check_may_call(call, routing.model.name)
         if call.stays_here:
             self._check_here(routing)
+            routing = replace(routing, stays_here=True)
         request = InferenceRequest(
             id=caller.request_id,
             routing=routing,
@@ -127,71 +128,72 @@ class ModelCallServer:
             priority=caller.priority,
             trace=None if caller.trace is None else caller.trace.passed_on(os.urandom(SPAN_BYTES)),
             is_default=not version,
-            is_guarded=not version,
+            is_guarded=not (version or call.stays_here),
             depth=caller.depth,
             answer_to=call.answer_to,
             caller=internal,
             is_own=call.request is not None and call.request.is_own,
-            cause=call.request and (call.request.cause or call.request),
+            cause=None if call.request is None else call.request.cause or call.run,
         )
         # The site's own processes compare and label with the very model that they name.
         may_fall_back = internal is None and not call.stays_here
         if not call.body:
             if may_fall_back:
-                signature = await self._fallback.signature(request)
+                signature = await self._models.signature(request)
             else:
                 signature = await self._metadata.signature(routing, caller.request_id, is_default=not version)
             return InferenceResponse(200, signature.metadata(), None, self._state.view.name)
         limits = self._find_limits(call, routing.model)
         if limits is not None:
-            request.permit = await limits.admit(routing.model, is_stream=call.send_piece is not None)
+            request = replace(request, permit=await limits.admit(routing.model, is_stream=call.send_piece is not None))
         measurement = self._inference.recorder.call(request)
         try:
             with measurement as outcome:
                 if may_fall_back:
-                    return await self._fallback.respond(request, outcome, partial(self._run, call))
-                return await self._run(call, request, outcome)
+                    return await self._models.respond(request, outcome, partial(self._run, call))
+                return await try_versions(self._state, request, outcome, partial(self._run, call))
         finally:
             if limits is not None and request.permit is not None:
                 _settle(limits, request.permit, measurement.outcome)
 
     def _find_limits(self, call: Call, model: KnownModel) -> CallLimits | None:
         """Return what holds this call to the application's token limits, if any apply."""
-        request = call.request
-        if request is None or request.called is None or not (model.kind.takes_text or model.kind.calls_models):
+        run = call.run
+        if run is None or run.called is None or not (model.kind.takes_text or model.kind.calls_models):
             return None
         limits = self._state.application_limits
-        if request.called.limits is None and (allowance := limits.find_token_allowance(request.account)):
-            request.called.limits = CallLimits(limits, allowance, request.permit)
-        return request.called.limits
+        if run.called.limits is None and (allowance := limits.find_token_allowance(run.request.account)):
+            run.called.limits = CallLimits(limits, allowance, run.request.permit)
+        return run.called.limits
 
     async def _run(self, call: Call, request: InferenceRequest, outcome: RequestOutcome) -> InferenceResponse:
         if request.model.kind.takes_text:
             return await self._run_language(call, outcome, request)
         if call.send_piece is not None:
             raise UsageError(f"model {request.model.name!r} is no language model, so a call takes one answer")
-        answer = self._inference.answer_here if call.stays_here else self._inference.answer
-        response = await answer(request)
+        response = await self._inference.answer(request, outcome)
         _note_answer(call, request, outcome, response)
         return response
 
     async def _run_language(self, call: Call, outcome: RequestOutcome, request: InferenceRequest) -> InferenceResponse:
-        request.body = bytes(request.body)
-        request.wants_last_only = call.send_piece is None
-        if call.send_piece is not None and call.request is not None:
-            request.text_until = call.request.text_until
-        if call.stays_here:
-            request.routing = replace(request.routing, stays_here=True)
-        async with aclosing(self._inference.stream(request)) as answers:
-            while True:
-                response = await anext(answers)
-                _note_answer(call, request, outcome, response)
-                if response.status == OK and response.work.error_status:
-                    raise AtollError(outcome.error)
-                if response.is_last:
-                    return response
-                if call.send_piece is not None:
-                    await call.send_piece(response)
+        def note(response: InferenceResponse) -> None:
+            _note_answer(call, request, outcome, response)
+            if response.status == OK and response.work.error_status:
+                raise AtollError(outcome.error)
+
+        async def pass_on(piece: InferenceResponse) -> None:
+            assert call.send_piece is not None
+            note(piece)
+            await call.send_piece(piece)
+
+        request = replace(request, body=bytes(request.body))
+        if call.send_piece is None:
+            last = await self._inference.last_answer(request, outcome)
+        else:
+            text_until = 0.0 if call.request is None else call.request.text_until
+            last = await self._inference.stream(replace(request, text_until=text_until), outcome, pass_on)
+        note(last)
+        return last
 
     def _check_here(self, routing: RoutingRequest) -> None:
         """Refuse a call through which a data set's rows could leave the site, or reach code that goes on running."""
@@ -254,9 +256,9 @@ def _note_answer(call: Call, request: InferenceRequest, outcome: RequestOutcome,
     outcome.answered(response)
     work = response.work
     has_figures = response.is_last or work.has_tokens
-    if has_figures and call.request is not None and call.request.called is not None:
+    if has_figures and call.run is not None and call.run.called is not None:
         status = 0 if outcome.status == OK else outcome.status
         called = describe_call(
             request.model.name, response.served_by, work, error_status=status, is_fallback=request.is_fallback
         )
-        call.request.called.note(call.number, work, called)
+        call.run.called.note(call.number, work, called)

@@ -4,20 +4,19 @@ The site that the application asks converts the columns, so the serving site may
 wait for another site's metadata: unless a request calls itself a data frame, that is fetched only after a refusal.
 """
 
-from collections.abc import AsyncGenerator
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import replace
 
 from multidict import CIMultiDict
 
 from agent.foundation.errors import AtollError
-from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece
 from agent.gateway.core.peer_calls import ID_HEADER
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.named_questions import NamedQuestions
-from agent.gateway.requests.stand_in_fallback import try_versions
 from agent.serving.error_responses import CLIENT_ERROR, OK, KeyReused
 from agent.serving.json_with_nan import read_json
 from agent.serving.named.column_requests import ColumnRequest, read_column_request
@@ -39,32 +38,25 @@ class NamedColumns:
         self._metadata = server_metadata
         self._questions = NamedQuestions(state, inference, server_metadata)
 
-    async def answer(self, asked: InferenceRequest) -> InferenceResponse:
-        """As ``InferenceHandler.answer``."""
-        if self._expects_columns(asked):
-            return await try_versions(self._state, asked, self._answer_version)
-        try:
-            answered = await self._inference.answer(asked)
-        except KeyReused:  # the key is stored with the converted request
-            converted = await self._answer_if_columns(asked)
-            if converted is None:
-                raise
-            return converted
-        if answered.status == CLIENT_ERROR:
-            return await self._answer_if_columns(asked) or answered
-        return answered
-
-    async def stream(self, asked: InferenceRequest) -> AsyncGenerator[InferenceResponse, None]:
-        """As ``InferenceHandler.stream``."""
-        if self._expects_columns(asked) and (converted := await self._answer_if_columns(asked)):
-            yield converted
-            return
-        async with aclosing(self._inference.stream(asked)) as answers:
-            async for answered in answers:
-                if answered.status == CLIENT_ERROR:
-                    yield await self._answer_if_columns(asked) or answered
+    async def answer(
+        self, asked: InferenceRequest, outcome: RequestOutcome, on_piece: OnPiece | None = None
+    ) -> InferenceResponse:
+        """As ``InferenceHandler.answer``, or ``stream`` with ``on_piece``. The outcome gets the returned answer."""
+        answered = await self._answer_if_columns(asked, outcome) if self._expects_columns(asked) else None
+        if answered is None:
+            try:
+                if on_piece is None:
+                    answered = await self._inference.answer(asked, outcome)
                 else:
-                    yield answered
+                    answered = await self._inference.stream(asked, outcome, on_piece)
+            except KeyReused:  # the key is stored with the converted request
+                if (answered := await self._answer_if_columns(asked, outcome)) is None:
+                    raise
+            else:
+                if answered.status == CLIENT_ERROR:
+                    answered = await self._answer_if_columns(asked, outcome) or answered
+        outcome.answered(answered)
+        return answered
 
     def _expects_columns(self, asked: InferenceRequest) -> bool:
         if not asked.is_own:
@@ -74,10 +66,7 @@ class NamedColumns:
             return b'"pd"' in asked.body[:MARK_BYTES_MAX]
         return has_names
 
-    async def _answer_version(self, asked: InferenceRequest) -> InferenceResponse:
-        return await self._answer_if_columns(asked) or await self._inference.answer(asked)
-
-    async def _answer_if_columns(self, asked: InferenceRequest) -> InferenceResponse | None:
+    async def _answer_if_columns(self, asked: InferenceRequest, outcome: RequestOutcome) -> InferenceResponse | None:
         signature = None
         if asked.is_own:
             with suppress(AtollError):  # the request itself gets the more telling error
@@ -91,14 +80,15 @@ class NamedColumns:
         names = request.question.names
         has_named_outputs = names.entries or names.prediction
         if names.code or names.template or not has_named_outputs or self._inference.tap.wants(asked):
-            return await self._answer_by_row(request, asked)
-        return await self._answer_by_column(request, asked)
+            return await self._answer_by_row(request, asked, outcome)
+        return await self._answer_by_column(request, asked, outcome)
 
-    async def _answer_by_column(self, request: ColumnRequest, asked: InferenceRequest) -> InferenceResponse:
+    async def _answer_by_column(
+        self, request: ColumnRequest, asked: InferenceRequest, outcome: RequestOutcome
+    ) -> InferenceResponse:
         body, json_bytes = request.question.request()
-        # Another version may want other numbers for the same row.
         answered = await self._inference.answer(
-            replace(asked, header=str(json_bytes), body=body, is_default=False, is_own=False, is_guarded=False)
+            replace(asked, header=str(json_bytes), body=body, is_own=False, is_guarded=False), outcome
         )
         if answered.status != OK:
             return answered
@@ -106,14 +96,16 @@ class NamedColumns:
         body, json_bytes = request.write_response(answers, count)
         return replace(answered, body=body, json_bytes=json_bytes)
 
-    async def _answer_by_row(self, request: ColumnRequest, asked: InferenceRequest) -> InferenceResponse:
+    async def _answer_by_row(
+        self, request: ColumnRequest, asked: InferenceRequest, outcome: RequestOutcome
+    ) -> InferenceResponse:
         """Go the way of ``ask``, because a job's code, an inherited form or a data set needs rows."""
         question = request.question
         headers = CIMultiDict(asked.headers or {})
         if request.id:  # feedback may name it
             headers[ID_HEADER] = request.id
         asked = replace(asked, header=None, headers=headers)
-        answered, plain = await self._questions.answer(question, asked, request.write_rows(), JSON)
+        answered, plain = await self._questions.answer(question, asked, outcome, request.write_rows(), JSON)
         if plain is None:
             return answered
         answers = request.split_answers(read_json(question.add_own_keys(plain).body))

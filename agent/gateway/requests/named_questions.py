@@ -3,7 +3,9 @@
 from dataclasses import replace
 
 from agent.foundation.errors import Busy
+from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
@@ -36,7 +38,7 @@ class NamedQuestions:
         self._state, self._inference, self._metadata = state, inference, server_metadata
 
     async def answer(
-        self, question: Question, asked: InferenceRequest, body: bytes, content_type: str
+        self, question: Question, asked: InferenceRequest, outcome: RequestOutcome, body: bytes, content_type: str
     ) -> tuple[InferenceResponse, Converted | None]:
         """Return the model's last response, and the answer; None if that response is an error.
 
@@ -46,26 +48,24 @@ class NamedQuestions:
             Busy: no site runs the code; the text says what to approve.
             AtollError: as for any request.
         """
-        # Another version may want other numbers for the same row.
-        asked.is_default = False
-        asked.is_guarded = False
         # The tap gets the question, and not the tensors that are made of it.
         tap = self._inference.tap
-        tapped, asked.is_own = replace(asked, body=body) if tap.wants(asked) else None, False
+        tapped = replace(asked, body=body) if tap.wants(asked) else None
+        asked = copy_with(asked, is_own=False, is_guarded=False)
         steps, answered = question.steps(), None
         compute_us = 0
         try:
             step = next(steps)
             while True:
                 if not isinstance(step, Message):
-                    of_code, reply = await self._ask_code(question, asked, step)
+                    of_code, reply = await self._ask_code(question, asked, outcome, step)
                     if of_code.status != OK:
                         return of_code, None
                     compute_us += of_code.work.compute_us
                     answered, step = answered or of_code, steps.send(reply)
                     continue
-                asked.header, asked.body = str(step.json_bytes), step.body
-                answered = await self._inference.answer(asked)
+                tensors = copy_with(asked, header=str(step.json_bytes), body=step.body)
+                answered = await self._inference.answer(tensors, outcome)
                 if answered.status != OK:
                     return answered, None
                 compute_us += answered.work.compute_us
@@ -79,13 +79,13 @@ class NamedQuestions:
             return _with_compute_time(answered, compute_us), end.value
 
     async def _ask_code(
-        self, question: Question, asked: InferenceRequest, fields: list[FormField]
+        self, question: Question, asked: InferenceRequest, outcome: RequestOutcome, fields: list[FormField]
     ) -> tuple[InferenceResponse, bytes]:
         routing = self._routing(question, asked)
         signature = await self._metadata.tensors(routing, asked.id)
         body, json_bytes = form_request(fields, signature)
         answered = await self._inference.answer(
-            replace(asked, routing=routing, header=str(json_bytes), body=body, idempotency_key=None)
+            replace(asked, routing=routing, header=str(json_bytes), body=body, idempotency_key=None), outcome
         )
         if answered.status != OK:
             return answered, b""

@@ -76,7 +76,7 @@ class Tap:
         if response.body and response.ran is NOT_RUN and (request.routing.residency or request.routing.bounds):
             return  # another site has answered, perhaps because the data may not be here
         caller = request.caller or Caller(request.application)
-        routing = (request.cause or request).routing
+        routing = (request if request.cause is None else request.cause.request).routing
         labels = dict.fromkeys(bound.label for bound in (*routing.bounds, *request.routing.bounds))
         own = Origin("source" if caller.source else "request", caller.source, routing.residency)
         ids, persons = self._identify(request)
@@ -109,9 +109,9 @@ class Tap:
 
     def _identify(self, request: InferenceRequest) -> tuple[tuple[str, ...], tuple[tuple[str, str], ...]]:
         """Return ``ids`` and ``persons`` of ``TappedRequest``. The worker itself reads the body that it gets."""
-        first = request.cause or request
-        if request.cause and first.identified:
-            return first.identified
+        first = request if request.cause is None else request.cause.request
+        if request.cause and request.cause.identified:
+            return request.cause.identified
         headers = first.headers or {}
         # The site replaces an id with unusual characters, but the application knows only its own.
         ids = [first.id, written_key(headers.get(ID_HEADER))]
@@ -126,7 +126,7 @@ class Tap:
         own_ids = tuple(name for name in dict.fromkeys(ids) if name not in ("", request.id))
         identified = own_ids, tuple(person for person in persons if person[1])
         if request.cause:
-            first.identified = identified
+            request.cause.identified = identified
         return identified
 
     def mention(self, request: InferenceRequest) -> None:

@@ -19,7 +19,7 @@ from typing import Final
 
 from agent.drivers.system.tensor_memory import TensorMemory, locate_memory, read_memory, write_memory
 from agent.foundation.errors import AtollError, Corruption, UsageError
-from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece
 from agent.gateway.core.shared_state import SiteState
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import OK
@@ -49,6 +49,24 @@ class TensorGuard:
         self._passed: dict[str, KnownModel] = {}
         """The version of each model of the catalog that has passed last."""
 
+    def has_passed(self, request: InferenceRequest) -> bool:
+        """Whether the request's version needs no further check."""
+        model = request.routing.model
+        return self._passed.get(model.name) is model or model.kind.takes_text
+
+    def before_first(self, request: InferenceRequest, on_piece: OnPiece) -> OnPiece:
+        """Return ``on_piece`` with a ``check`` of the first piece."""
+        is_checked = False
+
+        async def take(piece: InferenceResponse) -> None:
+            nonlocal is_checked
+            if not is_checked:
+                await self.check(request, piece)
+                is_checked = True
+            await on_piece(piece)
+
+        return take
+
     async def check(self, request: InferenceRequest, response: InferenceResponse) -> None:
         """Return if the caller may get the response.
 
@@ -57,7 +75,7 @@ class TensorGuard:
             AtollError: they may have, and no site says what they mean now.
         """
         model = request.routing.model
-        if self._passed.get(model.name) is model or response.status != OK or model.kind.takes_text:
+        if self.has_passed(request) or response.status != OK:
             return
         path = locate_memory(self._folder, model.name)
         is_strict = self._state.limits.refuse_changed_tensors

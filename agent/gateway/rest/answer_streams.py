@@ -8,7 +8,7 @@ Source: WHATWG HTML, section 9.2 (``text/event-stream``).
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -20,10 +20,13 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.forwarded_answer_framing import Frame, pack_frame
-from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece
 from agent.gateway.core.outcome_reports import write_report
+from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shutdown import Shutdown
+from agent.gateway.requests.model_choice import fallback_headers
+from agent.routing.decisions.situation import extended_deadline
 from agent.serving.error_responses import INTERNAL_ERROR, OK, DeadlineExceeded, error_body, status_of
 from agent.serving.model_signature import Signature
 from agent.serving.plain_output_conversion import JSON, plain_response
@@ -69,63 +72,92 @@ REPORTING_FRAMES: Final = Encoding(
 """The same for sites that can read reports."""
 
 
-async def send_answers(
-    request: web.Request,
-    response: web.StreamResponse,
-    answer: InferenceResponse,
-    others: AsyncGenerator[InferenceResponse, None],
-    encoding: Encoding,
-    outcome: RequestOutcome,
-    asked: InferenceRequest,
-    shutdown: Shutdown,
-) -> None:
-    """Write the answers as the response's body. Errors are written there, too, and noted in ``outcome``.
+class AnswerStream:
+    """The response to one request. It begins with the first answer, so an error before that keeps its status."""
 
-    Args:
-        request: the request.
-        response: a response whose headers have not been sent.
-        answer: the first answer.
-        others: those after it.
-        encoding: of the answers.
-        outcome: how the request ends.
-        asked: the inference request; after its deadline, a client that does not read is cut off.
-        shutdown: ends the stream if the site stops and the time for answering is over.
-    """
-    response.content_type = encoding.content_type
-    response.headers[CACHE_CONTROL] = "no-store"
-    if outcome.permit is not None:
-        response.headers.update(outcome.permit.write_headers())
-    response._send_headers_immediately = False  # noqa: SLF001 - one packet with the first answer
-    await response.prepare(request)
-    deadline, text_until = asked.deadline, asked.text_until
-    error: AtollError
-    try:
-        with shutdown.request(has_begun=True):
-            clock_s = asyncio.get_running_loop().time
-            async with asyncio.timeout(deadline - monotonic_s()) as limit:
-                await response.write(encoding.answer(answer))
-                while not answer.is_last:
-                    if text_until:
-                        now_s = monotonic_s()
-                        left_s = extended_deadline(deadline, text_until, now_s) - now_s
-                        limit.reschedule(clock_s() + left_s)
-                    answer = await anext(others)
-                    outcome.answered(answer)
-                    await response.write(encoding.answer(answer))
-    except TimeoutError:
-        error = DeadlineExceeded("the deadline passed before the last answer was ready")
-    except AtollError as found:
-        error = found
-    except ConnectionError:
-        outcome.stop()
-        return
-    except Exception:  # noqa: BLE001 - the response has begun, so nobody else can report it
-        _log.exception("answers cannot be sent: %s", request.path)
-        error = AtollError(INTERNAL_ERROR)
-    else:
-        return
-    outcome.fail(error)
-    last = InferenceResponse(status_of(error), error_body(str(error)), None, "")
-    with suppress(TimeoutError, ConnectionError):
-        async with asyncio.timeout(SEND_ERROR_S):
-            await response.write(encoding.answer(last))
+    def __init__(
+        self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome, encoding: Encoding
+    ) -> None:
+        """After the deadline of ``asked``, a client that does not read is cut off."""
+        self._request = request
+        self._asked = asked
+        self._outcome = outcome
+        self._encoding = encoding
+        self._response: web.StreamResponse | None = None
+
+    async def send(
+        self,
+        answer: Callable[[OnPiece], Awaitable[InferenceResponse]],
+        as_whole: Callable[[InferenceResponse], web.Response],
+        shutdown: Shutdown,
+    ) -> web.StreamResponse:
+        """Write the answers as the response's body. Later errors are written there, too, and noted in the outcome.
+
+        Args:
+            answer: passes all answers but the last to its argument, and returns the last.
+            as_whole: makes an ordinary response of a first answer that is an error, or another site's only one.
+            shutdown: ends the stream if the site stops and the time for answering is over.
+        """
+        try:
+            with shutdown.request(has_begun=True):
+                last = await answer(self._write)
+                is_for_site = self._encoding.content_type == FRAMES.content_type
+                if self._response is None and (last.status != OK or is_for_site):
+                    self._outcome.answered(last)
+                    return as_whole(last)
+                await self._write(last)
+        except ConnectionError:
+            if self._response is None:
+                raise
+            self._outcome.stop()
+        except Exception as error:
+            if self._response is None:
+                raise
+            await self._end_with(error)
+        assert self._response is not None
+        return self._response
+
+    async def _write(self, answer: InferenceResponse) -> None:
+        self._outcome.answered(answer)
+        data = self._encoding.answer(answer)
+        if self._response is None:
+            await self._begin(answer)
+        writer = self._request.writer
+        await writer.write(data, drain=False)  # type: ignore[call-arg]
+        if self._request.protocol.writing_paused:  # a timer for each token would cost more than the token
+            now_s = monotonic_s()
+            try:
+                async with asyncio.timeout(
+                    extended_deadline(self._asked.deadline, self._asked.text_until, now_s) - now_s
+                ):
+                    await writer.drain()
+            except TimeoutError:
+                raise _late() from None
+
+    async def _begin(self, first: InferenceResponse) -> None:
+        outcome = self._outcome
+        headers = {SERVED_BY_HEADER: first.served_by, ID_HEADER: self._asked.id, CACHE_CONTROL: "no-store"}
+        response = web.StreamResponse(headers=headers | fallback_headers(outcome))
+        response.content_type = self._encoding.content_type
+        if outcome.permit is not None:
+            response.headers.update(outcome.permit.write_headers())
+        response._send_headers_immediately = False  # noqa: SLF001 - one packet with the first answer
+        self._response = response
+        await response.prepare(self._request)
+
+    async def _end_with(self, error: Exception) -> None:
+        if not isinstance(error, AtollError):  # the response has begun, so nobody else can report it
+            _log.error("answers cannot be sent: %s", self._request.path, exc_info=error)
+            error = AtollError(INTERNAL_ERROR)
+        elif isinstance(error, DeadlineExceeded):
+            error = _late()
+        self._outcome.fail(error)
+        last = InferenceResponse(status_of(error), error_body(str(error)), None, "")
+        assert self._response is not None
+        with suppress(TimeoutError, ConnectionError):
+            async with asyncio.timeout(SEND_ERROR_S):
+                await self._response.write(self._encoding.answer(last))
+
+
+def _late() -> DeadlineExceeded:
+    return DeadlineExceeded("the deadline passed before the last answer was ready")

@@ -9,7 +9,6 @@ Source: kserve/open-inference-protocol ``inference_rest.md``; triton-inference-s
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -24,6 +23,7 @@ from aiohttp.typedefs import Handler
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.ids import SiteId
+from agent.foundation.read_only_dataclass import copy_with
 from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.code_worker_pool import CodeEnded
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
@@ -31,17 +31,20 @@ from agent.gateway.core.load_reports import RUN_HEADER
 from agent.gateway.core.long_responses import in_turns, json_list, long_response
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, write_report
 from agent.gateway.core.peer_calls import (
+    DEADLINE_HEADER,
     FAILED_HEADER,
     ID_HEADER,
     IMPATIENT_HEADER,
     LOST_HEADER,
     MODEL_BUSY_HEADER,
     SERVED_BY_HEADER,
+    TENANT_HEADER,
     THROTTLED_HEADER,
 )
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.forwarding.forwarding import ForwardDeclined
 from agent.gateway.requests.authorization import APPLICATION, describe_caller
 from agent.gateway.requests.bodies import ENCODINGS, BodyReader
 from agent.gateway.requests.headers import (
@@ -57,14 +60,13 @@ from agent.gateway.requests.headers import (
     text_until,
     timeout_of,
 )
-from agent.gateway.requests.inference import InferenceHandler, last_answer, takes_no_key
+from agent.gateway.requests.inference import InferenceHandler, takes_no_key
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.gateway.requests.model_fallback import ModelFallback, fallback_headers
+from agent.gateway.requests.model_choice import ModelChoice, fallback_headers
 from agent.gateway.requests.model_repository import PUSH, Repository, read_parameters, read_ready_only
 from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.requests.named_questions import NamedQuestions
-from agent.gateway.requests.stand_in_fallback import try_versions
-from agent.gateway.rest.answer_streams import EVENTS, FRAMES, REPORTING_FRAMES, Encoding, events, send_answers
+from agent.gateway.rest.answer_streams import EVENTS, FRAMES, REPORTING_FRAMES, AnswerStream, Encoding, events
 from agent.gateway.rest.model_openapi import model_document
 from agent.routing.site_eligibility import RoutingRequest, TakesNoForwards
 from agent.serving.error_responses import (
@@ -173,7 +175,7 @@ class Endpoints:
         self._server_metadata = server_metadata
         self._named = NamedQuestions(state, inference, server_metadata)
         self._columns = NamedColumns(state, inference, server_metadata)
-        self.fallback = ModelFallback(state, inference, server_metadata)
+        self.models = ModelChoice(state, inference.recorder, server_metadata)
         self._repository = repository
         self._control_metrics = control_metrics
 
@@ -296,12 +298,17 @@ class Endpoints:
         )
 
     async def _signature(self, request: web.Request, form: Callable[[Signature], bytes]) -> web.Response:
-        request_id = read_request_id(request.headers)
-        asked = InferenceRequest(request_id, self._routing(request), None, b"", NEVER, headers=request.headers)
-        asked.is_default = "version" not in request.match_info
-        if request[APPLICATION] != LOCAL:
-            asked.account = request[APPLICATION]
-        signature = await self.fallback.signature(asked)
+        asked = InferenceRequest(
+            read_request_id(request.headers),
+            self._routing(request),
+            None,
+            b"",
+            NEVER,
+            headers=request.headers,
+            is_default="version" not in request.match_info,
+            account="" if request[APPLICATION] == LOCAL else request[APPLICATION],
+        )
+        signature = await self.models.signature(asked)
         return web.Response(body=form(signature), content_type=JSON)
 
     # --- inference -------------------------------------------------------------------------------
@@ -317,18 +324,21 @@ class Endpoints:
         """Return what ``answer`` makes of a request to a model, or its error, and count both."""
         request_id = read_request_id(request.headers)
         caller, application = request.get(CALLER), request[APPLICATION]
-        measurement = self._inference.recorder.request(request_id, application, sender=caller)
+        tenant = LOCAL if caller is None else request.headers.get(TENANT_HEADER, LOCAL)
+        measurement = self._inference.recorder.request(request_id, application, sender=caller, sent_tenant=tenant)
         outcome = measurement.outcome
         try:
             with measurement:
-                asked = self._begin(request, request_id, caller, application, outcome)
-                measurement.request = asked
-                self._inference.recorder.admit(asked, outcome)
-                response = await answer(request, asked, outcome)
-                if asked.is_fallback:
-                    response.headers.update(fallback_headers(asked))
+                response = await answer(
+                    request, self._admit(request, request_id, caller, application, outcome), outcome
+                )
+                if outcome.is_fallback and not response.prepared:
+                    response.headers.update(fallback_headers(outcome))
         except AtollError as error:
-            response = _error(status_of(error), str(error), error)
+            if isinstance(error, ForwardDeclined) and error.is_from_server:
+                response = _response(error.response, is_for_site=caller is not None)
+            else:
+                response = _error(status_of(error), str(error), error)
             if isinstance(error, Busy | Unreachable) and self._state.has_own_queue(outcome.model):
                 response.headers[MODEL_BUSY_HEADER] = "true"
         if outcome.permit is not None and not response.prepared:
@@ -336,10 +346,10 @@ class Endpoints:
         response.headers[ID_HEADER] = request_id
         return response
 
-    def _begin(
+    def _admit(
         self, request: web.Request, request_id: str, caller: SiteId | None, application: str, outcome: RequestOutcome
     ) -> InferenceRequest:
-        """Return the request as its headers have it, without the body."""
+        """Check residency and limits, and return the request as its headers have it, without the body."""
         headers, path = request.headers, request.match_info
         version = path.get("version")
         is_received = caller is not None
@@ -353,12 +363,17 @@ class Endpoints:
         outcome.model, outcome.trace = routing.model, trace
         if routing.model.kind.takes_text or is_received:
             until = text_until(self._state, headers, is_received=is_received)
+        outcome.deadline = read_deadline(self._state, headers)
+        outcome.text_until = until
+        outcome.has_own_deadline = not is_received and DEADLINE_HEADER in headers
+        key = None if is_received else read_idempotency_key(headers)
+        depth = read_depth(headers) if is_received else 0
         return InferenceRequest(
             id=request_id,
             routing=routing,
             header=None,
             body=b"",
-            deadline=read_deadline(self._state, headers),
+            deadline=outcome.deadline,
             text_until=until,
             trace=outcome.trace,
             application=requester.application,
@@ -368,8 +383,9 @@ class Endpoints:
             is_guarded=version is None,
             is_patient=not is_received or IMPATIENT_HEADER not in headers,
             has_failed_before=is_received and FAILED_HEADER in headers,
-            idempotency_key=None if is_received else read_idempotency_key(headers),
-            depth=read_depth(headers) if is_received else 0,
+            idempotency_key=key,
+            depth=depth,
+            permit=self._inference.recorder.admit(routing, outcome),
             is_own=not is_received,
             headers=headers,
         )
@@ -382,51 +398,41 @@ class Endpoints:
             raise UsageError(f"{HEADER_NAME} is given more than once")
         header = headers.get(HEADER_NAME)
         async with self._bodies.body(request, asked.tenant, deadline=asked.deadline) as body:
+            asked = copy_with(asked, header=header, body=body, priority=priority_of(headers, header, body))
             if (timeout := timeout_of(header, body)) is not None:
-                asked.deadline = limited_deadline(asked.deadline, begun, timeout)
-                asked.text_until = limited_deadline(asked.text_until, begun, timeout)
-            asked.header, asked.body = header, body
-            asked.priority = priority_of(headers, header, body)
-            if headers.get(ACCEPT) == FRAMES.content_type and CALLER in request:
-                pool = self._state.code.pools.get(asked.model.key)
-                asked.wants_last_only = pool is not None and not pool.is_stream
-                frames = REPORTING_FRAMES if OUTCOME_HEADER in headers else FRAMES
-                return await self._stream(request, asked, frames, outcome)
-            answered = await self.fallback.answer(asked, outcome, self._columns.answer)
-        outcome.answered(answered)
-        return _response(answered, is_for_site=not asked.is_own)
+                asked = _with_timeout(asked, outcome, begun, timeout)
+            if asked.is_own:
+                return _response(await self.models.respond(asked, outcome, self._columns.answer))
+            if headers.get(ACCEPT) == FRAMES.content_type:
+                return await self.models.respond(asked, outcome, partial(self._stream_to_site, request))
+            return _response(await self.models.respond(asked, outcome, self._columns.answer), is_for_site=True)
 
-    async def _stream(
+    def _stream_to_site(
+        self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
+    ) -> Awaitable[web.StreamResponse]:
+        pool = self._state.code.pools.get(asked.model.key)
+        answer = self._inference.stream if pool is None or pool.is_stream else self._inference.last_answer
+        frames = REPORTING_FRAMES if OUTCOME_HEADER in request.headers else FRAMES
+        return AnswerStream(request, asked, outcome, frames).send(
+            partial(answer, asked, outcome), partial(_response, is_for_site=True), self._state.shutdown
+        )
+
+    def _stream(
         self, request: web.Request, asked: InferenceRequest, encoding: Encoding, outcome: RequestOutcome
-    ) -> web.StreamResponse:
-        """Send all answers of the model; if the first is an error, or another site's only one, an ordinary response."""
-        async with aclosing(self._inference.stream(asked)) as answers:
-            first = await anext(answers)
-            outcome.answered(first)
-            is_for_site = encoding.content_type == FRAMES.content_type
-            if first.status != OK or (is_for_site and first.is_last):
-                return _response(first, is_for_site=is_for_site)
-            headers = {SERVED_BY_HEADER: first.served_by, ID_HEADER: asked.id, **fallback_headers(asked)}
-            response = web.StreamResponse(headers=headers)
-            shutdown = self._state.shutdown
-            await send_answers(request, response, first, answers, encoding, outcome, asked, shutdown)
-        return response
+    ) -> Awaitable[web.StreamResponse]:
+        answer = partial(self._inference.stream, asked, outcome)
+        return AnswerStream(request, asked, outcome, encoding).send(answer, _response, self._state.shutdown)
 
     async def _ask(self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
         async with self._bodies.body(request, asked.tenant, deadline=asked.deadline) as body:
-            return await self.fallback.respond(asked, outcome, partial(self._ask_model, request, body))
-
-    def _ask_model(
-        self, request: web.Request, body: bytes, asked: InferenceRequest, outcome: RequestOutcome
-    ) -> Awaitable[web.StreamResponse]:
-        return try_versions(self._state, asked, partial(self._ask_version, request, body, outcome))
+            return await self.models.respond(asked, outcome, partial(self._ask_version, request, body))
 
     async def _ask_version(
-        self, request: web.Request, body: bytes, outcome: RequestOutcome, asked: InferenceRequest
+        self, request: web.Request, body: bytes, asked: InferenceRequest, outcome: RequestOutcome
     ) -> web.StreamResponse:
         headers = request.headers
         signature = await self._server_metadata.tensors(asked.routing, asked.id, asked.deadline)
-        asked.priority = priority_of(headers, None, b"")
+        asked = copy_with(asked, priority=priority_of(headers, None, b""))
         content_type = headers.get(CONTENT_TYPE, "")
         ignored = self._inference.tap.person_fields
         translation = translate(body, content_type, headers.get(USER_AGENT, ""), signature, ignored)
@@ -437,29 +443,29 @@ class Endpoints:
         plain = None
         question = read_question(body, content_type, signature, ignored)
         if question is not None:
-            answered, plain = await self._named.answer(question, asked, body, content_type)
+            answered, plain = await self._named.answer(question, asked, outcome, body, content_type)
             if plain and not translation:
                 plain = question.add_own_keys(plain)
             plain = plain and question.accepted(plain, headers.get(ACCEPT, ""))
         else:
             signature = signature_for_body(signature, body, content_type)
-            asked.body, json_bytes = infer_request(body, content_type, signature, ignored)
-            asked.header = str(json_bytes)
-            asked.original = (body, content_type, signature)
+            tensors, json_bytes = infer_request(body, content_type, signature, ignored)
+            asked = copy_with(asked, body=tensors, header=str(json_bytes), original=(body, content_type, signature))
             if translation and translation.is_stream:
                 return await self._stream(request, asked, _translated_events(signature, translation), outcome)
             if translation and asked.model.kind.takes_text:
-                answered = await last_answer(self._inference, asked)
+                answered = await self._inference.last_answer(asked, outcome)
             elif kinds_of(signature).is_stream:
                 if asked.idempotency_key is not None:  # another site would be asked for one answer, and name no key
                     raise takes_no_key(asked.model.name)
-                asked.text_until = text_until(self._state, headers)  # code may pass on a language model's text
+                # Code may pass on a language model's text.
+                asked = copy_with(asked, text_until=text_until(self._state, headers))
                 return await self._stream(request, asked, events(signature), outcome)
             elif asked.model.kind.hears_long and is_transcriber(signature):
-                asked.text_until = text_until(self._state, headers)
-                answered = await last_answer(self._inference, asked)
+                asked = copy_with(asked, text_until=text_until(self._state, headers))
+                answered = await self._inference.last_answer(asked, outcome)
             else:
-                answered = await self._inference.answer(asked)
+                answered = await self._inference.answer(asked, outcome)
         outcome.answered(answered)
         response = _response(answered)
         if answered.status == OK:
@@ -469,6 +475,14 @@ class Endpoints:
             response.headers[CONTENT_TYPE] = plain.content_type
             response.headers.popall(HEADER_NAME, None)
         return response
+
+
+def _with_timeout(asked: InferenceRequest, outcome: RequestOutcome, begun: float, timeout: object) -> InferenceRequest:
+    """Return the request with the deadline that its parameter ``timeout`` sets."""
+    deadline, until = (limited_deadline(end, begun, timeout) for end in (asked.deadline, asked.text_until))
+    outcome.has_own_deadline |= asked.is_own and (deadline, until) != (asked.deadline, asked.text_until)
+    outcome.deadline, outcome.text_until = deadline, until
+    return copy_with(asked, deadline=deadline, text_until=until)
 
 
 def _translated_events(signature: Signature, translation: Translation) -> Encoding:

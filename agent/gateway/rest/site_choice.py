@@ -63,10 +63,12 @@ async def _check_model(gateway: Gateway, request: web.Request) -> web.Response:
     application = _authenticate(gateway, request)
     requester = read_requester(state.tenants, application.name, request.headers)
     routing = read_routing(state, name, version, request.headers, None, application.name)
-    asked = InferenceRequest("", routing, None, b"", NEVER, is_default=version is None, headers=request.headers)
-    if _may_run(application, name):  # a balancer's token may run no model, and asks for those who may run all
-        asked.account = requester.account
-    routings = [routing, *gateway.endpoints.fallback.list_known_fallbacks(asked)]
+    # A balancer's token may run no model, and asks for those who may run all.
+    account = requester.account if _may_run(application, name) else ""
+    asked = InferenceRequest(
+        "", routing, None, b"", NEVER, is_default=version is None, headers=request.headers, account=account
+    )
+    routings = [routing, *gateway.endpoints.models.fallbacks.list_known(asked)]
     await wait_for_verdicts(state, routings)
     available = first_available(state, routings, requester.application, monotonic_s())
     answered_by = name_answering_version(state, available, is_default=version is None)
