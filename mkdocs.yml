@@ -27,11 +27,12 @@ markdown_extensions:
 
 not_in_nav: /benchmarks/results/*.md # their summary lists them
 nav:
-  - index.md
-
-  - Start:
+  - Get started:
+      - Overview: index.md
       - start/index.md
       - start/serve.md
+      - operate/index.md
+      - train/index.md
       - examples/metro/README.md
       - examples/shops/README.md
       - examples/factory/README.md
@@ -39,113 +40,105 @@ nav:
       - start/comparison.md
       - start/limits.md
 
-  - Operate:
-      - operate/index.md
-      - operate/install.md
-      - operate/kubernetes.md
-      - operate/platforms.md
-      - operate/sizing.md
-      - operate/gpus.md
-      - operate/many-machines.md
-      - operate/fleet-life.md
-      - operate/join.md
-      - operate/enrol.md
-      - operate/login.md
-      - operate/publishers.md
-      - operate/removing-keys.md
-      - operate/networks.md
-      - operate/scaling.md
-      - operate/fleet-settings.md
-      - operate/move.md
-      - operate/reload.md
-      - operate/upgrade.md
-      - operate/scheduled-backups.md
-      - operate/recover.md
-      - operate/backup.md
-      - operate/damage.md
-      - operate/witnesses.md
-      - operate/holdings.md
-      - operate/web-ui.md
-      - operate/reverse-proxy.md
-      - operate/history.md
-      - operate/limits.md
-      - operate/applications.md
-      - operate/outside-clients.md
-      - operate/usage.md
-      - operate/metrics.md
-      - operate/alerts.md
-      - operate/failing-models.md
-      - operate/overload.md
-      - operate/troubleshooting.md
+  - Concepts:
+      - concepts/sites.md
+      - concepts/trust.md
+      - concepts/requests.md
+      - concepts/models.md
+      - concepts/training.md
+      - concepts/privacy.md
 
-  - Call models:
-      - call/index.md
-      - call/python.md
-      - call/nearest-site.md
-      - call/requests.md
-      - call/language-models.md
-      - call/clients.md
-      - call/embeddings.md
-      - call/hugging-face.md
-      - call/trained-models.md
-
-  - Publish models:
-      - publish/index.md
-      - publish/formats.md
-      - publish/transformers.md
-      - publish/tables.md
-      - publish/language-models.md
-      - publish/precision.md
-      - publish/gguf.md
-      - publish/upstreams.md
-      - publish/placement.md
-      - publish/fallback.md
-      - publish/python-models.md
-      - publish/rollouts.md
-      - publish/comparison.md
-      - publish/speed.md
-
-  - Streams:
-      - streams/index.md
-      - streams/sources.md
-      - streams/sensors.md
-      - streams/models.md
-      - streams/detectors.md
-      - streams/counts.md
-      - streams/web-ui.md
-      - streams/sinks.md
-      - streams/fleet.md
-
-  - Train:
-      - train/index.md
-      - train/your-code.md
-      - train/frameworks.md
-      - train/datasets.md
-      - train/statistics.md
-      - train/predict.md
-      - train/running-jobs.md
-      - train/experiments.md
-      - train/model-checks.md
-      - train/learning.md
-      - train/quality.md
-      - train/standing-jobs.md
-      - train/large-jobs.md
-      - train/fine-tuning.md
-      - train/trees.md
-      - train/recipes.md
-      - train/private-training.md
-      - train/secure-sums.md
-      - train/differential-privacy.md
-      - train/robust-training.md
-
-  - Compliance:
-      - compliance/index.md
-      - compliance/residency.md
-      - compliance/audit.md
-      - compliance/privacy.md
-      - compliance/budgets.md
-      - compliance/erasure.md
-      - compliance/approvals.md
+  - Guides:
+      - Operate:
+          - operate/install.md
+          - operate/kubernetes.md
+          - operate/sizing.md
+          - operate/gpus.md
+          - operate/many-machines.md
+          - operate/join.md
+          - operate/enrol.md
+          - operate/login.md
+          - operate/publishers.md
+          - operate/networks.md
+          - operate/fleet-settings.md
+          - operate/move.md
+          - operate/reload.md
+          - operate/upgrade.md
+          - operate/recover.md
+          - operate/backup.md
+          - operate/web-ui.md
+          - operate/reverse-proxy.md
+          - operate/history.md
+          - operate/limits.md
+          - operate/applications.md
+          - operate/outside-clients.md
+          - operate/usage.md
+          - operate/alerts.md
+          - operate/failing-models.md
+          - operate/overload.md
+          - operate/troubleshooting.md
+      - Call models:
+          - call/index.md
+          - call/python.md
+          - call/nearest-site.md
+          - call/requests.md
+          - call/language-models.md
+          - call/clients.md
+          - call/embeddings.md
+          - call/hugging-face.md
+          - call/trained-models.md
+      - Publish models:
+          - publish/index.md
+          - publish/formats.md
+          - publish/transformers.md
+          - publish/tables.md
+          - publish/language-models.md
+          - publish/precision.md
+          - publish/gguf.md
+          - publish/upstreams.md
+          - publish/placement.md
+          - publish/fallback.md
+          - publish/python-models.md
+          - publish/rollouts.md
+          - publish/comparison.md
+          - publish/speed.md
+      - Streams:
+          - streams/index.md
+          - streams/sources.md
+          - streams/sensors.md
+          - streams/models.md
+          - streams/detectors.md
+          - streams/counts.md
+          - streams/web-ui.md
+          - streams/sinks.md
+          - streams/fleet.md
+      - Train:
+          - train/your-code.md
+          - train/frameworks.md
+          - train/datasets.md
+          - train/statistics.md
+          - train/predict.md
+          - train/running-jobs.md
+          - train/experiments.md
+          - train/model-checks.md
+          - train/learning.md
+          - train/quality.md
+          - train/standing-jobs.md
+          - train/large-jobs.md
+          - train/fine-tuning.md
+          - train/trees.md
+          - train/recipes.md
+          - train/private-training.md
+          - train/differential-privacy.md
+          - train/robust-training.md
+      - Compliance:
+          - compliance/index.md
+          - compliance/residency.md
+          - compliance/audit.md
+          - compliance/privacy.md
+          - compliance/budgets.md
+          - compliance/erasure.md
+          - compliance/approvals.md
 
   - Reference:
       - commands.md
@@ -154,34 +147,33 @@ nav:
       - reference/answers.md
       - reference/cells.md
       - reference/capacity.md
-      - Measurements: benchmarks/results/README.md
+      - operate/metrics.md
+      - operate/platforms.md
+      - Benchmarks: benchmarks/results/README.md
       - CHANGELOG.md
-      - reference/mixed-versions.md
+      - reference/upgrade-notes.md
       - reference/glossary.md
-
-  - Contribute:
       - contribute.md
-
-  - Design:
-      - design/architecture.md
-      - design/decisions.md
-      - design/protocol.md
-      - design/egress.md
-      - design/sandbox.md
-      - design/nat.md
-      - design/enrolment.md
-      - design/operations.md
-      - design/site-changes.md
-      - design/cpu-shortage.md
-      - design/scaling.md
-      - design/serving.md
-      - design/limits.md
-      - design/placement.md
-      - design/streams.md
-      - design/trained-models.md
-      - design/training.md
-      - design/learning.md
-      - design/datasets.md
-      - design/secure-sums.md
-      - design/differential-privacy.md
-      - design/statistics.md
+      - Internals:
+          - design/architecture.md
+          - design/decisions.md
+          - design/protocol.md
+          - design/egress.md
+          - design/sandbox.md
+          - design/nat.md
+          - design/enrolment.md
+          - design/operations.md
+          - design/site-changes.md
+          - design/cpu-shortage.md
+          - design/scaling.md
+          - design/serving.md
+          - design/limits.md
+          - design/placement.md
+          - design/streams.md
+          - design/trained-models.md
+          - design/training.md
+          - design/learning.md
+          - design/datasets.md
+          - design/secure-sums.md
+          - design/differential-privacy.md
+          - design/statistics.md

@@ -69,8 +69,9 @@ def on_post_build(config: MkDocsConfig) -> None:
         old, new = map(Path, line.split())
         if not (site / new).is_file():
             _log.warning("moved_pages.txt leads from %s to %s, which does not exist", old, new)
-        (site / old).symlink_to(new)
-        (site / old).with_suffix(".html").write_text(REDIRECT.format(new.with_suffix(".html")))
+        relative = Path(os.path.relpath(new, old.parent))
+        (site / old).symlink_to(relative)
+        (site / old).with_suffix(".html").write_text(REDIRECT.format(relative.with_suffix(".html")))
     # As a script, because a page that is opened as a file may not read other files.
     entries = json.loads((site / "search/search_index.json").read_text())["docs"]
     (site / "search_index.js").write_text(f"const INDEX = {json.dumps(_sections(entries))};\n")

@@ -113,7 +113,7 @@ def _check_samples(path: Path) -> None:
 
 def _check_store(path: Path, form: StoreFormat | None = None) -> None:
     """Without ``form``, read only the first bytes."""
-    mend = "stop the agent, delete the file, and start the agent; docs/operate/damage.md says what is lost"
+    mend = "stop the agent, delete the file, and start the agent; docs/operate/recover.md says what is lost"
     if is_emptied(path):
         raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
     _check_header(path, mend)

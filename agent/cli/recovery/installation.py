@@ -111,7 +111,7 @@ def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Repo
             report.check.append(f"the damaged samples of {name} are in {aside}, which no erasure reaches; delete it")
         else:
             where = "in no backup" if backups else "no backup was used; --backup-key searches for one"
-            report.lost.append(f"the samples of {name}: they are damaged, and {where} (docs/operate/damage.md)")
+            report.lost.append(f"the samples of {name}: they are damaged, and {where} (docs/operate/recover.md)")
     for backup in backups:
         samples = backup.folder / StateFolder.SAMPLES
         lacked = set(datasets_in(samples)).difference(own)

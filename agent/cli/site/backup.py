@@ -268,7 +268,7 @@ def _check_database(copy: Path, original: Path) -> None:
         with closing(open_copy(copy)) as database:
             check_pages(database)
     except sqlite3.DatabaseError as error:
-        mend = "keep your last backup, and start the agent anew, which rescues what it can (docs/operate/damage.md)"
+        mend = "keep your last backup, and start the agent anew, which rescues what it can (docs/operate/recover.md)"
         raise Corruption(f"{original} cannot be read completely", why=str(error), mend=mend) from None
 
 

@@ -26,7 +26,7 @@ def _are_public_keys(recipients: Sequence[str]) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class BackupsPart:
-    """Backups that the site makes by itself, and those that it holds. See docs/operate/scheduled-backups.md."""
+    """Backups that the site makes by itself, and those that it holds. See docs/operate/backup.md."""
 
     recipients: Annotated[tuple[str, ...], LengthLimit(16), _are_public_keys] = setting(
         (), DELEGATED, is_live=True, holds_secret=_has_secret_key

@@ -70,5 +70,5 @@ def _reading_samples(dataset: str) -> Iterator[None]:
     try:
         yield
     except sqlite3.Error as error:
-        mend = "see docs/operate/damage.md"
+        mend = "see docs/operate/recover.md"
         raise StoreFault(f"the samples of {dataset} cannot be read", why=str(error), mend=mend) from error

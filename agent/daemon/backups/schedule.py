@@ -291,7 +291,7 @@ class BackupSchedule:
             names = ", ".join(backup.description.omitted)
             outcome.warnings.append(f"it lacks the samples of {names}, whose residency allows no site that can hold it")
         if names := ", ".join(backup.description.damaged):
-            outcome.warnings.append(f"it lacks the samples of {names}, which are damaged; see docs/operate/damage.md")
+            outcome.warnings.append(f"it lacks the samples of {names}, which are damaged; see docs/operate/recover.md")
 
     async def _send(self, stored: StoredBackup, destination: Destination, *, is_ordered: bool) -> None:
         """Continue where an earlier attempt has ended."""

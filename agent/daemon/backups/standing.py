@@ -68,7 +68,7 @@ class Standing:
             "backups",
             _SEVERITIES[self.state],
             "; ".join(filter(None, (evidence, self.note))),
-            f"{remedy} (docs/operate/scheduled-backups.md)",
+            f"{remedy} (docs/operate/backup.md)",
             readers=Reader.DOCTOR | Reader.ALERTS,
         )
 
