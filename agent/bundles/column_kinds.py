@@ -35,10 +35,10 @@ _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
     SERIAL_DATES: ("its numbers may be Excel's serial dates, which count from 1900", '"excel_date", or "float32"'),
     SPELLINGS: ("cells that differ only in zeros become one class; if they mean two, list both in classes", ""),
     THOUSANDS: (
-        "only other columns suggest that its marks separate thousands; set decimal in the data set's settings",
+        "only other columns suggest that its marks separate thousands; set decimal in the dataset's settings",
         "",
     ),
-    OTHER_FILES: ("files of other formats in its folder are left out; convert those that are samples", ""),
+    OTHER_FILES: ("files of other formats in its directory are left out; convert those that are samples", ""),
     DAMAGED_FILES: ("damaged files are left out; at the site, atoll doctor and the job's log name them", ""),
 }
 """What each caveat means, and the types that avoid it."""

@@ -125,7 +125,7 @@ class Catalog:
         if former is None and len(self._entries) >= DOCUMENTS_MAX:
             raise Busy(
                 "the catalog is full",
-                why=f"it has {DOCUMENTS_MAX} documents, withdrawn ones and jobs included",
+                why=f"it has {DOCUMENTS_MAX} resources, withdrawn ones and jobs included",
                 mend=f"those that ended are removed after {KEPT_DAYS} days",
                 retry_after_s=3600.0,
             )
@@ -162,7 +162,7 @@ class Catalog:
             replaced = 0 if known is None else _count_tokens(known.body)
             if self.count_tokens() - replaced + _count_tokens(body) > FLEET_TOKENS_MAX:
                 raise Busy(
-                    "the fleet has too many tokens",
+                    "the cluster has too many tokens",
                     why=f"{FLEET_TOKENS_MAX} is the most that every site knows",
                     mend="revoke those that are not used: atoll app token revoke NAME --fleet",
                     retry_after_s=3600.0,
@@ -172,7 +172,7 @@ class Catalog:
             raise Busy(
                 "the catalog is full",
                 why=f"{DOCUMENTS_IN_USE_MAX} model versions, deployments, policies and tokens are in use",
-                mend="atoll model retire NAME:VERSION frees the place of a version at once",
+                mend="atoll model retire NAME:VERSION frees the place of a version immediately",
                 retry_after_s=3600.0,
             )
 

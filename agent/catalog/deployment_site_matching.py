@@ -205,7 +205,7 @@ def _evaluate(
     elif me.site in holding:
         found = Placement(deployment, model, "", holding, lacking)
     else:
-        found = Placement(deployment, None, lacking or "it follows demand, and this site has not taken it", holding)
+        found = Placement(deployment, None, lacking or "it is autoscaled, and this site has not taken it", holding)
     if lacking and lacking == _lacking_hardware(deployment, abilities):
         return replace(found, lacks_hardware=True)
     return found

@@ -57,7 +57,7 @@ class HybridClock:
         ahead_ms = stamp.wall_ms - wall_ms
         if ahead_ms > AHEAD_MS_MAX:
             raise Malformed(
-                f"a document is stamped {ahead_ms // 1000} s {IN_THE_FUTURE}",
+                f"a resource is stamped {ahead_ms // 1000} s {IN_THE_FUTURE}",
                 why=f"the limit is {AHEAD_MS_MAX // 1000} s",
                 mend="set the clock of the site where it was signed, or of this one",
             )
@@ -117,9 +117,9 @@ class Clocks:
             return
         others = "that of the one member" if len(self) == 1 else f"those of {len(self)} members"
         consequence = (
-            "they would refuse a document that is stamped here"
+            "they would refuse a resource that is stamped here"
             if ahead_ms > 0
-            else "a document that is stamped here would lose to older ones that this site refuses"
+            else "a resource that is stamped here would lose to older ones that this site refuses"
         )
         raise Refused(
             f"this site's clock is {abs(ahead_ms) // 1000} s "

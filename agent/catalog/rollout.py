@@ -75,7 +75,7 @@ _DURABLE_STAGES = (*GONE_BACK, *_BEGUN)
 """Stages that survive a restart; others start again."""
 _GATE_REASONS = {
     Gate.NONE: "it went back",
-    Gate.REFUSED: "it cannot be served, or answers its golden question or hold-out wrongly",
+    Gate.REFUSED: "it cannot be served, or fails its smoke test or hold-out test",
     Gate.CRASH: "it crashed the model worker",
     Gate.ERRORS: "too many requests failed",
     Gate.LATENCY: "it is too slow",
@@ -532,7 +532,7 @@ class SiteRollout:
             return
         answered = self.counts.requests + sum(trial.requests for trial in _trials(peers))
         if answered < terms.requests_min:
-            self.why_waiting = self.why_held = f"wave 1 has answered {answered} requests of {terms.requests_min}"
+            self.why_waiting = self.why_held = f"wave 1 has served {answered} requests of {terms.requests_min}"
 
     def _blame(self, terms: Rollout, gate: Gate, here: LocalVersion) -> Condition:
         """Return the condition that has failed, where the gate alone does not tell."""
@@ -594,7 +594,7 @@ class SiteRollout:
         is_proven = any(trial.stage in GONE_ON and trial.requests > trial.errors for trial in _trials(peers))
         is_asked = counts.missed > 0 or (counts.asked > 0 and not (is_proven or _has_ended(peers)))
         if counts.requests == counts.errors and (is_asked or here.is_failing or counts.invalid >= ERRORS_OF_MIN):
-            return "it has answered no request; they were refused, failed, were given up, or still wait"
+            return "it has served no request; they were refused, failed, were given up, or still wait"
         return ""
 
     def _measure(self, here: LocalVersion, now: float) -> None:
@@ -713,7 +713,7 @@ class SiteRollout:
         # Before 0.5, a site that has ended reports no numbers.
         is_over = any(peer.stage is Stage.ENDED for wave in planned for peer in wave)
         if answered < terms.requests_min and not is_over and terms.waived != self.id:
-            return f"wave {number} has answered {answered} requests of {terms.requests_min}"
+            return f"wave {number} has served {answered} requests of {terms.requests_min}"
         return ""
 
 

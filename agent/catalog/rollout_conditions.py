@@ -22,7 +22,7 @@ KEYS = {
 """The key of each condition in catalog files, which is also its name in reports."""
 NEEDS = {
     Condition.GOLDEN: "a site that has loaded the version",
-    Condition.ACCURACY: "a site that has the data set and allows the test",
+    Condition.ACCURACY: "a site that has the dataset and allows the test",
     Condition.ERRORS: f"{ERRORS_OF_MIN} requests at one site",
     Condition.LATENCY: f"{P99_OF_MIN} requests at one site",
     Condition.LATENCY_RATIO: f"{P99_OF_MIN} requests at one site, both before and after the change",

@@ -160,7 +160,7 @@ def _blame_missed(tried: RequestCounts) -> tuple[Gate, str]:
         )
     return (
         Gate.ERRORS,
-        f"{tried.missed} requests got a refusal, null or no answer in time, and the previous version answered them",
+        f"{tried.missed} requests got a refusal, null or no response in time, and the previous version served them",
     )
 
 
@@ -173,7 +173,7 @@ def describe_shared_errors(terms: Rollout, tried: RequestCounts, former: Request
         return ""
     return (
         f"{failed} of {total} requests failed, {tried.shared_errors} of them with the previous version too; it goes on"
-        f" after {terms.observe_s:g} s of answers without such failures"
+        f" after {terms.observe_s:g} s of responses without such failures"
     )
 
 

@@ -48,7 +48,7 @@ class Browser:
         with self._lock:
             self.tell(**message)
             if not (line := self._replies.readline()):
-                raise AtollError("the command was stopped", why="the page does not answer")
+                raise AtollError("the command was stopped", why="the page does not respond")
         return bytes.fromhex(line)
 
 

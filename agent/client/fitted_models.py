@@ -53,7 +53,9 @@ def _take_rows(options: dict[str, Any]) -> Sample | None:
     answers = options.pop("answers", None)
     is_file = isinstance(rows, str | PathLike)
     if answers is not None and (rows is None or is_file != isinstance(answers, str | PathLike)):
-        raise UsageError("the answers need their rows", mend="give rows= and answers=, both as files or both as tables")
+        raise UsageError(
+            "the predictions need their rows", mend="give rows= and answers=, both as files or both as tables"
+        )
     if is_file:
         return read_sample(Path(rows), Path(answers) if answers else None)
     return None if rows is None else take_sample(rows, answers)

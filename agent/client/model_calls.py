@@ -134,8 +134,8 @@ class ModelCalls:
                 unified += [batch] if batch.version == last else self._ask_batch(send, batch.rows)
         except AtollError as error:
             warn(
-                f"atoll: WARNING: the versions {' and '.join(versions)} have each answered some rows, and {last} does"
-                f" not answer the others: {error.why or error.what}"
+                f"atoll: WARNING: the versions {' and '.join(versions)} have each served some rows, and {last} does"
+                f" not serve the others: {error.why or error.what}"
             )
             return batches
         return unified
@@ -149,8 +149,8 @@ class ModelCalls:
         names = read_names(self._notes.get(NOTE, ""))
         if names is not None and names.mixes_rows:
             raise UsageError(
-                "dividing the rows would change their answers",
-                why=f"{cause}, and the model's answer for a row depends on the other rows of its request",
+                "dividing the rows would change their predictions",
+                why=f"{cause}, and the model's prediction for a row depends on the other rows of its request",
                 mend="divide them yourself, and ask for each part",
             )
 

@@ -83,7 +83,7 @@ def _plain_numbers(value: Any) -> object:
         value = value.toarray()
     if hasattr(value, "tolist"):
         return value.tolist()
-    mend = "give a text, a Path, bytes, a picture, a list, a dict, an array or a DataFrame of pandas"
+    mend = "give a text, a Path, bytes, an image, a list, a dict, an array or a DataFrame of pandas"
     raise UsageError(f"a {type(value).__name__} cannot be sent here", mend=mend)
 
 

@@ -112,7 +112,7 @@ def problems_of_fleet(settings: SiteSettings) -> Iterator[Problem]:
     for folder in settings.fleet.paths:
         keys = settings.identity_dir
         if keys.is_relative_to(folder) or folder.is_relative_to(keys):
-            told = f"fleet.paths has {str(folder)!r}, where this site's keys are; name a folder with only data"
+            told = f"fleet.paths has {str(folder)!r}, where this site's keys are; name a directory with only data"
             yield Problem(("fleet", "paths"), told)
 
 

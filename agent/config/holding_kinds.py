@@ -76,9 +76,9 @@ LOCAL_MODELS: Final = HoldingKind(
     name="local_models",
     depends_on_data=False,
     title="models for its own applications",
-    deploy=Outcome("warn", "another site must answer these from then on, if one serves them"),
+    deploy=Outcome("warn", "another site must serve these from then on, if one serves them"),
     drain=Outcome(
-        "hand over", "it answers only what no other site can, and /v2/health/ready tells load balancers to avoid it"
+        "hand over", "it serves only what no other site can, and /v2/health/ready tells load balancers to avoid it"
     ),
     move=PLAN,
     retire=Outcome("hand over", "point those applications at another site"),

@@ -145,7 +145,7 @@ def _problems_of_backups(settings: SiteSettings) -> Iterator[Problem]:
     if folder and settings.backups.sites:
         yield Problem(("backups", "sites"), "backups go either to backups.folder or to backups.sites; remove one")
     if folder and folder.is_relative_to(settings.state_dir):
-        yield Problem(("backups", "folder"), "backups.folder is in the state folder; name one on another disk")
+        yield Problem(("backups", "folder"), "backups.folder is in the state directory; name one on another disk")
 
 
 def _problems_of_network(settings: SiteSettings) -> Iterator[Problem]:
@@ -200,7 +200,7 @@ def _problems_of_launcher(settings: SiteSettings) -> Iterator[Problem]:
         yield Problem((*section, "command"), told)
     for other in (settings.state_dir, *(one.path for one in settings.datasets.values())):
         if part.folder.is_relative_to(other) or other.is_relative_to(part.folder):
-            told = f"training.launcher.folder overlaps {other}; name a folder that holds neither keys nor data sets"
+            told = f"training.launcher.folder overlaps {other}; name a directory that holds neither keys nor datasets"
             yield Problem((*section, "folder"), told)
 
 
@@ -210,7 +210,9 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
         if part.path == NO_PATH:
             told = "has no path; it needs one, or collect if it is to fill itself"
         elif not part.person and (part.privacy.unit == "person" or part.privacy.persons_min):
-            told = 'has a floor for persons; name their column beside the path, as in person = "patient"'
+            told = (
+                'has a minimum privacy level for persons; name their column beside the path, as in person = "patient"'
+            )
         elif part.privacy.unit == "person" and not part.privacy.epsilon_total:
             told = 'has privacy.unit = "person", which does nothing without privacy.epsilon_total'
         elif not part.collect:
@@ -233,7 +235,7 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
 
 def _problem_of_labels(part: DatasetPart) -> str:
     if part.teacher == part.collect:
-        return "has the same model as collect and as teacher; a model learns nothing from its own answers"
+        return "has the same model as collect and as teacher; a model learns nothing from its own predictions"
     if part.silence and not part.feedback_days:
         return "has silence without feedback_days; say for how many days it is to collect reports on a request"
     if part.silence not in ("", "[]") and part.classes and ClassNumbers(part.classes).number(part.silence) < 0:

@@ -15,7 +15,7 @@ _HEAD = """\
 # Configuration
 
 A site reads one TOML file when it starts: `/etc/atoll/atoll.toml`, or the file given with `--config`.
-What it leaves unset, admins can set [for the fleet](operate/fleet-settings.md).
+What it leaves unset, admins can set [for the cluster](operate/fleet-settings.md).
 `atoll init` and `atoll join` write it. Every key has a default, so an empty file is a valid one. The file
 `agent/config/example.toml` holds every key with its meaning, ready to be copied.
 
@@ -27,7 +27,7 @@ of the file are told at once, each with its line and, for a mistyped key, the ne
       line 6: listen.mesh_port is 70000; it must be from 1 to 65535
 
 Keys marked *Reloadable* change with `atoll reload`, the others at the next start ([how](operate/reload.md)). Admins can
-set a key for the fleet, unless it is marked *Own file only*, or *Needs delegation* and the site does not
+set a key for the cluster, unless it is marked *Own file only*, or *Needs delegation* and the site does not
 [delegate](operate/fleet-settings.md#what-a-site-delegates) it.
 
 Sizes are in bytes, times in seconds. The jurisdiction, region, tier and roles of a site are not here: they are in its
@@ -45,7 +45,7 @@ _TAIL = """\
 | history of requests and load | `<state_dir>/history.db` |
 | models, parameters, updates | `<state_dir>/blobs` |
 | files of training jobs | `<state_dir>/jobs` |
-| samples of data sets that collect | `<state_dir>/samples` |
+| samples of datasets that collect | `<state_dir>/samples` |
 | admin socket | `<runtime_dir>/agent.sock` |
 
 ## Hardware profiles

@@ -196,7 +196,7 @@ def _make_folders(settings: SiteSettings) -> None:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise ConfigError(
-                f"the folder {folder} cannot be made",
+                f"the directory {folder} cannot be made",
                 why=error.strerror or str(error),
                 mend="run the agent as the owner of its state_dir, or free disk space",
             ) from None

@@ -331,7 +331,7 @@ class Fetch:
         rest_s = min(BACK_OFF_S_MAX, BACK_OFF_S * 2**source.failures)
         source.retry_at = now + rest_s * self._rng.uniform(0.5, 1.0)
         if source.failures >= FAILURES_MAX:
-            source.dropped = reason or "does not answer"
+            source.dropped = reason or "does not respond"
             self._held_by = None
 
     def _returned(self, name: str, index: int) -> None:

@@ -177,7 +177,7 @@ def main() -> None:
     except OSError as error:
         sys.exit(
             f"{host}: rank {number} cannot use {error.filename}: {error.strerror}. The attempt is over, the launcher"
-            " has started too many ranks, or this host does not share the folder with the agent's user"
+            " has started too many ranks, or this host does not share the directory with the agent's user"
         )
 
 

@@ -173,7 +173,7 @@ def _ballot(row: Mapping[str, Scalar], prefix: str) -> Ballot | None:
 
 def _damaged(job: Scalar, why: str) -> Corruption:
     return Corruption(
-        f"the register row of job {job!r} is damaged",
+        f"the replicated state of job {job!r} is damaged",
         why=why,
         mend="this site must not vote for the job again under its present identity",
     )

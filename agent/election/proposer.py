@@ -214,7 +214,7 @@ class Proposer:
             return []
         if self._phase == "waiting":
             return self._prepare()
-        return self._next_try("no majority answered in time")
+        return self._next_try("no majority responded in time")
 
     def _replied(self, site: SiteId, reply: Reply | None) -> list[RegisterEffect]:
         match reply:
@@ -273,7 +273,7 @@ class Proposer:
         )
         value = newest.value
         if is_behind(value, self._known, self._roster_of):
-            return self._next_try("the holders of the register do not hold it yet")
+            return self._next_try("the holders of the job state do not hold it yet")
         changed = self._change(value)
         if isinstance(changed, bytes) and len(changed) > REGISTER_VALUE_BYTES_MAX:
             changed = Refusal(f"the value would have {len(changed)} bytes; at most {REGISTER_VALUE_BYTES_MAX}", value)

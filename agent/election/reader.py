@@ -135,7 +135,7 @@ class Reader:
             if self._voters.have(holders):
                 value = replies[holders[0]].value
                 if is_behind(value, self._known, self._roster_of):
-                    return self._end(NoQuorum("the holders do not hold the register yet"))
+                    return self._end(NoQuorum("the holders do not hold the job state yet"))
                 return self._end(Decided(value, ballot))
             if self._voters.have([*holders, *unheard]):
                 return []
@@ -147,7 +147,7 @@ class Reader:
         replies = [site for site in self._replies if site in self._voters.everyone]
         if not self._voters.have(replies):
             everyone = len(self._voters.everyone)
-            return self._end(NoQuorum(f"{len(replies)} of {everyone} members answered"))
+            return self._end(NoQuorum(f"{len(replies)} of {everyone} members responded"))
         seen = max(reply.accepted or LOWEST for reply in self._replies.values())
         if not self._is_abandoned(seen):
             return self._end(NoQuorum(UNSETTLED))

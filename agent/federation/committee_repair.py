@@ -200,7 +200,7 @@ class CommitteeChange:
                     self._take_over(members, value, tuple(answers.values()), at)
             else:
                 self._is_busy = False
-                self.trouble = "a survivor of the committee does not answer"
+                self.trouble = "a survivor of the committee does not respond"
 
         for site in others:
             self._outbox.ask(site, Read(self._job.id), READ_TIMEOUT_S, partial(answered, site))
@@ -330,7 +330,7 @@ class CommitteeChange:
         def settled(outcome: Outcome, at: float) -> None:
             self._is_busy = False
             if isinstance(outcome, Committed):
-                self.trouble = "" if outcome.is_ours else "the register has moved on meanwhile"
+                self.trouble = "" if outcome.is_ours else "the job state has moved on meanwhile"
                 self._pause_s = RETRY_S
                 if outcome.value is not None:
                     if holders is not None and outcome.is_ours:

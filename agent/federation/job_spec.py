@@ -409,7 +409,7 @@ def _problems_of_repeat(spec: JobSpec) -> Iterator[Problem]:
     misfits = {
         "evaluate_only, which makes no model; remove one of them": spec.evaluate_only,
         "regions, which count rounds of their own; leave regions out": spec.regions,
-        f"secure sums of trees: {SUBTRACTED}; remove one of them": spec.trees and spec.privacy.secure_sum,
+        f"secure aggregation of trees: {SUBTRACTED}; remove one of them": spec.trees and spec.privacy.secure_sum,
     }
     yield from (Problem(("repeat",), f"repeat does not go with {why}") for why, is_set in misfits.items() if is_set)
     if spec.repeat.labels_new and spec.privacy.document().is_enforced:

@@ -107,7 +107,7 @@ def _problem_of_type(classes: object, column: str, name: object) -> str:
     if isinstance(classes, dict) and column.casefold() in map(str.casefold, classes):
         return "is also in classes, which makes it int64; remove one of them"
     if column.casefold() != "image" and name in ("grey", "rgb"):
-        return f"is {name!r}, which is only for the column image of a folder"
+        return f"is {name!r}, which is only for the column image of a directory"
     is_long = len(column) > TEXT_CHARS_MAX
     return f"has a name of more than {TEXT_CHARS_MAX} characters" if is_long else ""
 

@@ -50,7 +50,7 @@ def fewest_sites(raw: Mapping[str, Any]) -> dict[str, tuple[int, str]]:
             found["region_sites_min"] = ROBUST_SITES_MIN, why
     if privacy.get("secure_sum") is True:
         key = "region_sites_min" if _has_regions(raw) else "sites_min"
-        why = "a secure sum must hold two sites besides the colluders, or they could subtract their own updates"
+        why = "secure aggregation needs two sites besides the colluders, or they could subtract their own updates"
         found[key] = _number(privacy, "colluders", 1) + 2, why
     return found
 
@@ -78,7 +78,9 @@ def problems_of_privacy(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if _privacy(raw).get("secure_sum") is True:
         for key in ("region_sites_min",) if _has_regions(raw) else ("sites_min", "sites_per_round"):
             if (given := _number(raw, key, 0)) > SUM_SITES_MAX:
-                text = f"is {given}, but a secure sum holds at most {SUM_SITES_MAX} sites; lower it, or use regions"
+                text = (
+                    f"is {given}, but secure aggregation takes at most {SUM_SITES_MAX} sites; lower it, or use regions"
+                )
                 yield Problem((key,), f"{key} {text}")
     used = _used_keys(raw)
     for name, conflicts in _conflicts(raw):

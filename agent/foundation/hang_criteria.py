@@ -59,8 +59,8 @@ class Liveness:
         if self.stopped >= self.stopped_looks:
             return STOPPED
         if self.idle >= self.idle_looks:
-            return f"it has neither answered nor computed anything for {self.idle} s"
+            return f"it has neither responded nor computed anything for {self.idle} s"
         own_looks = max(self.silent - self.waited_s / LOOK_S, self.silent / PATIENCE_MAX)
         if own_looks >= self.working_looks:
-            return f"it has not answered for {self.silent} s"
+            return f"it has not responded for {self.silent} s"
         return ""

@@ -171,7 +171,7 @@ def load_profiles(folders: Sequence[Path]) -> tuple[Profile, ...]:
 def _files(folder: Path) -> list[Path]:
     if not folder.is_dir():
         raise ConfigError(
-            f"{folder} is not a folder",
+            f"{folder} is not a directory",
             why="hardware profiles are read from it",
             mend="create it or change hardware.profiles_dir",
         )

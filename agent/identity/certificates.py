@@ -328,7 +328,7 @@ def read_passport(passport: Passport, root_der: bytes) -> Identity:
     """
     chain = passport.chain
     if len(chain) not in (2, 3) or (len(chain) == 3 and chain[2] != root_der):  # noqa: PLR2004 - leaf, issuer, root
-        raise Malformed("passport does not hold a site and its issuer")
+        raise Malformed("certificate chain does not hold a site and its issuer")
     issuer = _issuer(chain[1], root_der)
     identity, leaf = _leaf(chain[0], root_der)
     if identity.issuer != key_id(_ed25519(issuer)):

@@ -48,7 +48,7 @@ def sign_document(admin_key: Ed25519PrivateKey, stamp: Stamp, body: Body) -> Doc
 def sign_packed(admin_key: Ed25519PrivateKey, stamp: Stamp, packed: bytes) -> Document:
     """As ``sign_document``, for a packed body, so that fields unknown to this version are kept."""
     if len(packed) > DOCUMENT_BYTES_MAX:
-        raise Malformed(f"document of {len(packed)} bytes", why=f"the limit is {DOCUMENT_BYTES_MAX}")
+        raise Malformed(f"resource of {len(packed)} bytes", why=f"the limit is {DOCUMENT_BYTES_MAX}")
     author = key_id(admin_key.public_key())
     return Document(stamp, author, packed, admin_key.sign(pack(Unsigned(stamp, author, packed))))
 
@@ -106,7 +106,7 @@ def verified_body(document: Document, key: Ed25519PublicKey) -> Body:
     """The body of a document that this key has signed, whether or not it may; errors as ``check_document``."""
     unsigned = Unsigned(document.stamp, document.author, document.body)
     if not is_signed_with(key, document.signature, pack(unsigned)):
-        raise Refused(f"document is not signed by {short(document.author)}")
+        raise Refused(f"resource is not signed by {short(document.author)}")
     body: Body = BODIES.unpack(document.body, DOCUMENT_BYTES_MAX)
     check_names(body)
     return body
@@ -161,7 +161,7 @@ def check_names(body: Body) -> None:
     if isinstance(body, Reviewer | Review | Publisher):
         check_name(body)
     if isinstance(body, UnknownDocument) and body.kind in KINDS:
-        raise Malformed(f"a document of an unknown kind calls itself a {body.kind}")
+        raise Malformed(f"a resource of an unknown kind calls itself a {body.kind}")
     kind = kind_of(body)
     for model in kind.models(body):
         if not is_model_name(model):

@@ -120,7 +120,7 @@ def _list_sites(proof: Proof) -> list[dict[str, Any]]:
     rows = []
     for (name, _), statements in sorted(stated.items()):
         row: dict[str, Any] = {"site": name, "state": WAITING, "at": None, "was_found": name in found_at}
-        row["reason"] = "it has not answered yet"
+        row["reason"] = "it has not responded yet"
         if statements:
             counted = max(statements, key=rank_statement)
             row |= {"state": _SHOWN_STATES[counted.state], "at": int(counted.at), "reason": counted.reason}

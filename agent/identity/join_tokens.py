@@ -268,7 +268,7 @@ def _grant(row: TokenRow, request: JoinRequest, revoked: Collection[bytes]) -> t
     if site is None:
         return row, Refused("the request is not signed by the key it asks to certify")
     if site in revoked:
-        return row, Refused(KEY_IS_GONE, mend="empty the identity folder for a new key")
+        return row, Refused(KEY_IS_GONE, mend="empty the identity directory for a new key")
     if request.name != row.name:
         return row, Refused(
             f"the token is not for a site named {request.name}",
@@ -454,7 +454,7 @@ def check_credentials(
 ) -> tuple[Identity, TrustLog]:
     """As ``accept_reply``, for these raw public keys and any name."""
     if cluster_id(reply.root) != cluster:
-        raise Refused("the issuer answered for another cluster", mend="do not use this answer; try to join again")
+        raise Refused("the issuer responded for another cluster", mend="do not use this response; try to join again")
     log = TrustLog(cluster)
     log.learn(reply.trust)
     if log.height == 0:

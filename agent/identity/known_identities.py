@@ -204,7 +204,7 @@ class KnownIdentities:
         raise Refused(
             "there is no room for another site",
             why=f"this cluster has {MEMBERS_MAX} sites",
-            mend="revoke sites that are gone for good",
+            mend="revoke sites that are gone permanently",
         )
 
 

@@ -64,7 +64,7 @@ def check_kind(holder: KeyHolder, kind: str) -> None:
         if not holder.may_submit_jobs:
             raise out_of_scope(holder.publisher, "submit training jobs", "--jobs")
     elif kind not in MODEL_KINDS:
-        raise out_of_scope(holder.publisher, f"sign a document of the kind {kind}")
+        raise out_of_scope(holder.publisher, f"sign a resource of the kind {kind}")
 
 
 def check_scope(holder: KeyHolder, body: Body) -> None:

@@ -31,5 +31,5 @@ def check_release(
     admins = {key: one for key, one in log.signers().items() if key not in removed}
     release = check_document(document, admins)
     if not isinstance(release, Release) or release.name != PROGRAM:
-        raise Refused("the signed document is not for a version of the agent")
+        raise Refused("the signed resource is not for a version of the agent")
     return release

@@ -77,6 +77,6 @@ def name_clash(move: SiteMove, sites: Iterable[Identity], moves: Iterable[SiteMo
 def alias_in_use(name: str, owner: Claims) -> str:
     """Say why a former name is not free, and how to free it."""
     return (
-        f"documents select {owner.name} by its former name {name}; to free that name, write {owner.name} in them, and"
+        f"resources select {owner.name} by its former name {name}; to free that name, write {owner.name} in them, and"
         f" run `atoll site move {owner.name}`"
     )

@@ -27,9 +27,9 @@ def _differences(served: Result, candidate: Result) -> Iterator[str]:
         yield from _of_tensors(served.form, candidate.form)
         yield from _of_values(served.form.answer, candidate.form.answer, (), served, candidate)
     if candidate.problem and not served.problem:
-        yield f"its answers cannot be compared: {candidate.problem}"
+        yield f"its predictions cannot be compared: {candidate.problem}"
     if None not in (label_of(served), label_of(candidate)) and task_of(served) != task_of(candidate):
-        yield f"it answers with {_TASKS[task_of(candidate)]} instead of {_TASKS[task_of(served)]}"
+        yield f"it responds with {_TASKS[task_of(candidate)]} instead of {_TASKS[task_of(served)]}"
     old = served.label or ""
     new = candidate.label or ""
     if old != new and old.casefold() == new.casefold() and served.number is None:
@@ -54,7 +54,7 @@ def _of_tensors(old: Form, new: Form) -> Iterator[str]:
 def _of_values(old: Any, new: Any, path: tuple[str, ...], served: Result, candidate: Result) -> Iterator[str]:
     if old is None or new is None or len(path) > DEPTH_MAX or not (served.form and candidate.form):
         return
-    where = f"{'.'.join(filter(None, path))!r:.100} in its answer" if any(path) else "its answer"
+    where = f"{'.'.join(filter(None, path))!r:.100} in its response" if any(path) else "its response"
     before, after = (_TYPES.get(type(value), "a number") for value in (old, new))
     if before != after:
         yield f"{where} is {after} instead of {before}"

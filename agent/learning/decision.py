@@ -75,7 +75,9 @@ def decide(metric: str, evidence: Evidence, classes: Collection[str] = (), *, is
     if is_ahead and not doubt:
         return Decision(Comparison.BETTER, "" if low > 0 else ON_A_LEAD)
     if evidence.disputes >= DISPUTES_MAX:
-        return Decision(Comparison.NOT_BETTER, f"{DISPUTES_MAX} labelled disputes have not shown that it is better")
+        return Decision(
+            Comparison.NOT_BETTER, f"{DISPUTES_MAX} labelled disagreements have not shown that it is better"
+        )
     return Decision(Comparison.RUNNING, doubt, PICKS_MAX_IF_LEADING) if is_ahead else Decision(Comparison.RUNNING)
 
 

@@ -31,8 +31,8 @@ NEAR_SHARE, NEAR_SHARE_MIN = 0.25, 0.05
 """The share of nearly right numbers or scenes that normal errors give, and the least that is believed."""
 
 ONE_CLASS: Final = "nearly all of it names one class"
-SOME_ANSWERS: Final = "some answers get it far more often than others"
-CORRECTIONS: Final = "it corrects wrong answers, and seldom confirms right ones"
+SOME_ANSWERS: Final = "some predictions get it far more often than others"
+CORRECTIONS: Final = "it corrects wrong predictions, and seldom confirms right ones"
 
 Period: TypeAlias = dict[str, Counter[Any]]
 """Histograms of all ``answers``, of those ``fed_back``, of their ``labels`` and ``errors``, and of the ``outcomes`` of

@@ -77,12 +77,12 @@ def checked_label(given: Any, task: Task, classes: Sequence[str], size: tuple[in
         return [_box(one, classes, size) for one in given]
     if task == "value" and size is None and not classes:
         if isinstance(given, bool) or not _is_number(given):
-            mend = "send it without quotes, such as 15.4; if the model gives classes, set the data set's `classes`"
+            mend = "send it without quotes, such as 15.4; if the model gives classes, set the dataset's `classes`"
             raise UsageError(f"the label {given!r:.60} is not a number", mend=mend)
         return float(given)
     name = _class(given, classes)
     if size is not None and ("/" in name or name.startswith(".")):
-        raise UsageError(f"{name!r} cannot be a class of pictures", why="its folder cannot have a / or a leading dot")
+        raise UsageError(f"{name!r} cannot be a class of images", why="its directory cannot have a / or a leading dot")
     return name
 
 
@@ -110,7 +110,7 @@ def _class(given: Any, classes: Sequence[str]) -> str:
         raise UsageError(
             f"unknown class {name!r}",
             why=f"the classes are {', '.join(classes[:CLASSES_SHOWN])}{', ...' * (len(classes) > CLASSES_SHOWN)}",
-            mend="correct it, or list all classes in the data set's `classes`",
+            mend="correct it, or list all classes in the dataset's `classes`",
         )
     return found
 
@@ -122,7 +122,7 @@ def _box(given: Any, classes: Sequence[str], size: tuple[int, int]) -> LabelledB
     if not isinstance(edges, list) or len(edges) != len(CORNERS) or not all(map(_is_number, edges)):
         raise UsageError("a box lacks its label or its four numbers", mend=_BOXES)
     if (box := clipped(edges, size)) is None:
-        raise UsageError(f"the box {edges} covers no whole pixel of the {size[0]} x {size[1]} picture", mend=_BOXES)
+        raise UsageError(f"the box {edges} covers no whole pixel of the {size[0]} x {size[1]} image", mend=_BOXES)
     return {"label": _class(given["label"], classes), "box": box}
 
 

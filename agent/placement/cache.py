@@ -151,7 +151,7 @@ class Cache:
         if any(flow.slowness_s(now) for flow in demand.flows.values()):
             worth = self._demand.worth(model, now)
             if worth.saving_s < -SLOWER_S_MAX and not worth.is_last:
-                return "another site answers sooner than this one"
+                return "another site responds sooner than this one"
         return ""
 
     # --- memory ----------------------------------------------------------------------------------

@@ -143,7 +143,7 @@ class Claims:
                     self._take(model, sent.wanted, now)
                     self._drop_if_void(model, now)
             elif sent.verdict == "no" and claim.stage == "ready" and not self._surroundings.why_pinned(model):
-                self._cache.evict(model, "replicas_max is reached, and the other copies are of more use", now)
+                self._cache.evict(model, "replicas_max is reached, and the other replicas are of more use", now)
 
     def _drop_if_void(self, model: str, now: float) -> None:
         """Give back a granted claim whose copy has found no room or cannot come, so that another site may have it."""
@@ -170,7 +170,7 @@ class Claims:
         if eviction is None or self._surroundings.why_unable(model):
             return
         if wanted is None:
-            cache.take(model, "it answers requests sooner", eviction, now)
+            cache.take(model, "it serves requests sooner", eviction, now)
         elif wanted.may_evict or not eviction.models:
             reason = "a request has waited for it" if wanted.is_awaited else "replicas_min has asked for it"
             cache.take(model, "another site has handed it back" if wanted.is_returned else reason, eviction, now)

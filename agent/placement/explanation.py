@@ -12,7 +12,7 @@ from agent.placement.surroundings import Label, Surroundings
 RECENT_S: Final = 300.0
 """Older demand is not shown."""
 FAILURE_SHOWN_S: Final = 60.0
-SHUT_OUT: Final = "replicas_max is reached by copies that may not answer its requests"
+SHUT_OUT: Final = "replicas_max is reached by replicas that may not serve its requests"
 
 
 class Explanation(NamedTuple):
@@ -117,7 +117,7 @@ def _why_present(machine: DemandPlacement, model: str, worth: Worth, now: float)
     if used_at < copy.since:
         return copy.reason
     if worth.is_last:
-        return "no other copy may answer its requests"
+        return "no other replica may serve its requests"
     target = ", which would otherwise miss a latency target" if worth.is_late else ""
     return f"it saves {1000 * max(worth.saving_s, 0.0):.0f} ms for each request{target}"
 
@@ -142,9 +142,9 @@ def _why_absent(
     elif not worth.requests_per_s:
         reason = "its requests have ended"
     elif worth.saving_s < 0:
-        reason = "another site answers sooner than this one"
+        reason = "another site responds sooner than this one"
     elif machine.claims.is_refused(model, now):
-        reason = "replicas_max is reached, and the other copies are of more use"
+        reason = "replicas_max is reached, and the other replicas are of more use"
     else:
-        reason = cache.why_too_costly(model, now) or "its requests have not yet paid for a copy"
+        reason = cache.why_too_costly(model, now) or "its requests have not yet paid for a replica"
     return reason, False

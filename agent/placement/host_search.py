@@ -19,7 +19,7 @@ FURTHER_HOSTS: Final = 20
 ASK_AGAIN_S: Final = 1.0
 PATIENT_ROUNDS: Final = 2
 """After so many rounds, a request no longer waits for a copy to fall idle."""
-SILENT: Final = CopyAnswer("later", "it does not answer")
+SILENT: Final = CopyAnswer("later", "it does not respond")
 
 
 class HostSearch:

@@ -45,7 +45,7 @@ DECIDE_EVERY_S: Final = 2.0
 REJOIN_S: Final = 5.0
 """After its start, a site needs this time to hear which copies exist."""
 MEMORY_IN_USE: Final = "models that are in use fill its memory"
-_FULL: Final = CopyAnswer("full", "replicas_max is reached by copies that cannot get this request")
+_FULL: Final = CopyAnswer("full", "replicas_max is reached by replicas that cannot get this request")
 _CHECK_ANSWERS: Final[dict[Verdict | None, CopyAnswer]] = {
     "yes": CopyAnswer("accepted"),
     "wait": CopyAnswer("accepted"),
@@ -237,7 +237,7 @@ class DemandPlacement:
             return _CHECK_ANSWERS[self.claims.check(model, now)]
         if too_large:
             self._returns.note_crowded(now)
-            return CopyAnswer("later", "another site is taking over the copies that fill its memory")
+            return CopyAnswer("later", "another site is taking over the replicas that fill its memory")
         return self._claim_wanted(sender, wanted, now)
 
     def _claim_wanted(self, sender: SiteId, wanted: CopyWanted, now: float) -> CopyAnswer:

@@ -25,7 +25,7 @@ RETRY_S: Final = 10.0
 CHECK_S: Final = 60.0
 """How often a coordinator checks that a model without copies would get one; ``RETRY_S`` while it would not."""
 REASONS_SHOWN: Final = 3
-NO_HOST: Final = "its deployment selects no further site that is running and may answer"
+NO_HOST: Final = "its deployment selects no further site that is running and may serve it"
 
 _Key = tuple[str, Label | None]
 """A model, and the label of the requests that wait; None for ``replicas_min``."""

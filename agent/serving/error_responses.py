@@ -137,7 +137,7 @@ _STATUS: tuple[tuple[type[AtollError], int], ...] = (
 
 def deadline_exceeded() -> DeadlineExceeded:
     """Return the error for a request that was not answered in time."""
-    return DeadlineExceeded("the deadline passed before the answer was ready")
+    return DeadlineExceeded("the deadline passed before the response was ready")
 
 
 def site_starting() -> Busy:

@@ -52,7 +52,7 @@ def _compare_outputs(first: Signature, fallback: Signature) -> str:
     kinds = kinds_of(first)
     other_kinds = kinds_of(fallback)
     if kinds.is_stream != other_kinds.is_stream:
-        return "only one of them gives several answers to a request"
+        return "only one of them gives several responses to a request"
     others = {spec.name: spec for spec in fallback.outputs}
     for spec in first.outputs:
         if spec.name not in others:

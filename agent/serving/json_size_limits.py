@@ -43,9 +43,9 @@ def check_json_size(*texts: bytes) -> None:
         return
     counts = [_count(text) for text in texts]
     if sum(one.items for one in counts) > JSON_ITEMS_MAX:
-        raise _too_many("objects, lists and strings", JSON_ITEMS_MAX, "send less at once")
+        raise _too_many("objects, lists and strings", JSON_ITEMS_MAX, "send less per request")
     if sum(one.commas for one in counts) > JSON_VALUES_MAX:
-        raise _too_many("values", JSON_VALUES_MAX, "send less at once")
+        raise _too_many("values", JSON_VALUES_MAX, "send less per request")
 
 
 def check_json_nesting(content: object, text: bytes) -> None:
@@ -73,7 +73,7 @@ def check_tensor_json_size(text: bytes | memoryview) -> None:
         return
     most = max(TENSOR_ITEMS_MAX, len(text) // BYTES_PER_TENSOR_ITEM)
     if _count(text, b'"{[').items > most:
-        mend = "send tensors as flat lists or in binary, or send less at once"
+        mend = "send tensors as flat lists or in binary, or send less per request"
         raise _too_many("objects, lists and strings", most, mend)
 
 

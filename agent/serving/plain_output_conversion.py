@@ -78,7 +78,7 @@ def plain_response(body: bytes, json_bytes: int | None, signature: Signature, ac
             content = _tensor_as_json(output, content, text) if kind == "tensor" else content[_LENGTH.size :]
             found[name] = kind, content
     except (ValueError, LookupError, TypeError, AttributeError) as error:
-        raise Unreachable("the answer does not decode", why=type(error).__name__) from None
+        raise Unreachable("the response does not decode", why=type(error).__name__) from None
     if len(found) == 1:
         kind, content = next(iter(found.values()))
         if kind in ("json", "tensor") or accepts(accept, TYPES[kind]):
@@ -91,7 +91,7 @@ def plain_response(body: bytes, json_bytes: int | None, signature: Signature, ac
 def _check_length(json_bytes: int) -> None:
     if json_bytes > JSON_BYTES_MAX:
         raise TooLarge(
-            f"the answer has {json_bytes} bytes of JSON, which is too much to be converted",
+            f"the response has {json_bytes} bytes of JSON, which is too much to be converted",
             why=f"the limit is {JSON_BYTES_MAX}",
             mend="use infer, and ask for binary outputs",
         )

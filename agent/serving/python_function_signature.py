@@ -162,8 +162,8 @@ def read_signature(answer: Callable[..., Any], name: str, version: str) -> CodeS
     if inspect.iscoroutinefunction(answer) or inspect.isasyncgenfunction(answer):
         raise UsageError(
             f"{FUNCTION} is an async function",
-            why="each process answers one request at a time",
-            mend="define it with def; call several models at once from threads",
+            why="each process handles one request at a time",
+            mend="define it with def; call several models concurrently from threads",
         )
     try:
         found = inspect.signature(answer, eval_str=True)

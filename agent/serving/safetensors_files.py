@@ -24,9 +24,9 @@ def weight_files(folder: Path) -> list[Path]:
     if (folder / "adapter_config.json").is_file():
         raise UsageError(
             f"{folder} has an adapter (adapter_config.json)",
-            why="the model would answer without it",
+            why="the model would respond without it",
             mend="merge it, in Python: "
-            "peft.AutoPeftModel.from_pretrained(FOLDER).merge_and_unload().save_pretrained(NEW);"
+            "peft.AutoPeftModel.from_pretrained(DIR).merge_and_unload().save_pretrained(NEW);"
             " then copy the tokenizer's files to NEW, and push that",
         )
     try:

@@ -128,7 +128,7 @@ def _describe_outputs(names: ModelNames) -> _Facts:
     if names.prediction is not None:
         yield from _describe_classes(dict(enumerate(names.prediction.classes)))
         for index, term in enumerate(names.prediction.values):
-            place = f"element {index} of the answer"
+            place = f"element {index} of the response"
             if len(names.prediction.values) > 1:
                 yield from _describe_column(place, term)
             yield place, _describe_scale(term)

@@ -125,7 +125,7 @@ class TokenStore:
         if token is None:
             raise NotFound(
                 f"no application {name!r} has a token here",
-                mend="see atoll app token list; a token of the fleet needs --fleet or --id",
+                mend="see atoll app token list; a token of the cluster needs --fleet or --id",
             )
         if token.revoked_at is not None:
             return TokenChange(token)

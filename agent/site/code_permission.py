@@ -200,7 +200,7 @@ class CodePermission:
         digest = Digest(job.code)
         if allowed == "none":
             return (
-                f"data set '{job.dataset}' is for shipped recipes only here; its operator can allow own code with "
+                f"dataset '{job.dataset}' is for shipped recipes only here; its operator can allow own code with "
                 f'[datasets.{job.dataset}] code = "approved"'
             )
         if self.lacks_approval(digest, allowed):

@@ -57,7 +57,7 @@ JOBS_MAX = 10_000
 """Far more jobs than a site trains; bounds the memory that signed jobs can use."""
 MISSED_MAX = 64
 """Calls about unknown jobs that are remembered; a job's document is a few seconds behind such a call."""
-BEHIND = "this site first catches up with the fleet's settings"
+BEHIND = "this site first catches up with the cluster's settings"
 NEW_JOB_S = 30.0
 """A job whose document is older when it arrives may be over already."""
 TERMS_KEY = "job_terms "
@@ -82,7 +82,7 @@ def without_data(dataset: str, known: Collection[str], site: str = "this site") 
         return ""
     similar = [repr(name) for name in get_close_matches(dataset, known)]
     rather = f", but {' and '.join(similar)}" if similar else ""
-    return f"{site} has no data set '{dataset}'{rather}; the job waits for sites that have bound it"
+    return f"{site} has no dataset '{dataset}'{rather}; the job waits for sites that have bound it"
 
 
 HIDDEN_SHARE = 1e-9
@@ -200,14 +200,14 @@ class SiteJobContext:
         patterns = self.settings.datasets.get(job.dataset)
         if patterns is None:
             return (
-                f"no data set '{job.dataset}' here; bind one with [datasets.{job.dataset}] path = "
+                f"no dataset '{job.dataset}' here; bind one with [datasets.{job.dataset}] path = "
                 "... in the configuration"
             )
         if not any(fnmatchcase(job.id, pattern) for pattern in patterns):
-            return f"the operator allows data set '{job.dataset}' to other jobs only"
+            return f"the operator allows dataset '{job.dataset}' to other jobs only"
         is_outside = job.regions and region_of(job, self.region(self._me)) is None
         if is_outside and job.privacy.secure_sum:
-            return "this site is in none of the job's regions, so its update would be in no secure sum"
+            return "this site is in none of the job's regions, so its update would be in no secure aggregation"
         floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
         columns = self.settings.dataset_trees.get(job.dataset, ())
         person = self.settings.dataset_persons.get(job.dataset, "")
@@ -261,7 +261,7 @@ class SiteJobContext:
         if not stays_within(job.residency, label, self._identities.groups):
             asked = ", ".join(job.residency) or "anywhere"
             return (
-                f"what is learned from data set '{job.dataset}' may be in {', '.join(label)} only; "
+                f"what is learned from dataset '{job.dataset}' may be in {', '.join(label)} only; "
                 f"the job's residency is {asked}"
             )
         return ""

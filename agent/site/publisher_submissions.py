@@ -171,12 +171,12 @@ class PublisherRules:
             raise Refused(
                 f"{holder.name} has too many versions and deployments",
                 why=f"one publisher's key may have {IN_USE_MAX:,} in use",
-                mend="atoll model retire NAME:VERSION frees the place of a version at once",
+                mend="atoll model retire NAME:VERSION frees the place of a version immediately",
             )
         is_growing = any(self.catalog.get(key_of(body)) is None for body in bodies)
         if is_growing and len(after) > SIGNED_MAX:
             raise Refused(
-                f"{holder.name} has signed too many documents",
+                f"{holder.name} has signed too many resources",
                 why=f"one publisher's key may have {SIGNED_MAX:,} in the catalog, with jobs and withdrawn ones",
                 mend=f"an admin can give it a new key: atoll publisher add {holder.name}",
             )

@@ -805,7 +805,7 @@ class Site:
         self.site_jobs.open(body, now, is_new=is_new)
         if (row := self.site_jobs.keep_terms(body)) is not None:
             self._outbox.insert(0, Persist((row,)))  # on disk before the document is
-            text = f"job {body.id} was signed again with other terms; this site keeps the first"
+            text = f"job {body.id} was signed again with another job spec; this site keeps the first"
             self._outbox.append(Noted(text, is_warning=True))
         if body.is_cancelled:
             self._job_effects(self.site_jobs.step(body.id, job.Cancelled(), now), now)
@@ -826,7 +826,7 @@ class Site:
         self._outbox.append(DocumentsChanged(frozenset({FleetSettings, *map(type, expelled)})))
         if not expelled:
             return
-        text = f"{len(expelled)} documents of a removed key were not taken over; see atoll doctor"
+        text = f"{len(expelled)} resources of a removed key were not taken over; see atoll doctor"
         self._outbox += [Noted(text, is_warning=True), GatewayChanged()]
         for body in expelled:
             # Only paused, because an admin may still take it over.

@@ -296,7 +296,7 @@ class SiteUpgrade:
                 return LocalVersion("absent")  # as ordered; this process is about to be stopped
             return LocalVersion("refused", journal.reason or "another version was installed since")
         if now > self._ordered_at + ORDER_S_MAX:
-            return LocalVersion("refused", "the installer does not answer: systemctl status atoll-upgrade.path")
+            return LocalVersion("refused", "the installer does not respond: systemctl status atoll-upgrade.path")
         return LocalVersion("absent")
 
     def _why_unable(self, release: Release, *, is_done: bool) -> str:
@@ -334,7 +334,7 @@ class SiteUpgrade:
                 return self._transfers.why_waiting()
             return "it fetches the package"
         if now < self._known_at + min(release.rollout.observe_s, BASELINE_S_MAX):
-            return "it measures how fast the present version answers"
+            return "it measures how fast the present version responds"
         return self._why_needed(part, release, now)
 
     def _why_needed(self, part: ReleasePart, release: Release, now: float) -> str:

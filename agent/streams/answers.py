@@ -125,7 +125,7 @@ def field_of(value: Any, field: str) -> Any:
             case list() if key.isdecimal() and int(key) < len(value):
                 value, rest = value[int(key)], after
             case _:
-                raise UsageError(f"the answer has no field {field!r}", mend="correct or remove `answer_field`")
+                raise UsageError(f"the response has no field {field!r}", mend="correct or remove `answer_field`")
     return value
 
 
@@ -154,7 +154,7 @@ def read_outputs(body: bytes, json_bytes: int | None, signature: Signature) -> d
     try:
         return _outputs(body, json_bytes, signature)
     except (*_OTHER_FORM, struct.error) as error:
-        raise Unreachable("the answer does not decode", why=type(error).__name__) from None
+        raise Unreachable("the response does not decode", why=type(error).__name__) from None
 
 
 def answer_in(outputs: dict[str, Any], signature: Signature, *, may_have_boxes: bool) -> Any:

@@ -196,7 +196,7 @@ class Tracks(EventMachine):
     def _events(self, result: Result, now: float, sensor: str | None) -> Iterator[Event]:
         if result.detections is None or sensor is not None:
             raise UsageError(
-                'events = "tracks" needs boxes, and the model\'s answer has none',
+                'events = "tracks" needs boxes, and the model\'s response has none',
                 mend='use a detector (docs/streams/models.md lists the forms of boxes), or set events = "changes"',
             )
         confirmed, ended = self.tracker.step(result.detections, now)

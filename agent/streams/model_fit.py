@@ -35,7 +35,7 @@ def check_fit(stream: Stream, signature: Signature) -> str:
         raise Misfit(f'events = "tracks" needs boxes, and {model} is a classifier', mend=mend)
     if task == "depth-estimation":
         mend = "call it from a Python model that returns a few values"
-        raise Misfit(f"{model} returns only pictures, which events never hold", mend=mend)
+        raise Misfit(f"{model} returns only images, which events never hold", mend=mend)
     known = listed_classes(stream, signature)
     if not known or not (unknown := [name for name in stream.classes if name not in known]):
         return ""

@@ -124,7 +124,7 @@ def frame_request(
         mend = """push it with --defaults '{"candidate_labels": ["a cat", "a dog"]}'"""
         raise _no_frames(signature, "it needs candidate_labels", mend)
     if kind not in ("image", "file"):
-        raise _no_frames(signature, f"it takes {', '.join(one.name for one in required)}, and not one picture")
+        raise _no_frames(signature, f"it takes {', '.join(one.name for one in required)}, and not one image")
     file = _ppm(pixels)
     size = sum(map(len, file))
     inputs = [_binary_input(required[0], (1,), 4 + size)]
@@ -138,7 +138,7 @@ def _required(signature: Signature) -> list[TensorSpec]:
     return [one for one in signature.inputs if one.name not in optional] or [*signature.inputs[:1]]
 
 
-def _no_frames(signature: Signature, why: str, mend: str = "name a model for pictures") -> UsageError:
+def _no_frames(signature: Signature, why: str, mend: str = "name a model for images") -> UsageError:
     return UsageError(f"model {signature.name!r} cannot take frames", why=why, mend=mend)
 
 
@@ -170,7 +170,7 @@ def _pixel_layout(signature: Signature, spec: TensorSpec) -> tuple[tuple[int, in
         case [*batch, 1 | 3 as channels, height, width] if batch in ([], [1], [FREE]):
             is_planar = True
         case _:
-            raise _no_frames(signature, f"{takes}, which is not a picture of bytes", _WRAP)
+            raise _no_frames(signature, f"{takes}, which is not an image of bytes", _WRAP)
     if spec.datatype.name != "UINT8":
         raise _no_frames(signature, f"{takes}, and does not say how pixels are scaled", _WRAP)
     return (height, width, channels), is_planar, bool(batch)

@@ -42,7 +42,7 @@ def read_prediction(
         # A new class is listed before the served version has a score for it.
         if len(found.value) <= len(names):
             return found
-        return Result(problem=f"the answer has {len(found.value)} numbers; {_LIST_CLASSES}, or {NAME_THE_FIELD}")
+        return Result(problem=f"the response has {len(found.value)} numbers; {_LIST_CLASSES}, or {NAME_THE_FIELD}")
     number = found.value if found.number is None else found.number
     if not isinstance(number, int | float):
         return found
@@ -59,7 +59,7 @@ def _of_number(number: float, names: Mapping[int, str]) -> Result:
         return replace(_of_scores([1 - number, number], names), value=number)
     if number in names:
         return Result(label=names[int(number)], value=number, number=int(number))
-    return Result(problem=f"the answer is neither a class's number nor a probability; {_LIST_CLASSES}")
+    return Result(problem=f"the response is neither a class's number nor a probability; {_LIST_CLASSES}")
 
 
 def find_prediction(
@@ -115,7 +115,7 @@ def _inner(value: Any, labels: Mapping[int, str], is_class: Callable[[str], bool
 
 
 def _unclear() -> UsageError:
-    return UsageError("the answer is not one class, number or list of boxes", mend=NAME_THE_FIELD)
+    return UsageError("the response is not one class, number or list of boxes", mend=NAME_THE_FIELD)
 
 
 def _of_scores(scores: list[float], labels: Mapping[int, str]) -> Result:

@@ -66,7 +66,7 @@ _CLUTTER = {"thumbs.db", "desktop.ini", "$recycle.bin", "system volume informati
 class FormatUnsupported(ConfigError):
     """The data set has a format that cannot be read."""
 
-    summary = "the site's data set has a format that cannot be read"
+    summary = "the site's dataset has a format that cannot be read"
 
 
 def format_of(path: Path, *, wants_paths: bool = False) -> Format:
@@ -91,7 +91,7 @@ def _format_of_file(path: Path) -> Format:
     if _is_workbook(path, head):
         return Format.WORKBOOK
     if path.suffix.lower() in (".yaml", ".yml"):
-        why, mend = "it only describes a data set", "name the folder with both its images and boxes"
+        why, mend = "it only describes a dataset", "name the directory with both its images and boxes"
         raise FormatUnsupported(f"cannot read {path}", why=why, mend=mend)
     for start, what in _UNSUPPORTED.items():
         if head.startswith(start):
@@ -127,7 +127,7 @@ def _is_workbook(path: Path, head: bytes) -> bool:
 
 def _unsupported(path: Path, why: str) -> FormatUnsupported:
     mend = "save the table as CSV (in Excel: Save as, CSV UTF-8) or Parquet"
-    mend += "; unpack an archive, and name its file or folder" if "archive" in why else ""
+    mend += "; unpack an archive, and name its file or directory" if "archive" in why else ""
     return FormatUnsupported(f"cannot read {path}", why=why, mend=mend)
 
 

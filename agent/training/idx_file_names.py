@@ -49,12 +49,12 @@ def instead(folder: Path) -> str:
             depth = len(Path(parent).relative_to(folder).parts)
             folders[:] = sorted(folders)[:FOLDERS_MAX] if depth < DEPTH_MAX else []
             if depth and find(Path(parent), (*TRAINED_ON, *HELD_OUT), "images") is not None:
-                return f"they are in {parent}: bind that folder"
+                return f"they are in {parent}: bind that directory"
             if not depth:
                 here = [*sorted(names), *(f"{name}/" for name in folders)]
     except OSError:
         return ""
     if not here:
-        return "the folder is empty"
+        return "the directory is empty"
     more = f" and {len(here) - NAMES_SHOWN} more" if len(here) > NAMES_SHOWN else ""
-    return f"the folder holds {', '.join(here[:NAMES_SHOWN])}{more}"
+    return f"the directory holds {', '.join(here[:NAMES_SHOWN])}{more}"

@@ -44,10 +44,10 @@ def require_same_terms(job: Job, known: Job) -> None:
     """
     if not job.is_cancelled and terms_digest(job) != terms_digest(known):
         raise Refused(
-            f"job {job.id} is submitted already, with other terms",
+            f"job {job.id} is submitted already, with another job spec",
             why=(
-                "a job can only be paused, resumed and cancelled: sites have agreed to its terms, and their privacy "
-                "relies on them"
+                "a job can only be paused, resumed and cancelled: sites have agreed to its job spec, and their privacy "
+                "relies on it"
             ),
             mend="submit a new job",
         )

@@ -30,7 +30,7 @@ Detail: TypeAlias = Literal["figures", "load", "verdict", "samples", "quotes"]
 ``quotes``: any other text that may repeat data, such as an error or the name of a file. ``load``: figures about
 requests to models. Viewers get them under a floor too, as the site's applications do. ``verdict``: whether a version
 has proved better on the samples, which a floor allows too."""
-WITHHELD: Final = "withheld because of a residency or a privacy floor"
+WITHHELD: Final = "withheld because of a residency or a minimum privacy level"
 
 
 @dataclass(frozen=True, slots=True)

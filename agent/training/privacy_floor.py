@@ -14,7 +14,7 @@ def _not_zero(total: float) -> str | None:
 
     Its author may mean "nothing leaves" or "no budget", and a wrong guess would drop all protection.
     """
-    return None if total else "is 0; leave it out to demand no noise, or allow no job with jobs = [] beside the path"
+    return None if total else "is 0; leave it out to require no noise, or allow no job with jobs = [] beside the path"
 
 
 def _demands_more(old: int, new: int) -> bool:
@@ -32,11 +32,11 @@ def _trusts_fewer(old: int, new: int) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class PrivacyFloor:
-    """The least protection that a job must have to use the data set. See docs/train/private-training.md."""
+    """The minimum privacy level that a job must have to use the dataset. See docs/train/private-training.md."""
 
     secure_sum: bool = setting(False, DELEGATED, stricter=_demands_more)
-    """Only jobs with secure sums: no other site sees this site's update or metrics alone. Statistics then go only into
-    a total of three sites or more."""
+    """Only jobs with secure aggregation: no other site sees this site's update or metrics alone. Statistics then go
+    only into a total of three sites or more."""
 
     sites_min: Annotated[int, Between(1, 10_000)] = setting(1, DELEGATED, stricter=_demands_more)
     """Only jobs whose rounds need at least this many sites, and only statistics of so many."""
@@ -54,11 +54,11 @@ class PrivacyFloor:
     """Only jobs whose noise holds against their own code: `epsilon` with `unit = "shard"` or `"site"`."""
 
     colluders: Annotated[int, Between(0, SUM_SITES_MAX - 2)] = setting(0, DELEGATED, stricter=_trusts_fewer)
-    """Secure sums must withstand at least this many colluding sites. Above 0, it also lets this site add only its share
-    of a job's noise, which `epsilon_total` and `against_code` otherwise forbid."""
+    """Secure aggregation must withstand at least this many colluding sites. Above 0, it also lets this site add only
+    its share of a job's noise, which `epsilon_total` and `against_code` otherwise forbid."""
 
     unit: Literal["record", "person"] = setting("record", DELEGATED, stricter=lambda old, new: old != new == "person")
-    """What `epsilon_total` protects. With `person`, jobs and statistics need the data set's `person` as their
+    """What `epsilon_total` protects. With `person`, jobs and statistics need the dataset's `person` as their
     `group_column`, unless they protect the whole site."""
 
     rows_min: Annotated[int, Between(0, 1_000_000_000)] = setting(0, DELEGATED, stricter=_demands_more)
@@ -66,7 +66,7 @@ class PrivacyFloor:
     both to train on and held out."""
 
     persons_min: Annotated[int, Between(0, 1_000_000_000)] = setting(0, DELEGATED, stricter=_demands_more)
-    """As `rows_min`, for persons. It needs the data set's `person`."""
+    """As `rows_min`, for persons. It needs the dataset's `person`."""
 
     @property
     def is_set(self) -> bool:
@@ -82,7 +82,7 @@ def grouping_refusal(column: str, person: str, floor: PrivacyFloor, option: str,
     ``option`` is how the author names a column, with ``{}`` for its name.
     """
     if person and (column or floor.unit == "person") and column_name(column) != column_name(person):
-        return f"its data set identifies a person by {person!r:.80}; use {option.format(person[:80])}"
+        return f"its dataset identifies a person by {person!r:.80}; use {option.format(person[:80])}"
     if column and not person and (floor.epsilon_total or floor.against_code) and not is_reviewed:
         return f'its operator has not said what a person is; that takes person = "{column:.80}" beside the path'
     return ""
@@ -116,7 +116,7 @@ def floor_refusal(job: Job, floor: PrivacyFloor, person: str = "") -> str:
             privacy.group_column, person, floor, 'group_column = "{}"', is_reviewed=privacy.is_dp_sgd
         )
         return why if why and privacy.unit != "site" else _sharing_refusal(job, floor)
-    return f"the operator allows data set '{job.dataset}' only to jobs with {' and '.join(needed)}"
+    return f"the operator allows dataset '{job.dataset}' only to jobs with {' and '.join(needed)}"
 
 
 def _sharing_refusal(job: Job, floor: PrivacyFloor) -> str:
@@ -129,6 +129,6 @@ def _sharing_refusal(job: Job, floor: PrivacyFloor) -> str:
         return ""
     # If the floor demands secure sums, the job cannot avoid this by switching them off.
     return (
-        f"the job's sites share their noise, which data set '{job.dataset}' allows only if its operator sets"
+        f"the job's sites share their noise, which dataset '{job.dataset}' allows only if its operator sets"
         " privacy.colluders" + ("" if floor.secure_sum else "; without secure_sum each site adds all of it")
     )

@@ -223,7 +223,7 @@ def why_needed(served: frozenset[bytes], others: Iterable[Neighbour]) -> str:
     alive = frozenset[bytes]().union(*{one.serves for one in sharing if one.state == "alive"})
     for one in sharing:
         if one.state == "away" and one.away_s < AWAY_S_MAX and one.serves & served - alive:
-            return f"{one.name} is away, and no other site serves the same models"
+            return f"{one.name} is unreachable, and no other site serves the same models"
     return ""
 
 

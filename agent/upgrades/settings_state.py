@@ -127,7 +127,7 @@ def body_of(document: Document) -> FleetSettings:
     """
     body = BODIES.unpack(document.body)
     if not isinstance(body, FleetSettings):
-        raise Malformed("a document has no settings")
+        raise Malformed("a resource has no settings")
     return body
 
 

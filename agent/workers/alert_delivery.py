@@ -116,7 +116,7 @@ def _explained(error: Exception, name: str) -> tuple[str, str]:
         case ProxyRefused():
             # For these statuses, the error's own text gives advice about other sites.
             is_about_host = error.status == HTTPStatus.FORBIDDEN or error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
-            why = f"the proxy answers {error.status} for the {name}" if is_about_host else str(error)
+            why = f"the proxy responds with {error.status} for the {name}" if is_about_host else str(error)
             mend = "the proxy must allow CONNECT to its host and port; list a local host in [network] no_proxy"
         case ssl.SSLCertVerificationError():
             why = f"the certificate of the {name} is not trusted: {error.verify_message}"
@@ -133,7 +133,7 @@ def _explained(error: Exception, name: str) -> tuple[str, str]:
                 f"check the name in [alerts], and this machine's name servers (resolvectl query NAME); {_BEHIND_PROXY}"
             )
         case TimeoutError():
-            why = f"the {name} does not answer within {TIMEOUT_S:.0f} s"
+            why = f"the {name} does not respond within {TIMEOUT_S:.0f} s"
             mend = f"check its address and port in [alerts], and whether a firewall blocks them; {_BEHIND_PROXY}"
         case ConnectionRefusedError():
             why, mend = f"the {name} accepts no connection", "does it run, and at this port?"
@@ -253,7 +253,7 @@ def _refused_post(response: HTTPResponse, reply: str, host: str, name: str) -> D
     wait = re.fullmatch(r"[0-9]{1,9}(\.[0-9]+)?", response.headers.get("Retry-After", ""))
     return DeliveryResult(
         False,
-        f"the {name} answers {status} {_one_line(response.reason)}: {_one_line(reply) or 'nothing more'}",
+        f"the {name} responds with {status} {_one_line(response.reason)}: {_one_line(reply) or 'nothing more'}",
         _MENDS.get(status, "look at its log"),
         float(wait[0]) if wait else 0.0,
         is_rejected=status in _REJECTIONS,

@@ -71,7 +71,7 @@ def main() -> None:
     report_aborts_with(_write_error)
     try:
         if not (path := Path(given.data.path)).exists():
-            raise Unsuitable("the file or folder of its data set is missing")
+            raise Unsuitable("the file or directory of its dataset is missing")
         confine(read=paths_read(path), memory_bytes=given.memory_bytes or None)
         found = sums_of(given.data, given.allowed, parse_request(given.request))
     except (AtollError, OSError, MemoryError) as error:
@@ -152,10 +152,10 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
 
 def _checked_rows(tables: Sequence[ColumnTable], minimum: Minimum) -> int:
     if (rows := sum(one.count for one in tables)) < CELL_ROWS_MIN:
-        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} {'persons' if minimum.persons else 'rows'}")
+        raise Unsuitable(f"its dataset has fewer than {CELL_ROWS_MIN} {'persons' if minimum.persons else 'rows'}")
     persons = [*tables[0].persons, *tables[1].persons]
     if not is_enough(minimum, range(rows), persons):
-        raise Unsuitable("its data set is smaller than its privacy.rows_min or privacy.persons_min")
+        raise Unsuitable("its dataset is smaller than its privacy.rows_min or privacy.persons_min")
     return rows
 
 

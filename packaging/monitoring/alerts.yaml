@@ -8,7 +8,7 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} does not respond"
           cause: The machine is off or cut off, or its agent has stopped.
           fix: "`atoll members` at another site tells whether it is gone for the cluster too. At the site: `systemctl status atoll`, then `atoll doctor`."
 
@@ -62,7 +62,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.model }} at {{ $labels.served_by }} fails the requests of {{ $labels.instance }}"
-          cause: The model or its upstream server answers with errors, or hangs.
+          cause: The model or its upstream server responds with errors, or hangs.
           fix: "`atoll model status` says how it fails, and `atoll logs` at the serving site has the errors."
 
       - alert: AtollUpstreamServerDown
@@ -71,7 +71,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} servers of {{ $labels.model }} at {{ $labels.instance }} are set aside"
-          cause: They cannot be reached, answer with errors, or hang.
+          cause: They cannot be reached, respond with errors, or hang.
           fix: "`atoll status` there names each server and its fault."
 
       - alert: AtollUpstreamDown
@@ -114,7 +114,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.model }}:{{ $labels.version }} failed at {{ $labels.instance }}"
-          cause: It did not load, crashed, answered wrongly or was too slow, so all sites serve the version before it.
+          cause: It did not load, crashed, gave wrong results or was too slow, so all sites serve the version before it.
           fix: "`atoll rollout status {{ $labels.model }}` says why. Publish a better version, or try again with `atoll rollout resume --again`."
 
       - alert: AtollTokensRefused

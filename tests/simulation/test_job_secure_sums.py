@@ -191,7 +191,7 @@ def losing(step: str, sites: int, *, is_revoked: bool = False) -> JobReport:
 def test_a_sum_goes_on_without_dropouts_and_names_them() -> None:
     first, _ = rounds_of(losing("masking MaskWanted", 2))
     assert len(first.entries) == 5
-    assert ["dropped out of the secure sum" in one.reason for one in first.left_out] == [True] * 2
+    assert ["dropped out of the secure aggregation" in one.reason for one in first.left_out] == [True] * 2
 
 
 def test_a_cohort_that_loses_its_threshold_ends_in_an_empty_round() -> None:

@@ -90,7 +90,7 @@ def test_a_slower_site_gives_its_copy_up_and_does_not_take_it_again():
     fleet.ask("tower", "heavy", 3)
     fleet.run(300)
     reasons = [move.effect.reason for move in fleet.moves]
-    assert reasons == ["it answers requests sooner", "another site answers sooner than this one"]
+    assert reasons == ["it serves requests sooner", "another site responds sooner than this one"]
 
 
 def test_a_hub_full_of_better_models_passes_demand_on_to_a_core():

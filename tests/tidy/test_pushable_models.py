@@ -12,7 +12,9 @@ TESTS = {
     "`model.onnx` with external data": (
         f"{PUBLISHING}::test_what_pytorch_exports_is_served_with_its_weights_in_a_second_file"
     ),
-    "a folder or ZIP archive": "unit/cli/models/test_model_files.py::test_a_graph_and_its_weights_are_found_together",
+    "a directory or ZIP archive": (
+        "unit/cli/models/test_model_files.py::test_a_graph_and_its_weights_are_found_together"
+    ),
     "a model of XGBoost": (
         "process/learning/test_pushed_tables_process.py::test_a_pushed_file_answers_as_its_library_at_a_second_site"
     ),

@@ -40,7 +40,7 @@ def show_all(args: argparse.Namespace) -> int:
         for row in answer["code"]
         for used_by, dataset, state, reason in _users(row)
     ]
-    columns = ("digest", "job or model", "author", "data set", "approved", "here", "why")
+    columns = ("digest", "job or model", "author", "dataset", "approved", "here", "why")
     print_table(columns, rows, nothing="No job or model has code of its own.")
     return 0
 
@@ -88,7 +88,7 @@ def _write(folder: Path, files: dict[str, bytes]) -> None:
         raise UsageError(
             f"the code cannot be written to {folder}",
             why=error.strerror or str(error),
-            mend="name a folder that does not exist yet",
+            mend="name a directory that does not exist yet",
         ) from None
 
 
@@ -131,7 +131,7 @@ def try_code(args: argparse.Namespace) -> int:
     found = _run_trials(args, TRIALS_S_MAX)
     if not found["jobs"]:
         raise NotFound(
-            "no open job with epsilon may use this code on a data set of this site",
+            "no open job with epsilon may use this code on a dataset of this site",
             mend="atoll code list shows the jobs; those without epsilon report their failures themselves",
         )
     if args.json:
@@ -158,7 +158,7 @@ def _show_trials(args: argparse.Namespace) -> list[str]:
         jobs = _run_trials(args, APPROVAL_S)["jobs"]
     except AtollError as error:  # an older agent, for one
         why = clean(error.why or error.what)
-        print(f"atoll: the trial on this site's rows has no result ({why}); see atoll code try", file=sys.stderr)
+        print(f"atoll: the dry run on this site's rows has no result ({why}); see atoll code try", file=sys.stderr)
         return []
     _print_trials(jobs)
     return [job["result"] for job in jobs]

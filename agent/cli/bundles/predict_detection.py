@@ -35,7 +35,7 @@ def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | No
         return bool(wanted)
     if doubt := _doubt(function, files):
         note(
-            f"atoll: predict does not give the model's answers, because {doubt}. "
+            f"atoll: predict does not give the model's predictions, because {doubt}. "
             "If it takes the model and a table of rows,"
             " write predict = true into the job file; predict = false ends this message"
         )

@@ -75,7 +75,7 @@ def list_sources(folder: Path, besides: Path | None = None) -> list[Path]:
             raise UsageError(
                 f"{folder} has more than {FILES_MAX} files",
                 why="a person at each site has to read the code",
-                mend="put the code into a folder of its own",
+                mend="put the code into a directory of its own",
             )
     return found
 

@@ -53,8 +53,8 @@ RESOLUTIONS_MAX = 4
 LINES_SHOWN = 8
 CACHED_S = 30 * 86_400.0
 """Wheels that were not needed for so long are deleted from the cache."""
-BRING = 'name a folder with wheels: wheels = "FOLDER" in the job file, or atoll model push --wheels FOLDER'
-FOLDER_MEND = "`wheels` must name a folder with files such as einops-0.8.1-py3-none-any.whl"
+BRING = 'name a directory with wheels: wheels = "DIR" in the job file, or atoll model push --wheels DIR'
+FOLDER_MEND = "`wheels` must name a directory with files such as einops-0.8.1-py3-none-any.whl"
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +139,7 @@ def _files(
     needs: Sequence[str], folder: Path | None, scratch: Path, target: WheelTarget, *, is_library: bool
 ) -> Sequence[Path]:
     if folder is not None and not folder.is_dir():
-        raise UsageError(f"there is no folder {folder}", mend=FOLDER_MEND)
+        raise UsageError(f"there is no directory {folder}", mend=FOLDER_MEND)
     installed = dict(_installed())
     own = _dependencies(AT_EVERY_SITE, installed, {}, target).names
     if is_library:

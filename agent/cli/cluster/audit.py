@@ -19,7 +19,7 @@ from agent.foundation.ids import SiteId
 WITNESSES_ASKED = 12
 """A site has three witnesses; others may have taken their place since."""
 NOT_RECORDED = (
-    "The log has no entries for answers to the requests of applications and other sites,\n"
+    "The log has no entries for responses to the requests of applications and other sites,\n"
     "nor for metrics and small facts such as numbers of rows: see docs/compliance/privacy.md."
 )
 _ALLOWED = {True: "yes", False: "NO", None: "unknown"}
@@ -268,10 +268,10 @@ def _print_commands(commands: Sequence[dict[str, Any]]) -> None:
 
 def _print_access(access: Sequence[dict[str, Any]]) -> None:
     if access:
-        print("\nWho has used collected samples or the pictures of sources:")
+        print("\nWho has used collected samples or the images of sources:")
         keys = ("by", "action", "dataset", "entries")
         rows = [(utc(row["at"]), utc(row["last_at"]), *(row[key] for key in keys), _detail(row)) for row in access]
-        print_table(("first", "last", "by", "action", "data set", "entries", "detail"), rows, nothing="")
+        print_table(("first", "last", "by", "action", "dataset", "entries", "detail"), rows, nothing="")
 
 
 def _detail(row: dict[str, Any]) -> str:

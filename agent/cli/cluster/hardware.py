@@ -83,7 +83,7 @@ def _fleet(args: argparse.Namespace) -> int:
     print_table(
         ("site", "machine", "profile", *(clean(name.replace("_", " ")) for name in columns)),
         [(one.site, one.machine, one.profile, *(one.versions.get(name) for name in columns)) for one in sites],
-        nothing="No site answers.",
+        nothing="No site responds.",
     )
     for name, texts in notes.items():
         for text in texts:

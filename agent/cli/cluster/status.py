@@ -99,10 +99,10 @@ def _network(network: dict[str, Any] | None) -> list[str]:
     """Return a line about the network for a hidden site or a home; sites of older releases do not report it."""
     if network and network["hidden"]:
         homes = " and ".join(map(clean, network["homes"]))
-        way = f"reached through {homes}" if homes else "no home is connected (see atoll doctor)"
+        way = f"reached through {homes}" if homes else "no home relay is connected (see atoll doctor)"
         return [f"network   accepts no calls; {way}"]
     if network and (guests := network["guests"]):
-        return [f"network   home of {guests} site{'s' * (guests != 1)}"]
+        return [f"network   home relay of {guests} site{'s' * (guests != 1)}"]
     return []
 
 

@@ -100,7 +100,7 @@ def _print_regions(answer: dict[str, Any]) -> None:
 def _connection(row: dict[str, Any]) -> str:
     """Describe how a member is reached; an agent of an older release does not report that."""
     if row["self"] and row.get("homes"):
-        return f"homes: {', '.join(row['homes'])}"
+        return f"home relays: {', '.join(row['homes'])}"
     return f"relayed by {row['via']}" if row.get("via") else str(row.get("connection", ""))
 
 

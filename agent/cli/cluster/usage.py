@@ -53,7 +53,9 @@ def list_notes(report: Json) -> Iterator[str]:
     if estimated := sum(row["estimated_tokens"] for row in report["rows"]):
         yield f"tokens that are estimates, because a model server has not reported them: {estimated:,}"
     if unmeasured := sum(row["unmeasured"] for row in report["rows"]):
-        yield f"requests that lack figures, because their client left early or an older site answered: {unmeasured:,}"
+        yield (
+            f"requests that lack metrics, because their client left early or an older site served them: {unmeasured:,}"
+        )
 
 
 def _suggest_names(client: AdminClient, report: Json) -> Iterator[str]:
@@ -78,7 +80,7 @@ def _print_tables(report: Json) -> None:
     print(f"Usage from {report['since']} to {report['until']} ({clean(report['time_zone'])})")
     counts = ["requests", *(name for name in ("fallbacks", "calls") if any(row[name] for row in report["rows"]))]
     print_table(
-        (*groups, "outcome", *counts, "prompt tokens", "cached", "answer tokens", "compute"),
+        (*groups, "outcome", *counts, "prompt tokens", "cached", "response tokens", "compute"),
         [[*map(row.get, report["by"]), *_spell_figures(row, counts)] for row in report["rows"]],
         nothing="No such requests were counted.",
     )

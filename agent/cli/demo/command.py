@@ -24,9 +24,9 @@ def main(arguments: Sequence[str]) -> int:
     )
     parser.add_argument("--keep", action="store_true", help="leave the sites running and print commands to try")
     parser.add_argument("--rounds", type=int, default=6, help="training rounds (default 6)")
-    parser.add_argument("--data", type=Path, help="folder with MNIST as IDX files (default .cache/mnist)")
+    parser.add_argument("--data", type=Path, help="directory with MNIST as IDX files (default .cache/mnist)")
     parser.add_argument("--folder", type=Path, help="where the sites keep their state (default: a new one in /tmp)")
-    parser.add_argument("--figures", type=Path, help="also write the measured figures as JSON")
+    parser.add_argument("--figures", type=Path, help="also write the measured results as JSON")
     args = parser.parse_args(list(arguments))
     if not 3 <= args.rounds <= 50:  # noqa: PLR2004 - one before the kill, one with it, one after
         parser.error("--rounds: from 3 to 50")

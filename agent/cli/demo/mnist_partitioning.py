@@ -55,7 +55,7 @@ def find(given: Path | None) -> Path:
     where = " or ".join(str(place) for place in places)
     raise DemoFailed(
         f"no MNIST in {where}; fetch it with `python packaging/fetch_mnist.py` (make demo does), or "
-        "name a folder with the four IDX files: --data FOLDER"
+        "name a directory with the four IDX files: --data DIR"
     )
 
 
@@ -100,7 +100,7 @@ def split(images: Images, sites: int, seed: int) -> list[list[int]]:
             for share in shares:
                 rng.shuffle(share)
             return shares
-    raise DemoFailed("the data set is too small for five sites")
+    raise DemoFailed("the dataset is too small for five sites")
 
 
 def write(folder: Path, images: Images, indices: Sequence[int]) -> None:

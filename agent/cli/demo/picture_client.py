@@ -35,5 +35,5 @@ def ask(http: str, model: str, images: Images, number: int) -> dict[str, Any] | 
     finally:
         connection.close()
     if response.status not in (OK, BUSY):
-        raise DemoFailed(f"{http} refuses a picture: {answer}")
+        raise DemoFailed(f"{http} refuses an image: {answer}")
     return answer if response.status == OK else None

@@ -131,7 +131,7 @@ class Story:
         if "mdns" not in mechanisms:
             raise DemoFailed(f"no site was found by mDNS, only by {', '.join(sorted(mechanisms))}")
         self._prove(
-            f"each of five sites sees five, {took_s:.1f} s after four processes were started at once "
+            f"each of five sites sees five, {took_s:.1f} s after four processes were started at the same time "
             "(mDNS, gossip and the join token's address; no seeds configured)"
         )
         for site, share in zip(cluster.sites, shares, strict=True):
@@ -182,16 +182,16 @@ class Story:
             chosen = before if answer.served_by == before else nearest()
             return (chosen, answer) if answer.served_by == chosen else None
 
-        (_, answer), _ = until("the nearest site answers", PATIENCE_S, agreed, every_s=0.5)
+        (_, answer), _ = until("the nearest site responds", PATIENCE_S, agreed, every_s=0.5)
         if answer.served_by not in holders:
-            raise DemoFailed(f"the answer came from {answer.served_by!r}, which should not serve magika")
+            raise DemoFailed(f"the response came from {answer.served_by!r}, which should not serve magika")
         screen.say(
             f"tritonclient asks {asker.name}: what is {Path(__file__).name}? '{answer.label}', "
             f"served by {answer.served_by} in {answer.took_ms:.1f} ms"
         )
         if answer.label != "python":
             raise DemoFailed(f"magika takes this Python file for {answer.label}")
-        self._prove(f"a site without the model had it answered by the nearest that has it ({answer.served_by})")
+        self._prove(f"a site without the model had it served by the nearest that has it ({answer.served_by})")
 
     def _serve_from_hidden_site(self) -> None:
         from agent.cli.demo import triton_client  # noqa: PLC0415 - numpy and the Triton client
@@ -205,11 +205,11 @@ class Story:
         screen.say(f"it has \\[network] inbound = false, and keeps connections to {' and '.join(network['homes'])}")
         model, content = triton_client.FileTypes.find(), Path(__file__).read_bytes()
         place = hidden.place.jurisdiction
-        screen.say(f"requests labelled {place} may be answered only there:")
+        screen.say(f"requests labelled {place} may be served only there:")
         rows = []
         for asker in (site for site in cluster.sites if site is not hidden):
             ask = partial(triton_client.file_type, asker.http, model, content, place)
-            answer, _ = until(f"{hidden.name} answers {asker.name}", PATIENCE_S, ask)
+            answer, _ = until(f"{hidden.name} responds {asker.name}", PATIENCE_S, ask)
             if (answer.served_by, answer.label) != (hidden.name, "python"):
                 raise DemoFailed(f"{asker.name} got {answer.label!r} from {answer.served_by!r}")
             members = asker.admin.get("/1/members")["members"]
@@ -379,7 +379,7 @@ class Story:
         from agent.cli.demo.picture_client import ask  # noqa: PLC0415 - Pillow
 
         if job["final"]["answers_checked_on"] != HELD_OUT:
-            raise DemoFailed("no site has checked the model's answers before it was published")
+            raise DemoFailed("no site has checked the model's predictions before it was published")
         self.screen.command(f"atoll code approve {job['code'][:12]}       (at {runner.name})")
         runner.atoll("code", "approve", job["code"])
         self.screen.command(f"curl http://{asker.http}/v2/models/digits/ask --data-binary @digit.png")
@@ -388,10 +388,10 @@ class Story:
         labels = self._images.labels[:PICTURES]
         right = sum((asking(at) or {}).get("class") == str(one) for at, one in enumerate(labels))
         if right < PICTURES_RIGHT_MIN:
-            raise DemoFailed(f"predict names only {right} of {PICTURES} pictures correctly")
+            raise DemoFailed(f"predict names only {right} of {PICTURES} images correctly")
         self._prove(
             f"predict names {right} of {PICTURES} PNG files correctly; before it was published,"
-            f" {job['final']['answers_checked_by']} sites compared its answers with the evaluation, "
+            f" {job['final']['answers_checked_by']} sites compared its predictions with the evaluation, "
             "for all their held-out images"
         )
 
@@ -400,12 +400,12 @@ class Story:
         from agent.cli.demo.picture_client import png  # noqa: PLC0415 - Pillow
 
         screen, cluster = self.screen, self._cluster
-        screen.step("A stream: pictures in, events out")
+        screen.step("A stream: images in, events out")
         inbox, file = cluster.folder / "inbox", cluster.folder / "scans.toml"
         inbox.mkdir()
         site.config.write_text(f'{site.config.read_text()}\n[sources.scanner]\nurl = "{inbox}"\n')
         site.atoll("reload")
-        screen.say(f"{site.name} has a source: the folder {inbox}, which gets {PICTURES} PNG files")
+        screen.say(f"{site.name} has a source: the directory {inbox}, which gets {PICTURES} PNG files")
         for number in range(PICTURES):
             (inbox / f"{number}.png").write_bytes(png(self._images, number))
         file.write_text('[stream.scans]\nsource = "scanner"\nmodel = "digits"\nevents = "all"\n')
@@ -421,9 +421,9 @@ class Story:
             (one["id"], one["file"], one["answer"]["class"], str(self._images.labels[int(Path(one["file"]).stem)]))
             for one in map(json.loads, printed.splitlines())
         ]
-        screen.table(("event", "file", "answer", "true digit"), rows[:5])
+        screen.table(("event", "file", "prediction", "true digit"), rows[:5])
         if (right := sum(answer == true for *_, answer, true in rows)) < PICTURES_RIGHT_MIN:
-            raise DemoFailed(f"the stream names only {right} of {PICTURES} pictures correctly")
+            raise DemoFailed(f"the stream names only {right} of {PICTURES} images correctly")
         self._prove(f"a stream made an event of each of {PICTURES} files; {right} name the right digit")
 
     def _score(self, triton_client: Any, site: DemoSite) -> tuple[object, ...]:
@@ -433,13 +433,13 @@ class Story:
             """Control tells the gateway of a new model within a moment, not at once."""
             return triton_client.classify(site.http, "digits", one).served_by == {site.name} or None
 
-        until(f"{site.name} answers from its own worker", PATIENCE_S, answers_itself)
+        until(f"{site.name} responds from its own worker", PATIENCE_S, answers_itself)
         score = triton_client.classify(site.http, "digits", self._images)
         least = ACCURACY_MIN if len(self._train) > DIGITS_MAX else ACCURACY_MIN_DIGITS
         if score.accuracy < least:
             raise DemoFailed(f"{site.name} is right in {score.accuracy:.1%} of cases only")
         if score.served_by != {site.name}:
-            raise DemoFailed(f"{site.name} let {', '.join(score.served_by)} answer")
+            raise DemoFailed(f"{site.name} let {', '.join(score.served_by)} respond")
         self.figures["accuracy"] = score.accuracy
         return (site.name, ", ".join(score.served_by), score.total, f"{score.accuracy:.4f}", f"{score.image_ms:.3f}")
 

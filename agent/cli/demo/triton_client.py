@@ -123,4 +123,4 @@ def _client(http: str, *, timeout_s: float) -> Iterator[triton.InferenceServerCl
         with triton.InferenceServerClient(http, network_timeout=timeout_s) as client:
             yield client
     except InferenceServerException as error:
-        raise Unreachable(f"{http} gives no answer", why=str(error)) from None
+        raise Unreachable(f"{http} gives no response", why=str(error)) from None

@@ -112,7 +112,7 @@ def proxy_finding(settings: SiteSettings) -> Finding:
         except ProxyRefused as error:
             troubles.append(str(error))
         except OSError as error:
-            why = error.strerror or "no answer in time"
+            why = error.strerror or "no response in time"
             troubles.append(f"the proxy {found} does not reach {authority(host, port)}: {why}")
         else:
             return fine(f"{found} leads to {authority(host, port)}")

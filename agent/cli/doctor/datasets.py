@@ -72,8 +72,8 @@ def _check_path(name: str, bound: DatasetPart) -> Finding:
         return fine(f"collects the inputs of {bound.collect} in {path.parent}", advice)
     if not os.access(path, os.R_OK | (os.X_OK if path.is_dir() else 0)):
         return problem(
-            f"{path} is not a file or folder that this user may read",
-            f"set path in [datasets.{name}] to the file or folder that holds the data",
+            f"{path} is not a file or directory that this user may read",
+            f"set path in [datasets.{name}] to the file or directory that holds the data",
         )
     images = find(path, (*TRAINED_ON, *HELD_OUT), "images") if path.is_dir() else None
     if images is not None and not os.access(images, os.R_OK):
@@ -86,7 +86,7 @@ def _check_path(name: str, bound: DatasetPart) -> Finding:
         held = instead(path) if path.is_dir() else f"it is {format_of(path)}"
         return problem(
             f"{path} has no images that a recipe can read: {held}",
-            "set `path` to a folder of IDX files, or set `code` to allow jobs with their own code:"
+            "set `path` to a directory of IDX files, or set `code` to allow jobs with their own code:"
             " see docs/train/datasets.md; `trees` opens a table to that recipe",
         )
     return _read(bound, format_of(path))

@@ -140,7 +140,7 @@ def _of_other_site(args: argparse.Namespace) -> list[Finding]:
     from agent.wire.questions import DOCTOR, NOTHING  # noqa: PLC0415
 
     checks = SiteAsker(args, args.site).ask(DOCTOR, NOTHING)
-    machine = not_measured("its machine, files and data sets are checked only by `atoll doctor` at that site")
+    machine = not_measured("its machine, files and datasets are checked only by `atoll doctor` at that site")
     return [*read_findings({**checks}), replace(machine, check="machine")]
 
 

@@ -127,7 +127,7 @@ def _onnxruntime() -> Finding:
     both = len(found) == len(ONNXRUNTIME_PACKAGES)
     return fine(
         ", ".join(found),
-        "both packages install into the same folder, so one has overwritten parts of the"
+        "both packages install into the same directory, so one has overwritten parts of the"
         " other: remove both and install one"
         if both
         else "",

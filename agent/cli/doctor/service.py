@@ -57,7 +57,7 @@ def service_findings(settings: SiteSettings, *, is_running: bool) -> Iterator[Fi
     if unit is not None:
         yield guarded("service", partial(service, unit, is_running=is_running))
     elif SYSTEMD.exists() and not _output("systemctl", "show", UNIT, "--property=LoadState"):
-        yield guarded("service", partial(not_measured, "systemctl does not answer"))
+        yield guarded("service", partial(not_measured, "systemctl does not respond"))
     if not why_fixed(Path(sys.prefix)):
         yield guarded("upgrades", partial(_upgrades, settings, DEFAULT_CONFIG))
     if floors := [name for name, one in settings.datasets.items() if one.privacy != PrivacyFloor()]:
@@ -84,7 +84,7 @@ def _consent(settings: SiteSettings, floors: list[str]) -> Finding:
     where = "here" if not why_fixed(Path(sys.prefix)) else "once Atoll is installed from the Debian package"
     return fine(
         f"{where}, any admin can replace the agent, "
-        f"and so get around the privacy floor of {abridged(floors, FLOORS_SHOWN)}",
+        f"and so get around the minimum privacy level of {abridged(floors, FLOORS_SHOWN)}",
         "set needs_consent = true in [upgrades], and run atoll reload: see docs/operate/upgrade.md",
     )
 

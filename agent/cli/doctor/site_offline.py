@@ -190,7 +190,7 @@ def _database(settings: SiteSettings) -> Finding:
     evidence = f"{path}, {size(path.stat().st_size)}"
     if damaged:
         return fine(
-            f"{evidence}; set aside as damaged: {', '.join(p.name for p in damaged[:4])}",
+            f"{evidence}; quarantined as damaged: {', '.join(p.name for p in damaged[:4])}",
             "check this disk (smartctl, dmesg), then remove the damaged copies",
         )
     return fine(evidence)

@@ -56,7 +56,7 @@ def find_damage(settings: SiteSettings) -> Iterator[Finding]:
         settings.streams_dir / "*",
     ):
         for path in sorted(pattern.parent.glob(damaged_path(pattern).name)):
-            evidence = f"a damaged store was set aside as {path}"
+            evidence = f"a damaged store was quarantined as {path}"
             yield Finding(CHECK, ok=True, evidence=evidence, mend="check this disk (dmesg), then delete that file")
 
 

@@ -69,7 +69,7 @@ def bundle(args: argparse.Namespace) -> int:
 _MISSING = "not available: "
 _PRIVACY_NOTE = (
     "It contains names and addresses of sites, models and applications. It has no keys, tokens or passphrases,\n"
-    "no requests and answers, and no paths, columns or cells of data sets."
+    "no requests and responses, and no paths, columns or cells of datasets."
 )
 
 

@@ -21,7 +21,7 @@ def upstream_finding(name: str, part: UpstreamPart) -> Finding:
     if part.key_variable and part.key_variable not in os.environ:
         evidence = (
             f"{part.url} needs ${part.key_variable}, which is set only for the agent: "
-            "atoll status shows whether the server answers"
+            "atoll status shows whether the server responds"
         )
         return not_measured(evidence)
     servers: list[ModelServer] = []

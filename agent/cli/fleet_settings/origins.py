@@ -42,7 +42,7 @@ def _here(args: argparse.Namespace) -> dict[str, Any]:
         if args.socket is not None:
             raise
     layers = read_layers(config_path(args))
-    print("atoll: no agent answers; these are the settings of its next start", file=sys.stderr)
+    print("atoll: no agent responds; these are the settings of its next start", file=sys.stderr)
     return {
         "settings": list(with_origins(layers, is_for_operator=True)),
         "needs_restart": [],

@@ -68,7 +68,7 @@ def _change(args: argparse.Namespace, *, is_paused: bool, is_again: bool) -> int
         raise UsageError(
             f"the rollout of settings.{args.name} has failed",
             why="`atoll settings status` says where and why",
-            mend="apply a corrected document, or try this one again with --again",
+            mend="apply a corrected resource, or try this one again with --again",
         )
     changed = replace(body, rollout=replace(body.rollout, is_paused=is_paused))
     if is_again:

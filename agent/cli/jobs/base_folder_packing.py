@@ -41,15 +41,16 @@ def with_settings(bundle: CodeBundle, folder: Path) -> CodeBundle:
     config = read_json(folder / "config.json")
     if not config:
         raise UsageError(
-            f"{folder} has no config.json", mend="name a folder that save_pretrained has written, or a safetensors file"
+            f"{folder} has no config.json",
+            mend="name a directory that save_pretrained has written, or a safetensors file",
         )
     if config.get("quantization_config"):
         raise UsageError(f"the model in {folder} is quantized", mend="use its original")
     if any(one.path.partition("/")[0] == FOLDER for one in bundle.files):
         raise UsageError(
-            f"the code has a file or folder named {FOLDER}",
+            f"the code has a file or directory named {FOLDER}",
             why="the job's base appears beside the code under this name",
-            mend="rename it, or move it out of the code's folder",
+            mend="rename it, or move it out of the code's directory",
         )
     files = {}
     for path in (path for pattern in SETTINGS for path in folder.glob(pattern)):

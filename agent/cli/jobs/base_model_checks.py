@@ -29,9 +29,9 @@ def prepared_base(
     """
     path, is_download = job_file.parent / spec.base, is_on_hub(Path(spec.base))
     if code and code.is_detector and not (is_download or path.is_dir()):
-        raise UsageError(f"there is no folder {path}", mend="`base` is a detector's folder, or hf:OWNER/NAME")
+        raise UsageError(f"there is no directory {path}", mend="`base` is a detector's directory, or hf:OWNER/NAME")
     if spec.publish_as and not (spec.base and (is_download or path.is_dir())):
-        raise UsageError("publish_as is for jobs whose base is a folder", mend="leave it out")
+        raise UsageError("publish_as is for jobs whose base is a directory", mend="leave it out")
     if not spec.base or code is None:
         yield code, None
         return
@@ -56,15 +56,15 @@ def prepared_base(
                 with packed.open("wb") as out:
                     pack_weights(path, out)
             except OSError as error:
-                raise unwritable(packed, error, "set TMPDIR to a folder with room") from None
+                raise unwritable(packed, error, "set TMPDIR to a directory with room") from None
         yield code, packed
 
 
 def _checked_file(path: Path) -> Path:
     if not path.is_file():
         raise UsageError(
-            f"there is no file or folder {path}",
-            mend="`base` is a path relative to the job file's folder, or hf:OWNER/NAME",
+            f"there is no file or directory {path}",
+            mend="`base` is a path relative to the job file's directory, or hf:OWNER/NAME",
         )
     try:
         size = path.stat().st_size

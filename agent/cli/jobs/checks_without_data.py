@@ -82,7 +82,7 @@ def foreseen_differences(
     except AttemptFailed as error:
         why = str(error).removesuffix(LOGS)
         if error.summary == NO_EXAMPLE_HERE:
-            why = "the export needs an input, and submit reads no data set; define example in the code"
+            why = "the export needs an input, and submit reads no dataset; define example in the code"
         unknown = (
             f"only `atoll job try` can tell whether the model will differ from {replaced.name}; without data, {why}"
         )

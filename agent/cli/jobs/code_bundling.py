@@ -19,8 +19,8 @@ from agent.training import built_in_metrics
 from agent.training.code_report_filter import COMPUTED, OWN_LOOP
 
 ADVICE = Advice(
-    missing="`code` is a path relative to the job file's folder",
-    large="data belongs in the sites' data sets, not in the code",
+    missing="`code` is a path relative to the job file's directory",
+    large="data belongs in the sites' datasets, not in the code",
     unreadable="save text as UTF-8 and tensors with safetensors.torch.save_file; move other files elsewhere",
 )
 OWN_ARGUMENTS = 2

@@ -108,7 +108,7 @@ def _print(found: Json, *, is_detailed: bool) -> None:
     for name, one in columns.items():
         if lines := [*_remarks(one, len(sites)), *_cells(one, is_detailed=is_detailed)]:
             print(f"\n{clean(name)}", *lines, sep="\n  ")
-    print(f"\nWhat would tell of fewer than {CELL_ROWS_MIN} {unit} is hidden (? in a histogram).")
+    print(f"\nValues based on fewer than {CELL_ROWS_MIN} {unit} are hidden (? in a histogram).")
     if epsilon := found.get("epsilon"):
         print(f"All but the {unit} have noise; each site has charged its ledger epsilon {epsilon:g}.")
         if column := found.get("group_column"):
@@ -122,7 +122,7 @@ def _print(found: Json, *, is_detailed: bool) -> None:
     if any(one["kind"] in (TEXT, CLASSES) and not one.get("classes") for one in columns.values()):
         print("Sites tell no texts; --classes COLUMN=A,B counts those that you list.")
     for label in found["labels"]:
-        print(f"Keep these numbers within {clean(label)}: that is the label of a site's data set.")
+        print(f"Keep these numbers within {clean(label)}: that is the label of a site's dataset.")
 
 
 def _row(name: str, column: Json) -> list[str]:

@@ -38,7 +38,7 @@ def unpack_folder(archive: Path, target: Path) -> None:
                     with (made / entry.name).open("wb") as out:
                         shutil.copyfileobj(content, out)
         except tarfile.TarError as error:
-            raise Malformed("the folder of the job's model is damaged", why=str(error)) from None
+            raise Malformed("the directory of the job's model is damaged", why=str(error)) from None
         if target.exists():
             target.rename(Path(scratch, "old"))
         made.rename(target)

@@ -9,12 +9,14 @@ from agent.serving.named.model_names import NOTE, ModelNames, read_names
 from agent.serving.onnx.metadata_props import read_notes
 
 UNNAMED = {
-    OUTPUTS: "RAW OUTPUTS: the answers have no names, because it could not be confirmed what the model's outputs mean",
+    OUTPUTS: (
+        "RAW OUTPUTS: the predictions have no names, because it could not be confirmed what the model's outputs mean"
+    ),
     TENSORS: (
         "RAW INPUTS AND OUTPUTS: applications must prepare the model's inputs as the job's code does, and get no names"
     ),
 }
-REMEDY = "define predict(model, inputs) to say what an answer is (docs/train/predict.md)"
+REMEDY = "define predict(model, inputs) to say what a response is (docs/train/predict.md)"
 
 
 def names_in(model: Path) -> ModelNames | None:
@@ -29,7 +31,7 @@ def model_use(names: ModelNames) -> str:
         return f"applications can send it only tensors: {names.tensors_only}"
     answer = "its outputs as they are"
     if names.template:
-        answer = "answers in the form of the served version"
+        answer = "responses in the form of the served version"
     elif names.entries:
         answer = f"{listed_columns([*dict.fromkeys(one.path[0] for one in names.entries)])} from predict"
     elif (prediction := names.prediction) is not None:
@@ -48,18 +50,18 @@ def about_answers(answers: str | None, rows: str | None, sites: int) -> list[str
     if answers and answers != TENSORS:
         if rows == HELD_OUT:
             lines.append(
-                "requests get the answers that were evaluated, "
+                "requests get the predictions that were evaluated, "
                 f"for all held-out rows of {sites} site{'s' * (sites != 1)}"
             )
         elif rows == SOME_HELD_OUT:
             lines.append(
-                "SOME ROWS ARE REFUSED: as requests, some held-out rows get no answer, usually for an empty cell; "
-                "the others get what was evaluated. To answer them, replace NaN by a constant in the job's code"
+                "SOME ROWS ARE REFUSED: as requests, some held-out rows get no prediction, usually for an empty cell; "
+                "the others get what was evaluated. To serve them, replace NaN by a constant in the job's code"
             )
         elif rows:
             lines.append(
-                "requests get the answers that were evaluated, for generated rows; no held-out row was checked"
+                "requests get the predictions that were evaluated, for generated rows; no held-out row was checked"
             )
         else:
-            lines.append("ANSWERS NOT CHECKED: no site has compared what requests get with what was evaluated")
+            lines.append("PREDICTIONS NOT CHECKED: no site has compared what requests get with what was evaluated")
     return lines

@@ -9,7 +9,7 @@ from agent.wire.catalog_documents import Job
 
 WHOLE_SITES = (
     'unit = "site" costs much accuracy with fewer than 100 sites, '
-    "and more if they do not share the noise in secure sums."
+    "and more if they do not share the noise in secure aggregation."
     ' To protect single rows, use "record" or "shard".'
 )
 
@@ -53,5 +53,5 @@ class NoiseCost:
             yield (
                 f"the noise costs {lost:.1f} points of accuracy here; more rows and more sites lower that"
                 if round(lost, 1) > 0
-                else "the noise costs no accuracy in this trial; the next one draws other noise"
+                else "the noise costs no accuracy in this dry run; the next one draws other noise"
             )

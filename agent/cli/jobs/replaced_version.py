@@ -55,7 +55,7 @@ class ReplacedVersion:
         found = [f"the model cannot inherit the contract of {self.name}: {self.problem}"] if self.problem else []
         differences = [*self._differences(names)] if names is not None and self.contract else []
         if kind and self.signature is not None and not {"task", "tasks"} & dict(self.signature.notes).keys():
-            differences.append("it answers as a model of transformers does; define predict in code of your own")
+            differences.append("it responds as a model of transformers does; define predict in code of your own")
         found += [f"the model will differ from {self.name}, so sites may decline it: {text}" for text in differences]
         return [clean(f"{text} ({MANUAL})") for text in found]
 
@@ -77,7 +77,7 @@ class ReplacedVersion:
         if not self.contract:
             return []
         if names is None:
-            lost = "named rows and answers" if read_contract(self.contract).inputs else ""
+            lost = "named rows and predictions" if read_contract(self.contract).inputs else ""
         else:
             lost = ", ".join(map(repr, displaced_keys(names)))
         if not lost:
@@ -87,7 +87,7 @@ class ReplacedVersion:
 
     def kept(self, names: ModelNames | None) -> str:
         """Say what a model without ``warnings`` inherits."""
-        text = f"the model takes the requests of {self.name}, and answers in the same form"
+        text = f"the model takes the requests of {self.name}, and responds in the same form"
         text += ", over ask" * bool(self.route_warnings(names))
         unread = [name for name in names.unread if name != ANY_COLUMN] if names else []
         return clean(f"{text}; it ignores {listed_columns(unread)}" if unread else text)

@@ -175,7 +175,7 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
         present = {path.name for path in folder.iterdir()}
     except (FileExistsError, NotADirectoryError):
         raise UsageError(
-            f"cannot write to {folder}", why="it or one of its parents is a file", mend="name a folder"
+            f"cannot write to {folder}", why="it or one of its parents is a file", mend="name a directory"
         ) from None
     except OSError as error:
         raise _unwritable(folder, error) from None
@@ -185,7 +185,7 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
         raise UsageError(
             f"{folder} holds {taken[0]} already",
             why="that file does not belong to this job",
-            mend="name another folder",
+            mend="name another directory",
         )
 
 
@@ -368,7 +368,7 @@ def _unwritable(path: Path, error: OSError) -> UsageError:
         with suppress(OSError):
             where = path if path.is_dir() else path.parent
             why += f" ({size(shutil.disk_usage(where).free)} are free)"
-    return _Unwritable(f"cannot write {path}", why=why, mend="name another folder with --out")
+    return _Unwritable(f"cannot write {path}", why=why, mend="name another directory with --out")
 
 
 def _print_written(done: WrittenFiles) -> None:

@@ -66,7 +66,9 @@ def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base
         note(clean(f"atoll: {start.job} had its inputs in another order; each keeps its weights"))
     if reply.is_alike:
         return ""
-    return f"with this code, the parameters of {start.job} may give other answers; compare its inputs and their scales"
+    return (
+        f"with this code, the parameters of {start.job} may give other predictions; compare its inputs and their scales"
+    )
 
 
 def _require_comparable(client: AdminClient, earlier: Job, start: Start, bundle: CodeBundle) -> None:

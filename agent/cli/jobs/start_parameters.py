@@ -48,7 +48,7 @@ SUFFIX = ".safetensors"
 PERSONAL = "has trained tensors that stayed at its sites; this job begins them anew"
 UNKNOWN_ORDER = (
     "the file of start does not tell the order of its classes, so list them as they were in its training;"
-    " to change the order, name its job, or the file in the folder of atoll job result"
+    " to change the order, name its job, or the file in the directory of atoll job result"
 )
 MOVED = (
     "in another order. The first aggregator moves their weights; its `atoll job logs` says if this model has to learn"

@@ -266,7 +266,7 @@ def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
     if answer["state"] != "finished" or answer.get("final", ...) is not None:
         return
     if answer.get("repeat") and (answer.get("privacy") or {}).get("secure_sum"):
-        why = "with secure sums, only the next cycle does that"
+        why = "with secure aggregation, only the next cycle does that"
     elif noise is None:
         why = "no site with data was available, or the code reports no metrics"
     elif noise:

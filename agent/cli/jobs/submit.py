@@ -140,7 +140,7 @@ def _settle_older(caller: Caller, older: list[Job], *, replaces: bool) -> None:
             _warn(f"cancelled {old.id}, which this job replaces; its versions keep serving")
         else:
             _warn(
-                f"standing job {old.id} has the same name, and goes on beside this one;"
+                f"continuous training job {old.id} has the same name, and goes on beside this one;"
                 f" end it with `atoll job cancel {old.id}`, and next time submit with --replace"
             )
 

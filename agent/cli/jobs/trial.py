@@ -62,12 +62,12 @@ ACROSS_ROWS = (
     "and give texts a fixed tokenizer."
 )
 MIXES_ROWS = (
-    "the model's answer for a row depends on the other rows of its batch, so single requests may get worse answers than"
-    " reported. Look for a mean over dimension 0 in forward, BatchNorm with track_running_stats=False, and an RNN or"
-    " transformer layer without batch_first=True."
+    "the model's prediction for a row depends on the other rows of its batch, so single requests may get worse"
+    " predictions than reported. Look for a mean over dimension 0 in forward, BatchNorm with"
+    " track_running_stats=False, and an RNN or transformer layer without batch_first=True."
 )
 REFUTED = (
-    "requests would not get the answers that evaluate has, so the model is published without their names. "
+    "requests would not get the predictions that evaluate has, so the model is published without their names. "
     "Move what load and"
     " evaluate do around the model into predict(model, inputs) (docs/train/predict.md)."
 )
@@ -99,7 +99,7 @@ def try_job(args: argparse.Namespace) -> int:
     if args.rounds and not spec.evaluate_only:
         spec = replace(spec, rounds=args.rounds)
     if not args.data.exists():
-        raise UsageError(f"there is no {args.data}", mend="name a file or folder with sample data")
+        raise UsageError(f"there is no {args.data}", mend="name a file or directory with sample data")
     code = make_bundle(spec, file) if spec.code else None
     require("train", "a job cannot be tried here", ("torch", "safetensors"))
     notation = int(parse_notation(args.decimal or "", args.dates or ""))
@@ -297,13 +297,13 @@ def _copy_results(trial: JobTrial, folder: Path) -> None:
         UsageError: the folder cannot be written, or has the result of a real job.
     """
     if (folder / ABOUT).exists():
-        raise UsageError(f"{folder} holds the result of a job", mend="name another folder")
+        raise UsageError(f"{folder} holds the result of a job", mend="name another directory")
     try:
         folder.mkdir(parents=True, exist_ok=True)
         for name, path in trial.files.items():
             (unpack_folder if name == FINE_TUNED else shutil.copyfile)(path, folder / name)
     except OSError as error:
-        raise UsageError(f"cannot write to {folder}", why=str(error), mend="name another folder") from None
+        raise UsageError(f"cannot write to {folder}", why=str(error), mend="name another directory") from None
 
 
 def _show_printed(trial: JobTrial, site: int) -> None:

@@ -13,7 +13,7 @@ def check_not_withheld(client: AdminClient, status: Json) -> None:
     if client.is_login:
         raise OutsideResidency(
             f"{client.this_site} may not have the metrics of {status['id']}",
-            why="it is outside the job's residency, and no site of this login within it answers",
+            why="it is outside the job's residency, and no site of this login within it responds",
             mend="try again later, or ask for an invitation with such a site: atoll invite --sites NAME",
         )
     note(f"atoll: WARNING: {clean(status['withheld'])}")

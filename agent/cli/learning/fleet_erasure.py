@@ -61,8 +61,8 @@ def list_erasures(args: argparse.Namespace) -> int:
         (row["erasure"], utc(row["ordered_at"]), row["officer"][:8], row["dataset"], row["state"] or "-", row["reason"])
         for row in found["erasures"]
     ]
-    columns = ("erasure", "ordered", "officer", "data set", "at this site", "reason")
-    print_table(columns, rows, nothing="This site knows of no erasure for the fleet.")
+    columns = ("erasure", "ordered", "officer", "dataset", "at this site", "reason")
+    print_table(columns, rows, nothing="This site knows of no erasure for the cluster.")
     return 0
 
 
@@ -91,7 +91,7 @@ def verify(args: argparse.Namespace) -> int:
 
 def _require_new(path: Path | None) -> None:
     if path and (path.exists() or not path.parent.is_dir()):
-        raise UsageError(f"the receipt cannot be written to {path}", mend="name a new file in a folder that exists")
+        raise UsageError(f"the receipt cannot be written to {path}", mend="name a new file in a directory that exists")
 
 
 def _fetch_receipt(args: argparse.Namespace, erasure: str, path: Path | None, *, wants_retry: bool) -> int:

@@ -57,7 +57,7 @@ def export_samples(args: argparse.Namespace) -> int:
                 (args.folder / one["file"]).write_bytes(b"".join(client.download(f"{path}/pictures/{name}")))
                 count += 1
     except OSError as error:
-        raise unwritable(args.folder, error, "name a new folder") from None
+        raise unwritable(args.folder, error, "name a new directory") from None
     if args.json:
         print_json({"samples": count})
     else:
@@ -81,7 +81,7 @@ def _export_labelled(args: argparse.Namespace, client: AdminClient, path: str) -
     try:
         count = write_export(args.folder, dataset, samples, args.format or "", picture_of)
     except OSError as error:
-        raise unwritable(args.folder, error, "name a new folder") from None
+        raise unwritable(args.folder, error, "name a new directory") from None
     by_model = sum(sample["labeller"] == "model" for sample in samples)
     if args.json:
         print_json({"samples": count, "model_labelled": by_model})
@@ -110,7 +110,7 @@ def import_labels(args: argparse.Namespace) -> int:
         return int(not count)
     print(f"Labelled {count} samples of {args.dataset}.")
     if found.unlabelled:
-        hint = "; with --empty, pictures without a box count as empty scenes" * (task == "boxes")
+        hint = "; with --empty, images without a box count as empty scenes" * (task == "boxes")
         print(f"Left out {found.unlabelled} that have no {task} in the file{hint}.")
     if unknown:
         print(
@@ -155,7 +155,7 @@ def import_log(args: argparse.Namespace) -> int:
         raise UsageError("the agent is older than this command, and knows no --source", mend="restart or upgrade it")
     if args.complete_until and not page["silence"]:
         mend = "set its `silence` to that label, and run atoll reload"
-        raise UsageError(f"data set {args.dataset} has no label for readings that nobody reports", mend=mend)
+        raise UsageError(f"dataset {args.dataset} has no label for readings that nobody reports", mend=mend)
     form = LogFormat(**{option: value for option, value in vars(args).items() if option in LogFormat._fields})
     log = DeviceLog(
         read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, wall_s(), dataset["label_column"]
@@ -192,7 +192,7 @@ def import_log(args: argparse.Namespace) -> int:
     if args.complete_until:
         print(f"{settled} readings have become samples; those without a report are {page['silence']!r}.")
     elif page["silence"]:
-        print("Jobs get new readings after feedback_days, or at once with --complete-until.")
+        print("Jobs get new readings after feedback_days, or immediately with --complete-until.")
     return int(not (count or settled))
 
 

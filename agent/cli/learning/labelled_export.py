@@ -74,14 +74,14 @@ def _require_listed(listed: Sequence[str], samples: Sequence[Json]) -> None:
     if unlisted:
         raise UsageError(
             f"these classes have no number: {', '.join(unlisted):.400}",
-            why="they are not in the list of classes" if listed else "neither the model nor the data set lists classes",
+            why="they are not in the list of classes" if listed else "neither the model nor the dataset lists classes",
             mend="list all classes with --classes A,B, in the same order at every site",
         )
 
 
 def _write(folder: Path, name: str, content: bytes) -> None:
     if not (path := folder / name).resolve().is_relative_to(folder.resolve()):
-        raise UsageError(f"the class of {name!r:.120} cannot be the name of a folder", mend="label it again")
+        raise UsageError(f"the class of {name!r:.120} cannot be the name of a directory", mend="label it again")
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(content)
 

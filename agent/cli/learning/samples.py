@@ -29,7 +29,7 @@ CONDITIONS = (
 )
 NOT_FOUND = (
     "NOT FOUND: nothing that was searched has this key, so this is no proof of an erasure. Check the key.\n"
-    "  If it is right, the person was never in this data set, or was deleted earlier."
+    "  If it is right, the person was never in this dataset, or was deleted earlier."
 )
 
 
@@ -131,7 +131,7 @@ def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_m
     if waiting:
         print(f"{verb} {waiting} rows that wait for feedback.")
     for name, copies in done.get("forgotten_elsewhere", {}).items():
-        print(f"{verb} {copies} rows in data set {name} too.")
+        print(f"{verb} {copies} rows in dataset {name} too.")
     events = done.get("events")
     if events:
         print(f"{verb} {events} events of streams, of which {done['undelivered_events']} had not reached their sink.")
@@ -145,7 +145,7 @@ def _print_other_sites(dataset: str, found: Json) -> None:
         names = abridged(sites, ROWS_MAX)
         print(f"ONLY THIS SITE: {dataset} is also at {names}. Run the command there too, or add --fleet.")
     if sites := found.get("with_other_datasets"):
-        print(f"ONLY THIS SITE: other data sets may have the person at {abridged(sites, ROWS_MAX)}. Add --fleet.")
+        print(f"ONLY THIS SITE: other datasets may have the person at {abridged(sites, ROWS_MAX)}. Add --fleet.")
     print_unanswered(found, f"UNKNOWN whether {dataset} is also at")
 
 
@@ -195,6 +195,6 @@ def _print_left(args: argparse.Namespace, done: Mapping[str, Any]) -> None:
 
     print("This does not reach:")
     for dataset, count in done.get("left_elsewhere", {}).items():
-        print(f"  - {count} such rows in data set {dataset}")
+        print(f"  - {count} such rows in dataset {dataset}")
     for place in done.get("not_reached", ["trained models"]):
         print(f"  - {place}")

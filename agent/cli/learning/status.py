@@ -35,12 +35,12 @@ def status(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"datasets": rows, "silent": silent, "unanswered": found.list_unanswered() + incomplete})
         return 0
-    nothing = f"No data set collects{f' for {clean(args.model)}' if args.model else ''}. See docs/train/learning.md."
+    nothing = f"No dataset collects{f' for {clean(args.model)}' if args.model else ''}. See docs/train/learning.md."
     unreported = sorted({str(name) for site in sites for name in site.get("unreported", ())})
     if unreported:
-        nothing = f"No figures of {clean(', '.join(unreported))} yet. If that lasts, atoll status says why."
+        nothing = f"No metrics of {clean(', '.join(unreported))} yet. If that lasts, atoll status says why."
     print_table(
-        ("site", "data set", "serves", "samples", "labels", "model-labelled", "drift"),
+        ("site", "dataset", "serves", "samples", "labels", "model-labelled", "drift"),
         [_cells(row) for row in rows],
         nothing=nothing,
     )
@@ -93,7 +93,7 @@ def _print_quality(rows: list[Json], key: str, shown: slice) -> None:
     if lines:
         print()
         heading = "version" if is_by_version else "requests from"
-        print_table(("site", "data set", heading, "labels", "metric", "recall"), lines, nothing="")
+        print_table(("site", "dataset", heading, "labels", "metric", "recall"), lines, nothing="")
 
 
 def _comparison_cells(comparison: Json) -> tuple[object, ...]:
@@ -112,9 +112,9 @@ def _comparison_cells(comparison: Json) -> tuple[object, ...]:
 
 def _notes(row: Json) -> Iterator[str]:
     if row["samples"] is None:
-        yield f"its figures are {WITHHELD}; run atoll learning status at that site"
+        yield f"its metrics are {WITHHELD}; run atoll learning status at that site"
     elif row["labelled"] and not row.get("quality"):
-        yield "it has labels, but reports no quality; sites before 0.4 and those with a privacy floor send none"
+        yield "it has labels, but reports no quality; sites before 0.4 and those with a minimum privacy level send none"
     yield from row.get("problems") or ()
     if row.get("bias"):
         yield row["bias"]
@@ -133,7 +133,7 @@ def _describe_account(account: Json) -> Iterator[str]:
     side = "behind" if account["gain"] < 0 else "ahead of"
     if account["labels"]:
         yield (
-            f"since {utc(account['opened_s'])}, the answers to {account['labels']} labelled requests are"
+            f"since {utc(account['opened_s'])}, the predictions for {account['labels']} labelled requests are"
             f" {abs(account['gain']):.1f} points {side} the first model, version {account['first']}"
         )
     decimals = max(2, 1 - math.floor(math.log10(account["budget"] or 1)))  # enough for two digits of a small budget

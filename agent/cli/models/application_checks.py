@@ -51,7 +51,7 @@ def _check_older_sites(client: AdminClient, entries: list[ApplicationEntry], sco
     sites = abridged(older, NAMES_SHOWN_MAX)
     if names := list_unenforced(entries, scopes, wall_s()):
         raise UsageError(
-            f"the terms of {abridged(names, NAMES_SHOWN_MAX)} would not hold at {sites}",
+            f"the restrictions of {abridged(names, NAMES_SHOWN_MAX)} would not hold at {sites}",
             why="a release before 0.5 knows no entries, and accepts the token that was made without one",
             mend="upgrade these sites; or apply the entry without models, residency and limits, replace the token,"
             " and then add them; atoll app remove ends an application at older sites too",

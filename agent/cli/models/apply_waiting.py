@@ -132,7 +132,8 @@ def _wait_for_sites(caller: Caller, deployment: Deployment, sites: list[str], pa
         raise AtollError(f"{named} is not in the catalog", mend="`atoll model list` shows what there is")
     if len(sites) < deployment.replicas:
         note(
-            f"atoll: WARNING: {named} should have {deployment.replicas} copies, but only {len(sites)} living sites fit"
+            f"atoll: WARNING: {named} should have {deployment.replicas} replicas, but only {len(sites)}"
+            " living sites fit"
         )
         deployment = replace(deployment, replicas=len(sites))
     site_ids = read_site_ids(client)

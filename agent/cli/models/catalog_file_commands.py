@@ -225,7 +225,7 @@ def rollback(args: argparse.Namespace) -> int:
     key = Key(args.kind, args.name)
     # It is signed below as it is, and could be anything, such as a version of the agent.
     if key_of(found) != key:
-        raise Refused(f"the site returned a document other than {key.kind} {key.name}")
+        raise Refused(f"the site returned a resource other than {key.kind} {key.name}")
     if found == present:
         if args.json:
             _print_changed_as_json([])
@@ -371,7 +371,7 @@ def _check_accuracy_terms(model: str, terms: Rollout) -> None:
     if bool(terms.accuracy_min) != bool(terms.holdout):
         raise UsageError(
             f"the rollout of {model} has only one of accuracy_min and holdout",
-            why="accuracy is measured on the data set that holdout names, at the sites that have it",
+            why="accuracy is measured on the dataset that holdout names, at the sites that have it",
             mend="give both, or neither",
         )
     if terms.target and not terms.holdout:
@@ -381,12 +381,12 @@ def _check_accuracy_terms(model: str, terms: Rollout) -> None:
     if (terms.inputs or terms.classes) and not terms.target:
         raise UsageError(
             f"the rollout of {model} has inputs or classes, and no target",
-            mend='name the column with the expected answers, such as target = "label"',
+            mend='name the column with the labels, such as target = "label"',
         )
     if terms.answer_field and not terms.target:
         raise UsageError(
             f"the rollout of {model} has an answer_field, and no target to compare it with",
-            mend="add target; for better_on, set answer_field in the data set instead",
+            mend="add target; for better_on, set answer_field in the dataset instead",
         )
     if terms.target.casefold() in map(str.casefold, terms.inputs):
         raise UsageError(
@@ -408,7 +408,7 @@ def _check_comparison(model: str, terms: Rollout) -> None:
     if len(terms.better_on) > (chars_max := NAME_CHARS_MAX - len(BY_METRIC + terms.metric)):
         raise UsageError(
             f"the rollout of {model} has too long a name in better_on",
-            mend=f"with this metric, give the data set a name of at most {chars_max} characters",
+            mend=f"with this metric, give the dataset a name of at most {chars_max} characters",
         )
 
 

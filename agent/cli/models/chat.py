@@ -46,7 +46,7 @@ def chat(args: argparse.Namespace) -> int:
 def _converse(conversation: "_Conversation", model: str) -> None:
     with contextlib.suppress(ImportError):
         import readline  # noqa: F401, PLC0415 - lets the line be edited
-    print(f"Chat with {model}. Ctrl-C stops an answer, {NEW} starts over, {EXIT} quits.")
+    print(f"Chat with {model}. Ctrl-C stops a response, {NEW} starts over, {EXIT} quits.")
     while True:
         try:
             question = input("> ").strip()
@@ -70,7 +70,7 @@ def _print_answer(conversation: "_Conversation", question: str) -> None:
         with contextlib.closing(conversation.answer(question, _print_thought)) as pieces:
             for text in pieces:
                 print(text, end="", flush=True)
-        print(f"\n[answered by {conversation.served_by}]")
+        print(f"\n[served by {conversation.served_by}]")
     except KeyboardInterrupt:
         print(" [stopped]")
     except AtollError as error:
@@ -150,9 +150,9 @@ def _pieces(response: HTTPResponse) -> Iterator[tuple[str, str]]:
             return
         event = json.loads(data)
         if why := error_text(event):
-            raise AtollError("the answer was cut off", why=why)
+            raise AtollError("the response was cut off", why=why)
         for choice in event["choices"]:
             delta = choice["delta"]
             thought = delta.get("reasoning_content") or delta.get("reasoning")  # servers differ
             yield thought or "", delta.get("content") or ""
-    raise AtollError("the answer was cut off", why="the site has closed the connection")
+    raise AtollError("the response was cut off", why="the site has closed the connection")

@@ -30,9 +30,9 @@ from agent.serving.python_function_signature import FUNCTION
 MAIN_FILES = ("serve.py", "main.py")
 _APART = "a network is not part of the code: push it by itself, and call it in the code as models.NAME(...)"
 ADVICE = Advice(
-    missing="name a Python file, or a folder with one",
+    missing="name a Python file, or a directory with one",
     large=f"move data that the code does not need elsewhere; {_APART}",
-    unreadable=f"save text as UTF-8, tensors as safetensors, and a model of tables with skops or save_model; {_APART}",
+    unreadable=f"save text as UTF-8, tensors as safetensors, and a tabular model with skops or save_model; {_APART}",
 )
 
 

@@ -134,7 +134,7 @@ def converted_encoder(
         if report is not None and has_weights:
             report(compare(path, graph, notes, mend=mend, transformer=str(root.relative_to(path))))
         elif report is not None:
-            report(not_compared("the folder has only the ONNX file, and no model.safetensors"))
+            report(not_compared("the directory has only the ONNX file, and no model.safetensors"))
         if precision == "int8":
             graph = _rounded(root, graph, Path(made, "int8"), notes, report)
         with opened(graph) as (first, *others):

@@ -77,7 +77,7 @@ def read_modules(path: Path) -> list[Module]:
             raise _refusal(path, "an entry of its modules.json has no type or no path")
         kind, folder = str(one["type"]), Path(str(one["path"]))
         if folder.is_absolute() or ".." in folder.parts:
-            raise _refusal(path, f"its module {kind} is outside the folder")
+            raise _refusal(path, f"its module {kind} is outside the directory")
         if not kind.startswith("sentence_transformers."):
             raise _refusal(path, f"its module {kind} is code that sentence-transformers does not have")
         found.append(Module(kind.rpartition(".")[2], path / folder))
@@ -150,7 +150,7 @@ def _check_plain(path: Path, given: Mapping[str, Any]) -> None:
     is_mean = all(_pooling(path, [one])[0] == ["mean"] for one in poolings)
     has_more = any(path.glob("*_Dense")) or given.get("default_prompt_name") or given.get("truncate_dim")
     if has_more or not is_mean:
-        raise _missing(path / "modules.json", "the folder is one of sentence-transformers")
+        raise _missing(path / "modules.json", "the directory is one of sentence-transformers")
     if given or poolings:
         note(
             f"atoll: {path} has no modules.json, so a text gets the mean of its tokens' vectors, not normalized;"
@@ -263,8 +263,8 @@ def _refusal(path: Path, why: str) -> UsageError:
 def _missing(file: Path, why: str) -> UsageError:
     return UsageError(
         f"{file} is missing",
-        why=f"{why}, and the answers would be wrong without it",
+        why=f"{why}, and the predictions would be wrong without it",
         mend=(
-            "download the whole folder; weights must be safetensors, which SentenceTransformer(FOLDER).save(NEW) writes"
+            "download the whole directory; weights must be safetensors, which SentenceTransformer(DIR).save(NEW) writes"
         ),
     )

@@ -60,7 +60,7 @@ def _check_fit(client: AdminClient, fallback: Fallback, catalog: Mapping[Key, Bo
         _warn(f"fallback.{fallback.requested}: the models were not compared, because no site serves {unserved} now")
     if misfit:
         raise UsageError(
-            f"{fallback.model} cannot answer for {fallback.requested}", why=misfit, mend="name another model"
+            f"{fallback.model} cannot stand in for {fallback.requested}", why=misfit, mend="name another model"
         )
     if first and second and first.kind.needs_upstream and second.kind.needs_upstream and not has_same_weights:
         note(f"atoll: fallback.{fallback.requested} does not apply to /v1/embeddings: {OTHER_SPACE}")

@@ -82,7 +82,7 @@ def gateway_response(
         if is_answered and isinstance(error, BrokenPipeError):
             raise  # the reader of standard output has closed it
         raise Unreachable(
-            f"no answer from {'http' if context is None else 'https'}://{address}",
+            f"no response from {'http' if context is None else 'https'}://{address}",
             why=str(error) or type(error).__name__,
             mend="`atoll status` shows whether the gateway runs, and where",
         ) from error
@@ -117,10 +117,10 @@ def error_of(response: http.client.HTTPResponse, body: bytes) -> AtollError:  # 
         answer = None
     why = error_text(answer)
     status = response.status
-    what = f"the request was not answered ({status} {response.reason})"
+    what = f"the request was not served ({status} {response.reason})"
     match status:
         case 401 | 403:
-            explained = "`atoll route explain` says why each site cannot answer"
+            explained = "`atoll route explain` says why each site cannot serve it"
             mend = "give --token-file FILE, or token= in Python" if status == 401 else explained  # noqa: PLR2004
             return Refused(what, why=why, mend="" if "lacks the scope" in why else mend)
         case 404:

@@ -121,7 +121,7 @@ def _parts(path: Path, stack: ExitStack) -> list[ModelFile]:
         raise UsageError(
             f"the model has {count} parts, and not all are there",
             why=f"{path.parent} lacks {_names(missing)}",
-            mend="download all parts into one folder",
+            mend="download all parts into one directory",
         )
     opened = [_open(one, stack) for one in paths]
     total = sum(len(one.tensors) for _, one in opened)

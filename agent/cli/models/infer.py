@@ -106,7 +106,7 @@ def _send_form(args: argparse.Namespace) -> int:
     if kind in ("application/json", "text/plain"):
         print(clean_lines(data.decode("utf-8", "replace")))
     elif sys.stdout.isatty():
-        raise UsageError(f"the answer is a file ({kind})", mend="redirect the output: > FILE")
+        raise UsageError(f"the response is a file ({kind})", mend="redirect the output: > FILE")
     else:
         sys.stdout.buffer.write(data)
     return 0

@@ -112,11 +112,11 @@ def converted(
             raise UsageError(
                 f"--precision does nothing for {path}",
                 why="the model builder has converted it already",
-                mend="leave it out, or push the original model's folder",
+                mend="leave it out, or push the original model's directory",
             )
         with _opened(path, path, _notes(path, path)) as files:
             if report is not None:
-                report(not_compared("the folder has only what the model builder has made of it"))
+                report(not_compared("the directory has only what the model builder has made of it"))
             yield files
         return
     # The model builder takes over the 4 bits of GPTQ and AWQ.
@@ -164,7 +164,7 @@ def _convert(path: Path, folder: Path, precision: str) -> bool:
         return True
     if path.is_file() or done.status != OTHER_ARCHITECTURE:
         first = (
-            "push the original model's Hugging Face folder"
+            "push the original model's Hugging Face directory"
             if path.is_file()
             else "check that its files belong together"
         )

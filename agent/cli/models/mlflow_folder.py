@@ -103,7 +103,7 @@ def _unwrap(options: PushOptions, description: Mapping[str, Any], scratch: Path)
             mend="save it with mlflow.onnx or with skops, or serve it as Python code (docs/publish/python-models.md)",
         )
     if flavors.get("python_function", {}).get("config") or any(folder.glob("inference_config*")):
-        note("atoll: the folder's default options are not applied; send them in each request")
+        note("atoll: the directory's default options are not applied; send them in each request")
     return replace(options, file=file)
 
 
@@ -111,9 +111,9 @@ def _find_part(folder: Path, name: str) -> Path:
     """Return a part of the folder. One from elsewhere would publish a file that the user has not meant to."""
     path = folder / name
     if not path.resolve().is_relative_to(folder.resolve()):
-        raise UsageError(f"{name!r:.80} is outside of {folder}", mend="copy it into the folder")
+        raise UsageError(f"{name!r:.80} is outside of {folder}", mend="copy it into the directory")
     if not path.exists():
-        raise UsageError(f"{folder} lacks {name!r:.80}", mend="copy the whole folder")
+        raise UsageError(f"{folder} lacks {name!r:.80}", mend="copy the whole directory")
     return path
 
 
@@ -129,8 +129,8 @@ def _find_table_file(folder: Path, name: str, flavors: Mapping[str, Any]) -> Pat
     method = flavors.get("python_function", {}).get("predict_fn", "predict")
     if method not in ("predict", "predict_proba"):
         raise UsageError(
-            f"MLflow answers with {method!r:.80} of this model",
-            why="Atoll answers with predict and predict_proba",
+            f"MLflow responds with {method!r:.80} of this model",
+            why="Atoll responds with predict and predict_proba",
             mend=f"push {path} for these, or serve it as Python code (docs/publish/python-models.md)",
         )
     return path
@@ -161,7 +161,7 @@ def _add_inputs(options: PushOptions, folder: Path, description: Mapping[str, An
             rows = scratch / "input_example.json"
             rows.write_bytes(sample.encode())
             if not specs and not options.types:
-                note("atoll: the folder has no signature; if your rows are float32, give --types")
+                note("atoll: the directory has no signature; if your rows are float32, give --types")
             return replace(options, rows=rows)
     names = tuple(spec.get("name") for spec in specs if spec["type"] != "tensor")
     if names and all(isinstance(name, str) for name in names):

@@ -35,7 +35,7 @@ _HASH = re.compile("[0-9a-f]{40}|[0-9a-f]{64}")
 _HUB_NAME = re.compile(r"\w[\w.-]*/\w[\w.-]*(?<!\.onnx)(?<!\.gguf)(?<!\.zip)")
 """Name of a model at Hugging Face, which other servers download by themselves."""
 _KINDS = (
-    (stat.S_ISDIR, "a folder"),
+    (stat.S_ISDIR, "a directory"),
     (stat.S_ISFIFO, "a FIFO"),
     (stat.S_ISSOCK, "a socket"),
     (stat.S_ISCHR, "a device"),
@@ -73,7 +73,7 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
         path = found[0]
     if _HUB_NAME.fullmatch(path.as_posix()) and not path.parent.exists():
         raise UsageError(
-            f"there is no folder {path}", mend=f"to download it from Hugging Face, push hf:{path.as_posix()}"
+            f"there is no directory {path}", mend=f"to download it from Hugging Face, push hf:{path.as_posix()}"
         )
     with ExitStack() as stack:
         given = _opened(_in_cache(path), stack)
@@ -92,7 +92,7 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
             raise UsageError(
                 f"{beside}, which holds the weights of {path}, is a symbolic link",
                 why="no link is followed, so that a model cannot make this command upload another file",
-                mend=f"cp -rL {path.parent} COPY copies the folder without links; push COPY",
+                mend=f"cp -rL {path.parent} COPY copies the directory without links; push COPY",
             )
         if not beside.exists():
             raise _missing(given, needed)
@@ -161,7 +161,7 @@ def _member(archive: zipfile.ZipFile, name: str, path: Path, bytes_max: int, sta
             pass
     except ZIP_ERRORS as error:
         raise UsageError(
-            f"{shown} cannot be read", why=str(error), mend="unpack the archive, and push the folder"
+            f"{shown} cannot be read", why=str(error), mend="unpack the archive, and push the directory"
         ) from None
     return ModelFile(shown, cast("BinaryIO", file), length)
 
@@ -217,7 +217,7 @@ def _opened(path: Path, stack: ExitStack) -> ModelFile:
                 why, mend = f"it is {folder.kind}", folder.mend
                 raise UsageError(f"{path} is not an ONNX model", why=why, mend=mend)
             mend = (
-                "a folder needs an .onnx file, a serve.py with a function answer, or a Hugging Face model"
+                "a directory needs an .onnx file, a serve.py with a function answer, or a Hugging Face model"
                 if path.is_dir()
                 else ""
             )

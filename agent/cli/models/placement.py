@@ -64,13 +64,13 @@ def _print_overview(models: list[Json], *, is_complete: bool) -> None:
         )
         for model in models[:ROWS_MAX]
     ]
-    print_table(("follows demand", "requests/s", "copies", "at", "lacks capacity"), rows, nothing="")
+    print_table(("autoscaled", "requests/s", "replicas", "at", "lacks capacity"), rows, nothing="")
     if why_kept := next((model["why_kept"] for model in models if model["why_kept"]), ""):
         names = abridged([model["model"] for model in models if model["why_kept"] == why_kept], NAMES_SHOWN_MAX)
-        print(f"a copy of {names} is kept, because {clean(why_kept)}")
+        print(f"a replica of {names} is kept, because {clean(why_kept)}")
     if len(models) > ROWS_MAX:
         print(f"--json lists all {len(models)} models")
-    print("atoll model status NAME shows a model's regions, and the reason for each copy")
+    print("atoll model status NAME shows a model's regions, and the reason for each replica")
 
 
 def _name_shortages(model: Json) -> str:
@@ -80,15 +80,15 @@ def _name_shortages(model: Json) -> str:
 
 
 def _print_model(model: Json) -> None:
-    bounds = f"{model['replicas_min']} to {model['replicas_max']} copies"
-    print(f"{model['model']} follows demand with {bounds}, and has {len(model['holders'])}")
+    bounds = f"{model['replicas_min']} to {model['replicas_max']} replicas"
+    print(f"{model['model']} autoscales with {bounds}, and has {len(model['holders'])}")
     if model["why_kept"]:
-        print(f"a copy is kept, because {clean(model['why_kept'])}")
+        print(f"a replica is kept, because {clean(model['why_kept'])}")
     if model["unplaced"]:
-        print(f"no site takes a copy that is needed: {clean(model['unplaced'])}")
+        print(f"no site takes a replica that is needed: {clean(model['unplaced'])}")
     regions = sorted(model["regions"], key=lambda region: not region["shortage"])
     print_table(
-        ("region", "requests/s", "copies", "lacks capacity"),
+        ("region", "requests/s", "replicas", "lacks capacity"),
         [
             (
                 region["region"],
@@ -104,7 +104,7 @@ def _print_model(model: Json) -> None:
         return
     print()
     print_table(
-        ("site", "region", "requests/s", "from others", "copy", "why"),
+        ("site", "region", "requests/s", "from others", "replica", "why"),
         [
             (
                 site["site"],

@@ -31,7 +31,7 @@ def test(args: argparse.Namespace) -> int:
         print_json({"cases": [asdict(one) for one in outcomes], "wrong": len(wrong)})
         return 1 if wrong else 0
     print_table(
-        ("case", "expected", "answer", "rule"),
+        ("case", "expected", "result", "rule"),
         [(one.name, one.expected, one.answer, one.rule) for one in wrong],
         nothing=f"All {len(outcomes)} cases are as expected.",
     )

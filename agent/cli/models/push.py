@@ -296,7 +296,7 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
         }
         found = client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
         if reason := found.get("not_tried"):
-            note(f"atoll: the model is published without a trial: {clean(reason)}")
+            note(f"atoll: the model is published without a test load: {clean(reason)}")
         if metadata := found.get("metadata"):
             plan.metadata = metadata
             warn_of_unfit_streams(client, version.name, metadata)
@@ -313,8 +313,8 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             raise
         checked = check(plan.default_golden)
         note(
-            f"atoll: {version.name}:{version.version} gives a different answer to the golden"
-            " question of the previous version, so it is published without it; add its own"
+            f"atoll: {version.name}:{version.version} fails the smoke test"
+            " of the previous version, so it is published without it; add its own"
             " with --golden FILE"
         )
         return checked
@@ -324,7 +324,7 @@ def _describe_sites(deployment: Deployment) -> str:
     where = abridged(deployment.sites, ROWS_MAX) or "every allowed site"
     if deployment.replicas_max:
         among = abridged(deployment.sites, ROWS_MAX) or "the allowed sites"
-        where = f"{deployment.replicas_min} to {deployment.replicas_max} copies by demand, among {among}"
+        where = f"{deployment.replicas_min} to {deployment.replicas_max} replicas by autoscaling, among {among}"
     elif deployment.replicas:
         where = f"{deployment.replicas} of the allowed sites"
     for places in filter(None, (deployment.tiers, deployment.regions, deployment.jurisdictions)):
@@ -354,7 +354,7 @@ def _report_published(reporter: Reporter, plan: PushPlan, deployment: Deployment
         return
     reporter.step(f"published {named} ({size(length)}) for {where}")
     if version.may_fuse:
-        reporter.step("on CPUs its operators are fused, which changes its answers only by rounding")
+        reporter.step("on CPUs its operators are fused, which changes its predictions only by rounding")
     if plan.is_known:
         reporter.step("the file is the one that was published before")
     if plan.former_version not in ("", version.version) and not is_rollout(deployment):

@@ -144,7 +144,7 @@ class PushPlan:
             former = replace(former, residency=options.residency)
         if self._golden is not None:
             if not former.kind.takes_golden:
-                raise UsageError("a model of another server takes no golden question")
+                raise UsageError("a model of another server takes no smoke test")
             former = replace(former, golden=self._golden)
         if options.no_deploy and self._old_version is not None:
             return former
@@ -220,16 +220,14 @@ def _with_demand(options: PushOptions, wanted: Deployment, former: Deployment | 
     replicas_max = options.replicas_max or inherited.replicas_max
     if not replicas_max:
         if options.replicas_min is not None or options.idle is not None:
-            raise UsageError(
-                "--replicas-min and --idle are for a model that follows demand", mend="add --replicas-max N"
-            )
+            raise UsageError("--replicas-min and --idle are for an autoscaled model", mend="add --replicas-max N")
         return wanted
 
     replicas_min = inherited.replicas_min if options.replicas_min is None else options.replicas_min
     idle_s = inherited.idle_s if options.idle is None else options.idle
     if replicas_min > replicas_max:
         raise UsageError(
-            f"a model cannot have at least {replicas_min} copies and at most {replicas_max}",
+            f"a model cannot have at least {replicas_min} replicas and at most {replicas_max}",
             mend="lower --replicas-min, or raise --replicas-max",
         )
     if not IDLE_S_MIN <= idle_s <= WAIT_S_MAX:
@@ -285,5 +283,5 @@ def read_golden(path: Path) -> str:
     """Return the golden question in a file; raises ``UsageError`` if it has none."""
     text = read_text(path, GOLDEN_CHARS_MAX).strip()
     if why := golden_question(text):
-        raise UsageError(f"{path} is not a golden question", why=f"it {why}")
+        raise UsageError(f"{path} is not a smoke test", why=f"it {why}")
     return text

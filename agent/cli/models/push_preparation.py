@@ -153,7 +153,7 @@ def _prepare_for_transformers(options: PushOptions, stack: ExitStack) -> Prepare
     further = further_packages(task, config_if_any(options.file))
     files = stack.enter_context(torch_files(options.file, task, read_defaults(options.defaults)))
     current_reporter().finding(
-        f"transformers' pipeline {task} answers at /v2/models/{options.name}/ask;"
+        f"transformers' pipeline {task} responds at /v2/models/{options.name}/ask;"
         f" it needs PyTorch, and runs only at sites with {', '.join(('torch', 'transformers', *further))}"
     )
     return PreparedModel(TRANSFORMERS, files, upstream=f"{TRANSFORMERS.mark}/{','.join(further)}")
@@ -210,8 +210,7 @@ def _prepare_as_it_is(
         return PreparedModel(ONNX, stack.enter_context(opened(options.file)))
     if not may_run_code:
         raise UsageError(
-            "the web UI does not deploy Python code",
-            mend="push it with the command: atoll model push FOLDER --name NAME",
+            "the web UI does not deploy Python code", mend="push it with the command: atoll model push DIR --name NAME"
         )
     fitted = read_fitted(options.file)
     bundle = bundled(options.file, fitted)
@@ -272,6 +271,6 @@ def _check_no_wheels(options: PushOptions) -> None:
     if options.wheels is not None:
         raise UsageError(
             f"--wheels does nothing for {options.file}",
-            why="only models of Python code or of tables have packages",
+            why="only Python models and tabular models have packages",
             mend="leave it out",
         )

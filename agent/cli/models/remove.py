@@ -51,7 +51,7 @@ def remove(args: argparse.Namespace) -> int:
     is_served = bool(successor) and _is_served(client, name, successor)
     print(f"{args.model} is removed: no site serves it any more, and sites may delete it")
     if is_served:
-        print(f"version {successor} now answers for {name}")
+        print(f"version {successor} now serves requests for {name}")
     elif successor:
         print(f"version {successor} takes its place once a site has it ready: atoll model list")
     elif deployment is not None and deployment.is_active:  # else a job's version may be served

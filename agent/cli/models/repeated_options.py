@@ -58,7 +58,7 @@ def check_options_repeated(client: AdminClient, options: PushOptions) -> None:
         flags = clean(" and ".join(missing))
         raise UsageError(
             f"{options.name}:{former.version} was pushed with {flags}, which this push lacks",
-            why="applications would get other answers to the same requests",
+            why="applications would get other responses to the same requests",
             mend=f"give {flags} to `atoll model push` again, or --reset-options if you want that change",
         )
 

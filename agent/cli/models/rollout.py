@@ -121,7 +121,7 @@ def _established(client: AdminClient, present: Deployment | None) -> str:
 def _no_rollout(client: AdminClient, model: str) -> NotFound:
     deployment = find_body(client, Deployment, "deployment", model)
     if deployment and deployment.is_active and deployment.rollout:
-        why = "its terms are applied, and a rollout begins with the next version"
+        why = "its rollout settings are applied, and a rollout begins with the next version"
         for row in list_first_versions(client, model):
             why += f"; version {row['version']}, {describe_check(row['checks'][0])}"
         return NotFound(f"{model!r} has no rollout yet", why=why, mend="push that version, or let a job publish it")
@@ -182,7 +182,7 @@ def _print_rollout(row: Mapping[str, Any]) -> None:
     for reason, names in [*names_by_reason.items()][:ROWS_MAX]:
         print(f"  {abridged(names, LATE_SHOWN_MAX)}: {clean(reason)}")
     if any(site["stage"] == "withheld" for wave in row["waves"] for site in wave):
-        print("  withheld: that site does not answer, or this one is outside the residency of its samples")
+        print("  withheld: that site does not respond, or this one is outside the residency of its samples")
     print_hold_hint(row, f"atoll rollout resume {clean(row['model'])}")
 
 
@@ -198,9 +198,9 @@ def _format_counts(site: Mapping[str, Any]) -> tuple[str, str, str]:
 
 def _conditions(row: Mapping[str, Any]) -> str:
     terms = row["terms"]
-    loads = "it loads and answers its golden question"
+    loads = "it loads and passes its smoke test"
     if "checks" in row and not any(check["condition"] == "golden" for check in row["checks"]):
-        loads = "it loads (it has no golden question)"
+        loads = "it loads (it has no smoke test)"
     conditions = [loads, f"errors <= {terms['error_rate_max']:.2%}"]
     if terms["p99_ms_max"]:
         conditions.append(f"p99 <= {terms['p99_ms_max']:g} ms")

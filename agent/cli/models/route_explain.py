@@ -21,7 +21,7 @@ def explain(args: argparse.Namespace) -> int:
         clean(answer[key]) if answer[key] else "anywhere" for key in ("request_residency", "model_residency")
     )
     print(f"{clean(answer['model'])}:{clean(answer['version'])}")
-    print(f"the request may be answered: {request}; the model may run: {held}")
+    print(f"the request may be served: {request}; the model may run: {held}")
     if answer["policies"]:
         print(f"limited by policies: {clean(answer['policies'])}")
     print(f"goes to: {_destination(answer)}")
@@ -32,7 +32,7 @@ def explain(args: argparse.Namespace) -> int:
             if one["known_tokens"]
         ]
         print(
-            f"for an answer of {answer['answer_tokens']} tokens to a prompt of"
+            f"for a response of {answer['answer_tokens']} tokens to a prompt of"
             f" {answer['prompt_tokens']}{''.join(known)}"
         )
     print_table(
@@ -68,7 +68,7 @@ def _destination(answer: dict[str, Any]) -> str:
     where = f" in {clean(places)}" if all(places) else ""  # a site need not have a jurisdiction
     return (
         f"a site{where} that loads the model while the request waits\n"
-        f"no copy may answer it yet; if no site can take one, `atoll model status {clean(answer['model'])}` says why"
+        f"no replica may serve it yet; if no site can take one, `atoll model status {clean(answer['model'])}` says why"
     )
 
 

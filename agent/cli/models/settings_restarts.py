@@ -33,7 +33,7 @@ def list_restart_warnings(client: AdminClient, changed: Iterable[Body], present:
             warnings.append(
                 f"settings.{body.name} tightens {keys}, which waits for no wave and no maintenance window. Sites of 0.4"
                 f" or earlier ({older}) restart at the same time for that; upgrade them first, or select a few in a"
-                " separate document"
+                " separate resource"
             )
         elif keys := ", ".join(_list_urgent(body, documents.get(body.name))):
             warnings.append(

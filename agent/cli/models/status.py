@@ -57,7 +57,7 @@ def status(args: argparse.Namespace) -> int:
             )
             for row in rows[:ROWS_MAX]
         ],
-        nothing="No site has a copy now." if placement["models"] else "Nothing is served or downloaded.",
+        nothing="No site has a replica now." if placement["models"] else "Nothing is served or downloaded.",
     )
     if len(rows) > ROWS_MAX:
         print(f"--json lists all {len(rows)} rows")
@@ -81,7 +81,9 @@ def _print_files(files: list[Json], *, is_detailed: bool) -> None:
     for row in [row for row in files if is_detailed or row["lacks_copy"]][:ROWS_MAX]:
         model, sites = row["model"], abridged(row["sites"], NAMES_SHOWN_MAX)
         if not row["is_complete"]:
-            text = f"the files of {model} were found at {sites or 'no site'}; not all sites were asked or have answered"
+            text = (
+                f"the files of {model} were found at {sites or 'no site'}; not all sites were asked or have responded"
+            )
         elif not row["sites"]:
             text = f"no running site has the files of {model}; start a site that had them, or push the model again"
         elif row["lacks_copy"]:

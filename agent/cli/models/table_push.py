@@ -109,7 +109,7 @@ def prepare_table(
         UsageError: sites would not answer as the library that saved it does.
     """
     if options.answers and not options.rows:
-        raise UsageError("--answers needs --rows", mend="give the rows that these are the answers for")
+        raise UsageError("--answers needs --rows", mend="give the rows that these are the predictions for")
     with ExitStack() as stack:
         yield _Preparation(options, library, target, stack, may_run_code=may_run_code).prepare()
 
@@ -214,8 +214,8 @@ class _Preparation:
             return result | {"mend": result["mend"] or PROVE_VERSION}
         if ANSWERS_UNCHECKED in result["unchecked"]:
             if result["runtime"] != ONNX.name:
-                raise UsageError(self._what, why="another version may answer differently", mend=PROVE_VERSION)
-            result["unchecked"].append(f"whether {named}, which saved it, answers as the installed one")
+                raise UsageError(self._what, why="another version may respond differently", mend=PROVE_VERSION)
+            result["unchecked"].append(f"whether {named}, which saved it, responds as the installed one")
         return result
 
     def _run_check(self, *, packages: Path | None = None, is_from_newer_xgboost: bool = False) -> dict[str, Any]:

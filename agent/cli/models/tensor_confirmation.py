@@ -33,7 +33,7 @@ def confirm(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"name": name, "version": number, "is_confirmed": True})
     else:
-        print(f"{args.model} is confirmed: as the default version, it answers tensors too")
+        print(f"{args.model} is confirmed: as the default version, it accepts tensors too")
     return 0
 
 
@@ -74,7 +74,7 @@ def mark_changed_tensors(
     if not is_unconfirmed and not _is_strict(metadata):
         expected = b""
         consequence = (
-            "Applications that send tensors get wrong answers until they are adapted. Sites with"
+            "Applications that send tensors get wrong predictions until they are adapted. Sites with"
             f" serving.refuse_changed_tensors = true refuse them instead, until `atoll model confirm {named}`."
         )
     note(

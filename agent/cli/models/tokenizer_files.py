@@ -59,8 +59,7 @@ def _read(folder: Path, reason: str = "") -> TokenizerFiles:
             f"{folder} has no tokenizer.json",
             why=f"transformers cannot make one: {reason}" if reason else "sites need it to tokenize texts",
             mend=(
-                "download it too, or in Python: "
-                "transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)"
+                "download it too, or in Python: transformers.AutoTokenizer.from_pretrained(DIR).save_pretrained(DIR)"
             ),
         )
     config = read_json(folder / "tokenizer_config.json")

@@ -56,7 +56,7 @@ def _check_baseline(client: AdminClient, body: Deployment) -> Iterator[str]:
     baseline = client.get("/1/rollouts/baseline", model=body.model, version=served)
     if baseline["requests"] >= P99_OF_MIN:
         return
-    sites = "no site" if baseline["is_complete"] else "no site that has answered"
+    sites = "no site" if baseline["is_complete"] else "no site that has responded"
     waiting = "the next version" if served == body.version else f"version {body.version}"
     yield (
         f"WARNING: {sites} can measure p99_ratio_max yet: until a few seconds ago, {body.model}:{served} had at most"
@@ -69,7 +69,7 @@ def describe_survey(survey: Mapping[str, Any]) -> Iterator[str]:
     """Yield the warnings that follow from a row of ``/1/rollouts/accuracy``."""
     model = survey["model"]
     if all(site["obstacle"] for site in survey["sites"].values()):
-        sites = "no site that has answered" if survey["unanswered"] else "no site"
+        sites = "no site that has responded" if survey["unanswered"] else "no site"
         yield f"WARNING: {sites} can measure the accuracy of {model}: {_list_obstacles(survey)}"
         waiting = f"version {survey['version']}" if survey["is_undecided"] else "the next version"
         yield (

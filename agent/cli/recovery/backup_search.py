@@ -130,8 +130,8 @@ class BackupSearch:
             return NotFound(f"{name} has no backup {self._args.backup!r:.80}", why=f"it has {known}")
         reasons = [f"there is none in {folder}" for folder in self._list_folders()[:1]]
         if self._report.unanswered:
-            reasons.append(f"no answer from {listed(self._report.unanswered)}")
-        mend = f"start the sites that hold them, or name their folder with --from; {_OR_WITHOUT}"
+            reasons.append(f"no response from {listed(self._report.unanswered)}")
+        mend = f"start the sites that hold them, or name their directory with --from; {_OR_WITHOUT}"
         return NotFound(f"no backup of {name} was found", why="; ".join(reasons), mend=mend)
 
     def _is_wanted(self, found: FoundBackup) -> bool:

@@ -212,11 +212,11 @@ class Recovery:
         report, identity = self._report, core.site.identity
         if identity.claims.replaces:
             print(
-                f"the fleet now refuses the former keys of {report.name}, also if a later step fails;"
+                f"the cluster now refuses the former keys of {report.name}, also if a later step fails;"
                 " the old machine can come back only with atoll recover and a new token",
                 file=sys.stderr,
             )
-        print(f"asking the fleet what it has of {report.name}", file=sys.stderr)
+        print(f"asking the cluster what it has of {report.name}", file=sys.stderr)
         attendance = await meet_fleet(core, timeout_s, report.name)
         require_fleet(core, attendance, is_forced=self._args.force)
         self._has_fleet = bool(attendance.answered)
@@ -228,7 +228,7 @@ class Recovery:
         _require_same_site(identity, self._sources, is_chosen_file=self._search.is_single_file)
         if not self._sources and not report.replaces and not (self._args.without_backup or self._args.region):
             raise UsageError(
-                f"the fleet has nothing of a site called {report.name}",
+                f"the cluster has nothing of a site called {report.name}",
                 mend="check the name; to begin with an empty site, add --without-backup",
             )
         report.lost += await list_lost_models(core, self.workspace.settings, self._sources)
@@ -237,7 +237,7 @@ class Recovery:
                 "if atoll backups list shows a backup from before the loss, a second recovery adds it within 90 days"
             )
         if report.unanswered:
-            report.check.append(f"no answer from {listed(report.unanswered)}, which may have later backups or models")
+            report.check.append(f"no response from {listed(report.unanswered)}, which may have later backups or models")
         await self._take_over_duties(core)
 
     async def _take_over_duties(self, core: Core) -> None:

@@ -186,8 +186,8 @@ def _with_state_dir(text: str, state_dir: Path, report: Report) -> str:
         return text
     changed = _override(text, {"site.state_dir": str(state_dir)})
     if changed is None:
-        raise ConfigError(f"the backup's settings name the state folder {former}", mend=f"add --state-dir {former}")
-    report.check.append(f"the state folder is now {state_dir}; it was {former}")
+        raise ConfigError(f"the backup's settings name the state directory {former}", mend=f"add --state-dir {former}")
+    report.check.append(f"the state directory is now {state_dir}; it was {former}")
     return changed
 
 

@@ -41,7 +41,7 @@ async def list_lost_models(core: Core, settings: SiteSettings, sources: Sequence
 
     await ask_fleet(living_names(core.site), ask, sites_max=None)
     lost = [f"{version.name}:{version.version}" for version in versions if missing.intersection(version.blobs)]
-    return [f"the files of {listed(lost)}, which no answering site has: push them again"] if lost else []
+    return [f"the files of {listed(lost)}, which no responding site has: push them again"] if lost else []
 
 
 def describe_database(sources: Sequence[Source], report: Report, *, has_fleet: bool) -> None:
@@ -53,7 +53,7 @@ def describe_database(sources: Sequence[Source], report: Report, *, has_fleet: b
     if backups:
         report.restored.append(f"the backup's {_DATABASE}, and its privacy ledgers")
     if own is not None:
-        report.kept.append("all intact rows of the database, and the other files in the state folder")
+        report.kept.append("all intact rows of the database, and the other files in the state directory")
     if own is not None and own.is_current:
         return
     since = f" from after {utc(backups[-1 if own else 0].made_at)}" if backups else ""

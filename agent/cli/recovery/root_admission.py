@@ -118,7 +118,7 @@ class RootAdmission:
         if not self._args.force:
             raise Refused(
                 f"{self._name} is running on another machine",
-                why="the recovery would shut that machine out for good",
+                why="the recovery would shut that machine out permanently",
                 mend="check --name; if that machine was stolen, add --force",
             )
 
@@ -167,7 +167,7 @@ def require_fleet(core: Core, attendance: Attendance, *, is_forced: bool) -> Non
     mend = "give this machine the lost hub's address and port, or put a running site into [discovery] seeds"
     mend += "; --force goes on without them" if has_log else "; a single site needs its backup (--from)"
     why = f"this machine has listened at port {core.settings.listen.mesh_port}"
-    raise Unreachable("no other site has answered or called", why=why if core.addresses.mesh_hosts else "", mend=mend)
+    raise Unreachable("no other site has responded or called", why=why if core.addresses.mesh_hosts else "", mend=mend)
 
 
 def _certify(keys: keystore.SiteKeys, claims: Claims) -> keystore.SiteKeys:

@@ -74,7 +74,7 @@ def _announce(args: argparse.Namespace, served: "ServedModel") -> None:
             print("It is the copy of an earlier start; --refresh looks for a newer one.")
         print(f"\n  {example.command}\n")
         if example.problem:
-            print(f"Put in your own values. With these made-up ones, the answer is: {clean(example.problem)}\n")
+            print(f"Put in your own values. With these made-up ones, the response is: {clean(example.problem)}\n")
         print(f"web UI     {link}")
         print(f"           the link works once; `atoll ui{option}` prints another")
         print(f"commands   such as `atoll status{option}` work in another terminal")

@@ -57,7 +57,7 @@ def find_example(endpoint: Endpoint, url: str, name: str, version: str, folder: 
 def _wait_for_default(endpoint: Endpoint, name: str, version: str) -> Signature:
     """Return the version's signature once it answers the requests that name no version."""
     until = monotonic_s() + SWITCH_S_MAX
-    why = "another version answers"
+    why = "another version responds"
     while monotonic_s() < until:
         try:
             with gateway_response(_CALLER, f"/v2/models/{name}", None, {}, endpoint) as (response, _):
@@ -67,7 +67,7 @@ def _wait_for_default(endpoint: Endpoint, name: str, version: str) -> Signature:
         except (Busy, NotFound) as error:
             why = error.why
         time.sleep(POLL_S)
-    raise AtollError(f"{name}:{version} does not answer", why=why, mend="try again")
+    raise AtollError(f"{name}:{version} does not respond", why=why, mend="try again")
 
 
 def _send(endpoint: Endpoint, request: ExampleRequest, folder: Path) -> None:

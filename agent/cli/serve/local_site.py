@@ -73,7 +73,7 @@ class LocalSite:
             raise ConfigError(
                 f"the local site cannot use {folder.path}",
                 why=str(error),
-                mend="set XDG_STATE_HOME to a folder that you may write",
+                mend="set XDG_STATE_HOME to a directory that you may write",
             ) from error
         self.admin = AdminClient(Path(settings["site"]["runtime_dir"], ADMIN_SOCKET))
         self.admin_key = folder.state / StateFolder.IDENTITY / "admin.key"

@@ -147,7 +147,7 @@ def submit_packed(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequen
         except AtollError as error:
             if not first:
                 raise
-            taken = f"the {first} documents before it were accepted"
+            taken = f"the {first} resources before it were accepted"
             raise type(error)(
                 error.what,
                 why=f"{error.why}; {taken}" if error.why else taken,

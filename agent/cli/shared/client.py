@@ -145,7 +145,7 @@ class AdminClient:
                 found.add(row["site"], error_from(row["status"], row) if "error" in row else row["answer"])
             found = found.select(names)
             if found.not_asked:
-                raise http.client.HTTPException("it went away before all sites had answered")
+                raise http.client.HTTPException("it went away before all sites had responded")
         return found
 
     def _request(
@@ -254,11 +254,11 @@ class AdminClient:
             case ConnectionRefusedError():
                 why = "the socket is a leftover: the agent is not running"
             case TimeoutError():
-                why = f"no answer within {timeout_s:g} s"
+                why = f"no response within {timeout_s:g} s"
             case _:
                 why = str(error) or type(error).__name__
         return Unreachable(
-            f"no agent answers on {self._path}",
+            f"no agent responds on {self._path}",
             why=why,
             mend="start it with `systemctl start atoll` or `atoll run`, or name its --config or"
             " --socket; `atoll doctor` finds out what is wrong",
@@ -283,7 +283,7 @@ def _send(
 
 def _outcome_unknown() -> OutcomeUnknown:
     return OutcomeUnknown(
-        "the agent went away before it answered",
+        "the agent went away before it responded",
         why="the change may or may not have been made",
         mend="check with `atoll status`, then try again",
     )
@@ -295,7 +295,7 @@ def _decoded(data: bytes) -> Json:
     except ValueError:
         value = None
     if not isinstance(value, dict):
-        raise Malformed("the agent's answer is not JSON", mend="check that this is the socket of an Atoll agent")
+        raise Malformed("the agent's response is not JSON", mend="check that this is the socket of an Atoll agent")
     return value
 
 

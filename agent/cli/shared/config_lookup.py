@@ -118,7 +118,7 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
         if not DEFAULT_SOCKET.exists():
             raise Unreachable(
                 "this machine is not a site yet",
-                why=f"there is no {DEFAULT_CONFIG}, and no agent answers on {DEFAULT_SOCKET}",
+                why=f"there is no {DEFAULT_CONFIG}, and no agent responds on {DEFAULT_SOCKET}",
                 mend="`atoll init` creates a cluster, `atoll join TOKEN` joins one, `atoll login` uses one from here; "
                 "if it should have joined automatically,"
                 " `journalctl -u atoll-join` says why it did not; if an agent runs with other settings, "

@@ -105,7 +105,7 @@ def write_private(path: Path, content: bytes) -> None:
         # The steps of a pipeline may run side by side in one home.
         replace_file(path, content, draft=path.with_name(f".{path.name}.{os.getpid()}.new"))
     except OSError as error:
-        raise unwritable(path, error, "set ATOLL_CONTEXTS to a folder that you may write") from None
+        raise unwritable(path, error, "set ATOLL_CONTEXTS to a directory that you may write") from None
 
 
 def _path(name: str) -> Path:

@@ -202,7 +202,7 @@ class LoginClient(AdminClient):
             return True
         if isinstance(error, TimeoutError) and error.errno is None:  # the caller's time is up, not that of TCP
             return False
-        note(f"atoll: {describe(connection.site)} gave no answer, but may have run the request; it is sent again")
+        note(f"atoll: {describe(connection.site)} did not respond, but may have run the request; it is sent again")
         return True
 
     def _connect(self, timeout_s: float, *, is_change: bool, idempotency_key: str) -> WatchedConnection:
@@ -280,7 +280,7 @@ class LoginClient(AdminClient):
                 note(f"atoll: {clean(failure.what)}: {clean(failure.why)}; using {site.name}")
                 remember_site(self._invitation, site)
             elif site == self._unannounced:
-                note(f"atoll: using {site.name}, because {self._invitation.sites[0].name} has lately not answered")
+                note(f"atoll: using {site.name}, because {self._invitation.sites[0].name} has lately not responded")
             self._unannounced = None
             if not any(isinstance(error, OutsideResidency) for error in failures.values()):
                 self.site = site
@@ -316,7 +316,7 @@ class LoginClient(AdminClient):
             return self._open_at(site)
         except Unreachable as error:
             raise OutcomeUnknown(
-                f"{describe(site)} has got a request with this idempotency key, and does not answer",
+                f"{describe(site)} has got a request with this idempotency key, and does not respond",
                 why=f"{error.why}; another site would run it again",
                 mend="try again later, or with a new key if it may run twice",
             ) from error
@@ -396,9 +396,9 @@ def _combine(failures: dict[LoginSite, AtollError]) -> AtollError:
         mend = "ask for an invitation with a site within the residency: atoll invite --sites NAME"
         return OutsideResidency("no site of this login may have the files", why=why, mend=mend)
     if any(isinstance(error, OutsideResidency) for error in failures.values()):
-        return Unreachable("no site of this login that may have the files answers", why=why, mend="try again later")
+        return Unreachable("no site of this login that may have the files responds", why=why, mend="try again later")
     mend = "check the network; if the sites have other addresses now, log in with a new `atoll invite`"
-    return Unreachable("no site of this login answers", why=why, mend=mend)
+    return Unreachable("no site of this login responds", why=why, mend=mend)
 
 
 def _close_all(idle: list[tuple[WatchedConnection, float]]) -> None:

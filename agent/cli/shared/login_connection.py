@@ -67,7 +67,7 @@ def connect(site: LoginSite, root: bytes, key: Ed25519PrivateKey, purpose: Purpo
 def explain_failure(error: BaseException) -> str:
     """Say in a few words why a connection has failed."""
     if isinstance(error, TimeoutError):
-        return "no answer in time"
+        return "no response in time"
     if isinstance(error, ConnectionRefusedError):
         return "nothing listens there"
     return getattr(error, "strerror", None) or str(error) or type(error).__name__
@@ -82,7 +82,9 @@ def _prove(
         raise Unreachable(describe(site), why=f"its certificate is no site's: {error.what}") from None
     # Only an issuer can certify that a site has replaced another, as after ``atoll recover``.
     if site.site not in (shown.site, *shown.claims.replaces):
-        why = f"another site, {shown.claims.name}, answers there; if it has replaced this one, ask for a new invitation"
+        why = (
+            f"another site, {shown.claims.name}, responds there; if it has replaced this one, ask for a new invitation"
+        )
         raise Unreachable(describe(site), why=why)
     try:
         challenge = bytes.fromhex(_read_line(connection)["challenge"])

@@ -41,7 +41,7 @@ def budget_lines(ledger: Json) -> Iterator[str]:
         parts.append(f"{ledger['with_reserved']:.2f} once the open jobs are done")
     if total:
         parts.append(f"room for a job with about {ledger['room']:.2f}")
-    yield f"Data set {name}: {'; '.join(parts)}"
+    yield f"Dataset {name}: {'; '.join(parts)}"
     if ledger["has_exact"] and (total or ledger["spent"]):
         yield "NOT COVERED: something has also left it without noise, and no epsilon bounds that"
     if ledger.get("person") and ledger["spent"] and ledger["spent_unit"] != "person":
@@ -72,7 +72,7 @@ def _predecessor_lines(ledger: Json, name: str) -> Iterator[str]:
         if predecessor.startswith("site "):
             yield f"  to say whether they are: atoll dataset confirm {name} --continues SITE, or --other-data"
     if ledger.get("waits_for_witness"):
-        yield "  no site answers that knows what former machines have spent; this wait ends when one does"
+        yield "  no site responds that knows what former machines have spent; this wait ends when one does"
 
 
 def print_accounts_of_job(privacy: Json | None) -> None:
@@ -89,8 +89,8 @@ def print_accounts_of_job(privacy: Json | None) -> None:
         )
         for one in privacy["sites"]
     ]
-    columns = ("sent by", "updates", "evaluations", "epsilon", "data set's budget", "room for")
-    print_table(columns, rows, nothing="No site with the data set has told of its ledger.")
+    columns = ("sent by", "updates", "evaluations", "epsilon", "dataset's budget", "room for")
+    print_table(columns, rows, nothing="No site with the dataset has reported its ledger.")
     print_unanswered(privacy, "INCOMPLETE: no ledger from")
     if rows and privacy["epsilon"] and privacy["unit"] == "site":
         print("These epsilons are for one row or person, which costs more than the job's epsilon for a whole site.")

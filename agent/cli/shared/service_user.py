@@ -108,7 +108,7 @@ def _why_not(uid: int, gid: int, groups: list[int], state_dir: Path) -> str:
     if done.status is None:
         return f"that user cannot start {sys.executable} ({done.failure})"
     if done.status == _NO_WAY:
-        return "that user may not enter one of its parent folders"
+        return "that user may not enter one of its parent directories"
     return f"that user cannot run {sys.executable}" if done.failure else ""
 
 

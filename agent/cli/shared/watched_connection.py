@@ -63,7 +63,7 @@ class WatchedConnection(http.client.HTTPConnection):
                 except TimeoutError:
                     # Even if there is something to read: a proxy may close its own direction, and stop reading.
                     if self._has_lost_site(since):
-                        raise SiteSilent("no answer in time") from None
+                        raise SiteSilent("no response in time") from None
         finally:
             self.sock.settimeout(self._timeout_s)
 
@@ -72,7 +72,7 @@ class WatchedConnection(http.client.HTTPConnection):
         since = time.monotonic()
         while self._is_lost is not None and not self.is_readable(min(WATCH_S, self._timeout_s)):
             if self._has_lost_site(since) and not self.is_readable():  # a check takes seconds
-                raise SiteSilent("no answer in time")
+                raise SiteSilent("no response in time")
         return super().getresponse()
 
     def _has_lost_site(self, since: float) -> bool:

@@ -84,7 +84,7 @@ def back_up(args: argparse.Namespace) -> int:
         print(f"contains   the samples of {', '.join(samples)}; `atoll dataset forget` cannot reach this copy")
     for row in omitted:
         print(f"omits      {clean(row['text'])}")
-    print("omits      the files of data sets, and other files that the settings refer to")
+    print("omits      the files of datasets, and other files that the settings refer to")
     print("next       store the file and its passphrase separately; atoll restore FILE brings the site back")
     return 0
 

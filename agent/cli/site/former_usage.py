@@ -31,7 +31,7 @@ def _take_folder(folder: Path, settings: SiteSettings, keys: keystore.SiteKeys) 
             return f"the usage in {folder} is NOT taken over, because it was counted in {jurisdiction}"
         _merge_copy(files, settings)
     except (AtollError, OSError) as error:  # the site has joined all the same
-        return f"the usage in {folder} is NOT all taken over, so keep the folder: {error}"
+        return f"the usage in {folder} is NOT all taken over, so keep the directory: {error}"
     return f"the usage in {folder} is taken over"
 
 

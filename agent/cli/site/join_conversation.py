@@ -194,7 +194,7 @@ def _failure(seeds: Sequence[Place], failures: Mapping[Route, AtollError], notes
     elif not any(route.proxy for route in failures):
         mends.append("if this network has a proxy, set [network] proxy or $https_proxy (which sudo drops)")
     return (OutcomeUnknown if is_asked else Unreachable)(
-        "no issuer in the token answered",
+        "no issuer in the token responded",
         why=why or "it names no address, and none is announced on this network",
         mend="; ".join((*mends, "then run the command again")),
     )
@@ -238,14 +238,14 @@ def converse(
             connection.sock = _secured(seeds, route, connect_s, answer_s)
             shown = unpack(IssuerProof, _exchange(connection, "GET", CHAIN_PATH, None))
         except (OSError, http.client.HTTPException) as error:
-            raise Unreachable(f"{route} does not answer", why=_reason(error)) from error
+            raise Unreachable(f"{route} does not respond", why=_reason(error)) from error
         if not isinstance(connection.sock, ssl.SSLSocket):
             raise Unreachable(f"{route} hung up", why="it closed the connection")
         request = body(shown, peer_leaf(connection.sock))
         try:
             return unpack(reply, _exchange(connection, "POST", path, request))
         except (OSError, http.client.HTTPException, Malformed) as error:
-            raise OutcomeUnknown("the join request got no answer", why=_reason(error)) from error
+            raise OutcomeUnknown("the join request got no response", why=_reason(error)) from error
     finally:
         connection.close()
 
@@ -285,7 +285,7 @@ def _connected(route: Route, timeout_s: float) -> socket.socket:
             return connect_blocking((route.host, route.port), timeout_s)
         return route.proxy.connect(route.host, route.port, timeout_s, connect_blocking)
     except TimeoutError:
-        raise Unreachable(f"{route} does not answer", why=NO_CONNECTION) from None
+        raise Unreachable(f"{route} does not respond", why=NO_CONNECTION) from None
 
 
 def _exchange(connection: http.client.HTTPConnection, method: str, path: str, body: bytes | None) -> bytes:
@@ -301,7 +301,7 @@ def _exchange(connection: http.client.HTTPConnection, method: str, path: str, bo
     if response.status == http.client.FORBIDDEN and path == ENROL_PATH:
         raise Refused("this machine cannot be enrolled", why=reason)  # another issuer may know better
     raise Malformed(
-        f"{connection.host}:{connection.port} answers {response.status} to {method} {path}",
+        f"{connection.host}:{connection.port} responds with {response.status} to {method} {path}",
         why=reason,
         mend="check that it is an Atoll site of this version",
     )
@@ -310,7 +310,7 @@ def _exchange(connection: http.client.HTTPConnection, method: str, path: str, bo
 def _reason(error: BaseException) -> str:
     match error:
         case TimeoutError():
-            return "no answer in time"
+            return "no response in time"
         case ssl.SSLError():
             return f"TLS failed: {error.reason or error}"
         case OSError():

@@ -41,7 +41,7 @@ def stopped_local_site(path: Path) -> Iterator[LocalSiteFolder]:
     folder = LocalSiteFolder(path)
     if not keystore.has_stored_passphrase(folder.state / StateFolder.IDENTITY):
         raise UsageError(
-            f"there is no local site in {path}", mend="name the folder of `atoll serve`: ~/.local/state/atoll/local"
+            f"there is no local site in {path}", mend="name the directory of `atoll serve`: ~/.local/state/atoll/local"
         )
     if folder.own_settings.exists():
         load(folder.own_settings)
@@ -68,11 +68,11 @@ def take_over(
         ConfigError: the state folder is in use, or the files cannot be copied.
     """
     if settings.state_dir.resolve().is_relative_to(folder.path.resolve()):
-        raise ConfigError(f"the state folder cannot be in {folder.path}", mend="name another with --state-dir")
+        raise ConfigError(f"the state directory cannot be in {folder.path}", mend="name another with --state-dir")
     sources = [path for path in folder.state.iterdir() if is_state_entry(path.name) and path.name not in LEFT_BEHIND]
     targets = [settings.state_dir / path.name for path in sources]
     if used := [path for path in targets if path.is_file() or (path.is_dir() and any(path.iterdir()))]:
-        raise ConfigError(f"{used[0]} exists already", mend="move it away, or choose another state folder")
+        raise ConfigError(f"{used[0]} exists already", mend="move it away, or choose another state directory")
     staged = settings.state_dir / StateFolder.FOUNDING
     shutil.rmtree(staged, ignore_errors=True)  # left by an interrupted founding
     try:

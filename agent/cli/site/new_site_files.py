@@ -94,15 +94,15 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
         raise ConfigError(
             f"{settings.identity_dir} already holds an identity",
             why="a site belongs to one cluster, and its keys are never overwritten",
-            mend="start the site that is here; for another one, choose another state_dir, or move the folder away",
+            mend="start the site that is here; for another one, choose another state_dir, or move the directory away",
         )
     config = config_path(args)
-    _check_folder(settings.state_dir, "the state folder", f"{_HERE} folder with --state-dir")
+    _check_folder(settings.state_dir, "the state directory", f"{_HERE} directory with --state-dir")
     for folder in (settings.identity_dir, settings.blobs_dir, settings.jobs_dir):
         if folder.exists():
-            _check_folder(folder, "the folder", "make this user its owner (chown), or move it away")
+            _check_folder(folder, "the directory", "make this user its owner (chown), or move it away")
     if not config.exists():
-        _check_folder(config.parent, "the settings' folder", f"{_HERE} file with --config")
+        _check_folder(config.parent, "the settings' directory", f"{_HERE} file with --config")
     troubles = port_conflicts.troubles(settings)
     if troubles and replace(settings.listen, announce=()) != ListenPart():
         raise ConfigError(
@@ -161,9 +161,9 @@ def make_state_dir(settings: SiteSettings) -> None:
         folder.mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         raise ConfigError(
-            f"the state folder {folder} cannot be created",
+            f"the state directory {folder} cannot be created",
             why=error.strerror or str(error),
-            mend=f"{_HERE} folder with --state-dir",
+            mend=f"{_HERE} directory with --state-dir",
         ) from error
 
 

@@ -65,7 +65,7 @@ def _ask(args: argparse.Namespace, question: Question[Arguments, Answer], argume
 def _wait_until_back(args: argparse.Namespace, former: int) -> dict[str, Any]:
     """Return the report of the site's next run, once that run serves; ``former``: boot epoch of the run that ends."""
     client, until = admin_client(args), monotonic_s() + args.timeout
-    why = "it still answers the requests that it has begun"
+    why = "it still serves the requests that it has begun"
     while monotonic_s() < until:
         time.sleep(LOOK_S)
         try:

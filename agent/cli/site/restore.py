@@ -150,7 +150,7 @@ def _check_unused(found: SiteSettings, *, is_replacing: bool) -> None:
         raise UsageError(
             f"there is a site in {found.state_dir}",
             why="its keys and database would be replaced",
-            mend="add --replace, which moves them into another folder there",
+            mend="add --replace, which moves them into another directory there",
         )
 
 
@@ -238,7 +238,7 @@ def _print_result(
     not_back = [kind.row("restore") for kind in lacking if kind.restore.text]
     if found.membership.link == "metered" and found.membership.transfers and not LOCAL_MODELS.files(found):
         print(
-            "atoll: this metered site fetches the models of its streams at once, and other models only at"
+            "atoll: this metered site fetches the models of its streams immediately, and other models only at"
             f" {found.membership.transfers}; once it runs, `atoll model load NAME` fetches one earlier",
             file=sys.stderr,
         )
@@ -285,7 +285,7 @@ def _print_result(
 def _print_kept(about: dict[str, Any], found: SiteSettings) -> None:
     if kept := ", ".join(about["samples_kept"]):
         print(f"samples    those of {kept} in {found.samples_dir} are unchanged; a backup never replaces them")
-        print("           if atoll doctor calls them damaged, delete their folder and restore again")
+        print("           if atoll doctor calls them damaged, delete their directory and restore again")
     for name, count in about["samples_erased"].items():
         print(f"samples    those of {clean(name)} are back, without later labels; {count} stay erased or expired")
     if about["totals"]:

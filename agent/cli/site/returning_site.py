@@ -52,7 +52,7 @@ def readmit(
     new_keys = f"give it new keys, which keeps its data: {join_commands(config)}"
     if not may_keep_state(keys.identity, wall()):
         raise ConfigError(
-            f"{claims.name} has been away for more than {STATE_KEPT.days} days",
+            f"{claims.name} has been unreachable for more than {STATE_KEPT.days} days",
             why="it would bring back models and jobs whose removal the other sites have forgotten",
             mend=new_keys,
         )

@@ -35,11 +35,11 @@ def list_streams(args: argparse.Namespace) -> int:
         texts = [row["problem"] for row in (*site["streams"], *site["sinks"]) if row["problem"]]
         texts += [f"{site['dropped']} events were dropped"] if site["dropped"] else []
         failing = (row for row in site["streams"] if row.get("failed"))
-        texts += [f"{row['stream']} got no answer for {row['failed']} inputs of {row['source']}" for row in failing]
+        texts += [f"{row['stream']} got no response for {row['failed']} inputs of {row['source']}" for row in failing]
         closed = (row["source"] for row in site["streams"] if row["state"] == "withheld")
-        texts += [f"the state and figures of {source} are shown only within its residency" for source in closed]
+        texts += [f"the state and metrics of {source} are shown only within its residency" for source in closed]
         notes += [f"{site['site']}: {text}" for text in texts]
-        where = "at any site that answered" if args.fleet else "at this site"
+        where = "at any site that responded" if args.fleet else "at this site"
         unmatched = ((name, pattern) for name, pattern in site["unmatched"].items() if name not in matched)
         notes += [f"stream {name} does not run: no [sources.{pattern}] {where}" for name, pattern in unmatched]
     for note in dict.fromkeys([*notes, *(format_site_note(name, why) for name, why in found.failures.items())]):

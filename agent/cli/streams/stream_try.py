@@ -36,7 +36,7 @@ def try_stream(args: argparse.Namespace) -> int:
     if not args.video.is_file():
         raise UsageError(f"{args.video} is not a file", mend="give --video a recording, such as an MP4 file")
     if video.exists() and video.samefile(args.video):
-        raise UsageError(f"{video} would be overwritten", mend="name another folder with --out")
+        raise UsageError(f"{video} would be overwritten", mend="name another directory with --out")
     admin_client(args).get("/1/status")  # its error says why the agent cannot be reached
     require("video", f"stream {stream.name} cannot be tried here")
     try:

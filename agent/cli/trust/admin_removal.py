@@ -29,7 +29,7 @@ from agent.wire.catalog_documents import Submitter
 from agent.wire.documents.publisher import KeyClaim, Publisher
 
 _BY_THE_ROOT = (
-    "no other admin's key is at hand, so the root key signs the documents. Sites of earlier releases do not accept"
+    "no other admin's key is at hand, so the root key signs the resources. Sites of earlier releases do not accept"
     " that: if there are any, run `atoll admin adopt --admin-key FILE` before they restart"
 )
 
@@ -44,17 +44,17 @@ def remove(args: argparse.Namespace) -> int:
     if args.out is not None or args.log is not None:
         if args.review is not None or args.dry_run:
             raise UsageError(
-                "the key's documents are listed where the removal is imported",
+                "the key's resources are listed where the removal is imported",
                 mend="leave out --review and --dry-run here; `atoll trust import` takes --review",
             )
         entry = sign_entry(known.log, RemoveAdmin(admin), open_root(args).private_key, wall())
-        text = f"when this is imported: {done}; the import needs another admin's key to keep the documents"
+        text = f"when this is imported: {done}; the import needs another admin's key to keep the resources"
         return write_entry(args, entry, text, fields)
     takeover = _takeover(client, known.log, {admin})
     signer = None if args.dry_run else _other_admin(args, known.log, {admin})
     steps = _planned(args, takeover)
     if args.dry_run:
-        text = f"admin {admin.hex()[:8]} has signed {len(steps)} documents; nothing was changed"
+        text = f"admin {admin.hex()[:8]} has signed {len(steps)} resources; nothing was changed"
         return print_result(args, known, text, {**fields, "documents": rows_of(steps)})
     warn_first(args, _out_of_reach(known) + [_BY_THE_ROOT] * bool(steps and signer is None))
     root = open_root(args).private_key
@@ -69,7 +69,7 @@ def remove(args: argparse.Namespace) -> int:
     _warn(takeover.warnings(steps))
     if steps:
         by = "the root" if signer is None else f"admin {short(key_id(signer.public_key()))}"
-        done += f"; {by} has taken over {len(steps)} documents"
+        done += f"; {by} has taken over {len(steps)} resources"
     return print_result(args, known, done, {**fields, "documents": rows_of(steps)})
 
 
@@ -128,7 +128,7 @@ def adopt(args: argparse.Namespace) -> int:
     print_steps(args, steps)
     if steps and not (args.yes or args.review):
         raise UsageError(
-            f"nothing is changed yet: {len(steps)} documents would come into force at all sites",
+            f"nothing is changed yet: {len(steps)} resources would come into force at all sites",
             why="if the key was stolen, the thief may have signed some of them",
             mend="add --yes to keep them all, or --review FILE to decide on each",
         )
@@ -138,9 +138,9 @@ def adopt(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"documents": rows_of(steps)})
     elif steps:
-        print(f"{len(steps)} documents are taken over; every site will have them soon")
+        print(f"{len(steps)} resources are taken over; every site will have them soon")
     else:
-        print("this site has no document of a removed key")
+        print("this site has no resource of a removed key")
     return 0
 
 
@@ -172,7 +172,7 @@ def _other_admin(args: argparse.Namespace, log: TrustLog, going: Collection[byte
     if args.admin_key is not None:
         raise UsageError(
             f"{admin_key_path(args)} is not the key of an admin who stays",
-            mend="give the key of another admin, who takes over the documents",
+            mend="give the key of another admin, who takes over the resources",
         )
     return None
 

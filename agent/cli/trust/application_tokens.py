@@ -106,7 +106,8 @@ def revoke(args: argparse.Namespace) -> int:
     has_others = any(row["name"] == args.name and row["is_fleet"] and row["state"] == "valid" for row in rows)
     if has_others:
         print(
-            f"atoll: WARNING: {args.name} still has a valid token for the fleet; --fleet revokes that", file=sys.stderr
+            f"atoll: WARNING: {args.name} still has a valid token for the cluster; --fleet revokes that",
+            file=sys.stderr,
         )
     if args.json:
         print_json(answer)

@@ -74,4 +74,4 @@ def _describe(table: dict[str, object] | None) -> str:
     if table is None:
         return "none"
     parts = [f"{key} {','.join(value) if isinstance(value, tuple) else value}" for key, value in table.items()]
-    return "; ".join(parts) or "without terms"
+    return "; ".join(parts) or "without restrictions"

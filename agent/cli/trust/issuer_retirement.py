@@ -167,7 +167,7 @@ def _copy_admissions(args: argparse.Namespace, site: str, retired: str) -> str:
         return str(error)
     for group in copied.get("unanswered", ()):
         if retired in group["sites"]:
-            return f"no answer from {retired}: {group['why']}"
+            return f"no response from {retired}: {group['why']}"
     return ""
 
 

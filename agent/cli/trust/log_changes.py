@@ -173,7 +173,7 @@ def _lost_with_branches(fork: Fork, kept: Branch) -> list[str]:
     dropped = {read_entry(data)[1] for one in fork.branches for data in one.entries} - staying
     found = [
         (
-            f"admin {short(id_of(one.key))} was added on another branch; to keep its documents, add it again: "
+            f"admin {short(id_of(one.key))} was added on another branch; to keep its resources, add it again: "
             f"atoll admin add {one.key.hex()}"
         )
         for one in dropped
@@ -261,7 +261,7 @@ def _readmission(locked: Sequence[Mapping[str, object]]) -> str:
         return ""
     return (
         "To admit one of them again: `atoll token create --name NAME ...` at another issuer; then,"
-        " at the site: stop the agent, move its state folder away, `atoll join TOKEN`."
+        " at the site: stop the agent, move its state directory away, `atoll join TOKEN`."
     )
 
 

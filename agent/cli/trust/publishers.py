@@ -119,7 +119,7 @@ def remove(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"name": args.name, "documents": rows_of(steps)})
     else:
-        print(f"{args.name} may no longer publish; documents that are kept: {sum(bool(step.kept) for step in steps)}")
+        print(f"{args.name} may no longer publish; resources that are kept: {sum(bool(step.kept) for step in steps)}")
     return 0
 
 
@@ -195,7 +195,7 @@ def _require_same_scope(former: Publisher, publisher: Publisher) -> None:
     """With other models or sites, the key is probably meant for another team, and must not end the former one."""
     if any({*getattr(former, key)} != {*getattr(publisher, key)} for key in ("models", "sites", "regions", "tiers")):
         raise UsageError(
-            f"{former.owner} has a key already, with other terms",
+            f"{former.owner} has a key already, with other permissions",
             why=f"it may {describe_scope(former)}, and a new key would end it",
             mend=f"choose another name; or run `atoll publisher change {former.owner}`, and add a key without options",
         )

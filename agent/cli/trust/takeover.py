@@ -123,7 +123,7 @@ class Takeover:
             return
         write_review(args.review, map(self._history, versions), self._authors)
         raise UsageError(
-            f"nothing is changed yet: {args.review} now lists the {len(versions)} documents of the key",
+            f"nothing is changed yet: {args.review} now lists the {len(versions)} resources of the key",
             mend="change keep to drop there for what its owner did not sign, and run this again",
         )
 

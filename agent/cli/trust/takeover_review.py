@@ -21,9 +21,9 @@ VALUE_CHARS_MAX = 2000
 _PLACES = ("sites", "regions", "tiers", "jurisdictions")
 """The lists with which a document selects sites."""
 _HEADING = """\
-# Each line is one version of a document, with what it has changed. Replace "keep" by "drop" where the key's owner did
+# Each line is one version of a resource, with what it has changed. Replace "keep" by "drop" where the key's owner did
 # not sign it, then run the same command again. A thief can choose the time, so judge by the content.
-# Of each document, the newest version that is kept stays in force. If none is kept, the document is withdrawn.
+# Of each resource, the newest version that is kept stays in force. If none is kept, the resource is withdrawn.
 # A deployment of a dropped model version is dropped with it.
 # Whatever the key signs from now on, or is missing here, is dropped.
 """

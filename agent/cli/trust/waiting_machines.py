@@ -109,7 +109,7 @@ def _waiting(args: argparse.Namespace) -> list[Row]:
     cluster = admin_client(args).get("/1/enrolment")
     warn_of_issuers(cluster)
     if not (issuers := [one["name"] for one in cluster["issuers"] if not one["problem"]]):
-        raise Unreachable("no issuer answers", mend="atoll trust lists them")
+        raise Unreachable("no issuer responds", mend="atoll trust lists them")
     rows = [
         row | {"issuer": name} for name in issuers for row in SiteAsker(args, name).ask(WAITING, NOTHING)["machines"]
     ]

@@ -14,7 +14,7 @@ def list_witnesses(args: argparse.Namespace) -> int:
         return 0
     if answer["is_waiting"]:
         print("this site was restored or damaged, and waits for its witnesses")
-        states = {True: "has answered", False: "has not answered"}
+        states = {True: "has responded", False: "has not responded"}
     else:
         states = {True: "has the latest note", False: "has not acknowledged the latest note"}
         if not answer["sites"]:

@@ -176,7 +176,9 @@ def _print_release(release: Mapping[str, Any]) -> None:
     version = clean(release["version"])
     what = f"back from {version}" if release["is_withdrawn"] else f"upgrade to {version}"
     states = [word for word in ("paused", "stopped") if release[f"is_{word}"]]
-    print(f"{what}{''.join(f', {word}' for word in states)}; each site is observed for {span(release['observe_s'])}")
+    print(
+        f"{what}{''.join(f', {word}' for word in states)}; the bake time at each site is {span(release['observe_s'])}"
+    )
     print_progress(release, ("stage", "failed condition"), lambda site: (_stage(site), site["gate"] or "-"))
     print_window_hint(release, "atoll upgrade resume --now")
     if release["is_stopped"]:

@@ -74,4 +74,4 @@ def _document(row: Mapping[str, Any]) -> Document:
         body = base64.b64decode(row["body"], validate=True)
         return Document(Stamp(int(row["wall_ms"]), int(row["count"])), author, body, signature)
     except (KeyError, TypeError, ValueError):
-        raise Malformed("the agent's answer is not a signed document") from None
+        raise Malformed("the agent's response is not a signed resource") from None

@@ -96,8 +96,8 @@ class Exchange:
             if self._idle is not None:  # if this machine has changed its network, all of them are dead
                 self._idle.clear()
             raise Unreachable(
-                f"no answer from {self._url}",
-                why="it answers no health checks" if self._has_hung else str(error) or type(error).__name__,
+                f"no response from {self._url}",
+                why="it responds to no health checks" if self._has_hung else str(error) or type(error).__name__,
                 mend="check this machine's network, and try again",
             ) from error
 

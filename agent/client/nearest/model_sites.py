@@ -169,4 +169,6 @@ class ModelSites:
 
 
 def _not_a_site(url: str) -> Malformed:
-    return Malformed(f"{url} does not answer like a site", mend="check the URL, and whether this network needs a login")
+    return Malformed(
+        f"{url} does not respond like a site", mend="check the URL, and whether this network needs a login"
+    )

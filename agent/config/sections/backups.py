@@ -35,7 +35,7 @@ class BackupsPart:
     database and this file. Empty: the site makes no backups."""
 
     folder: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, is_live=True, example="/mnt/backups")
-    """An existing folder on another disk, which gets the backups instead of other sites. Sites can share it."""
+    """An existing directory on another disk, which gets the backups instead of other sites. Sites can share it."""
 
     sites: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = setting((), DELEGATED, is_live=True)
     """The only sites that may get the backups. Empty: any whose link is not metered. Residency applies either way."""

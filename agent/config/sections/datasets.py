@@ -30,12 +30,12 @@ DATASETS_MAX = 256
 
 @dataclass(frozen=True, slots=True)
 class DatasetPart:
-    """A local data set that jobs may use; the data never leaves the site."""
+    """A local dataset that jobs may use; its raw rows stay at the site."""
 
     path: Annotated[Path, absolute_path] = setting(NO_PATH, DELEGATED, example="/srv/data/mnist", is_private=True)
-    """File or folder of the data, read-only to the trainer. The recipes for images take a folder of IDX files. `trees`
-    and a job's own code read CSV, TSV, Parquet, JSON Lines, SQLite and workbooks, the latter also folders of images or
-    of text files; see docs/train/datasets.md. Required, unless the data set has `collect`."""
+    """File or directory of the data, read-only to the trainer. The recipes for images take a directory of IDX files.
+    `trees` and a job's own code read CSV, TSV, Parquet, JSON Lines, SQLite and workbooks, the latter also directories
+    of images or of text files; see docs/train/datasets.md. Required, unless the dataset has `collect`."""
 
     # Every change counts as stricter, as nobody can tell whether a query leaves out rows.
     query: Annotated[str, LengthLimit(10_000)] = setting("", DELEGATED, stricter=operator.ne, is_private=True)
@@ -48,7 +48,7 @@ class DatasetPart:
     docs/compliance/erasure.md."""
 
     holdout: Annotated[float, Between(0.01, 0.9)] = setting(0.1, DELEGATED)
-    """Share of the rows that models are evaluated on, and not trained on. IDX files of test images, or a subfolder
+    """Share of the rows that models are evaluated on, and not trained on. IDX files of test images, or a subdirectory
     `val` or `test` beside `train`, are used instead if there are some."""
 
     code: Literal["none", "approved", "signers"] = setting("none", DELEGATED, stricter=allows_less_code)
@@ -70,9 +70,10 @@ class DatasetPart:
         ("*",), DELEGATED, stricter=allows_fewer
     )
     """Models whose new versions may be tested on the held-out part of the data, if their rollout asks for accuracy. Any
-    member can learn the accuracy. With a privacy floor, they learn whether it is high enough and the number of rows,
-    but repeated rollouts can still find it; see docs/compliance/privacy.md. `["*"]` allows every model, `[]` none. A
-    rollout with a `target` needs the model's name here, or `code = "signers"`. A model with code also needs `code`."""
+    member can learn the accuracy. With a minimum privacy level, they learn whether it is high enough and the number of
+    rows, but repeated rollouts can still find it; see docs/compliance/privacy.md. `["*"]` allows every model, `[]`
+    none. A rollout with a `target` needs the model's name here, or `code = "signers"`. A model with code also needs
+    `code`."""
 
     statistics: Columns = setting((), DELEGATED, stricter=allows_fewer)
     """Columns whose statistics admins and submitters may ask for, whatever `code` and `jobs` say: counts, means and
@@ -81,14 +82,14 @@ class DatasetPart:
 
     trees: Columns = setting((), DELEGATED, stricter=allows_fewer)
     """Columns on which jobs with the recipe `trees` may train; they bring no code to approve. `["*"]` allows all
-    columns, as `code = "signers"` does, and `[]` none. Without secure sums, the aggregator sees this site's histograms;
-    see docs/train/trees.md."""
+    columns, as `code = "signers"` does, and `[]` none. Without secure aggregation, the aggregator sees this site's
+    histograms; see docs/train/trees.md."""
 
     # From here on: the operator's consent to keep requests. Files that delegate data sets did not mean to give it.
     collect: Annotated[str, IS_MODEL_OR_EMPTY] = setting("", FILE_ONLY)
     """The model whose inputs this site may keep as samples, from its own streams and applications. Jobs read those that
     have a label, after the rows of `path` if that is set too; see docs/train/learning.md. With `path`, it is refused if
-    another data set has the same data with other terms, or with a budget."""
+    another dataset has the same data with other settings, or with a budget."""
 
     teacher: Annotated[str, IS_MODEL_OR_EMPTY] = setting("", FILE_ONLY)
     """A model served at this site that labels the samples. They are shown as model-labelled."""
@@ -99,14 +100,14 @@ class DatasetPart:
 
     classes: Annotated[tuple[str, ...], LengthLimit(1000), Each(LengthLimit(200))] = setting((), FILE_ONLY)
     """The classes that labels may have. Empty: those that the model names, or any if it names none. Use those that the
-    model answers with, even if they are `0` and `1`. After you add one, send its refused labels again."""
+    model predicts, even if they are `0` and `1`. After you add one, send its refused labels again."""
 
     label_column: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
     """The column in which jobs find the label of a row or a text. Empty: the column that the model was trained to
     predict, or else `label`."""
 
     answer_field: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
-    """The part of the model's answer that labels are compared with, such as `ill` or `result.risk`. Needed only if
+    """The part of the model's response that labels are compared with, such as `ill` or `result.risk`. Needed only if
     several could be it."""
 
     feedback_days: Annotated[float, Between(0, 3650)] = setting(0.0, FILE_ONLY)
@@ -116,7 +117,7 @@ class DatasetPart:
     delete_waiting: bool = setting(False, FILE_ONLY)
     """Confirms that a lowered or removed `feedback_days` and a lowered `disk_mib` delete requests that already wait.
     Without it, those keep the limits under which they came. It also confirms that a lowered `samples_max` or `disk_mib`
-    deletes labelled samples at once, instead of after seven days."""
+    deletes labelled samples immediately, instead of after seven days."""
 
     silence: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
     """The label of a request that has had no feedback after `feedback_days`: a class, a number such as `"0"`, or `"[]"`
@@ -124,8 +125,8 @@ class DatasetPart:
     `labelled_days`."""
 
     random_feedback: bool = setting(False, FILE_ONLY)
-    """Declares that whether a request gets feedback depends neither on its answer nor on its label. The site then uses
-    feedback even if it looks one-sided."""
+    """Declares that whether a request gets feedback depends neither on its prediction nor on its label. The site then
+    uses feedback even if it looks one-sided."""
 
     required_cases: Annotated[Path, absolute_path] = setting(
         NO_PATH, FILE_ONLY, example="/srv/failures.csv", is_private=True

@@ -21,7 +21,7 @@ class ErasurePart:
     admins."""
 
     except_datasets: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_NAME)] = setting((), FILE_ONLY, is_live=True)
-    """Data sets in which the same key means somebody else, such as staff beside patients. Receipts name them."""
+    """Datasets in which the same key means somebody else, such as staff beside patients. Receipts name them."""
 
     @property
     def is_given(self) -> bool:

@@ -25,7 +25,7 @@ def is_time_zone(name: str) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class MaintenancePart:
-    """When upgrades and fleet settings may restart this site. See docs/operate/upgrade.md."""
+    """When upgrades and cluster settings may restart this site. See docs/operate/upgrade.md."""
 
     windows: Annotated[tuple[str, ...], LengthLimit(WINDOWS_MAX), Each(_IS_WINDOW)] = setting(
         (), ANY_ADMIN, is_live=True

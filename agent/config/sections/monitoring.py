@@ -35,7 +35,7 @@ class TracingPart:
         None, DELEGATED, example="http://127.0.0.1:4318", holds_secret=token_in_url
     )
     """Address of the collector that gets the spans (OTLP over HTTP). Spans contain names of models, applications and
-    sites, times and sizes, but no content of requests or answers. Unset: no spans."""
+    sites, times and sizes, but no content of requests or responses. Unset: no spans."""
 
     share: Annotated[float, Between(0.0, 1.0)] = setting(1.0, ANY_ADMIN, is_live=True)
     """Share of the requests without a `traceparent` that get a trace; others keep theirs."""

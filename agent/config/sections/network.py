@@ -79,8 +79,8 @@ class ListenPart:
     """Address at which other sites reach this one. `auto`: listen at every address, and announce the current address of
     the interface with the default route (never one in discovery.deny_interfaces). An address of this machine is the
     only one that the site listens at. Any other address or name, such as the public address of a cloud machine, is
-    announced while it listens at every address. Strangers get no answer at either port: calls need a certificate of the
-    cluster, gossip a key."""
+    announced while it listens at every address. Strangers get no response at either port: calls need a certificate of
+    the cluster, gossip a key."""
 
     mesh_port: Annotated[int, Between(1, 65_535)] = setting(7411, DELEGATED)
     """Gossip (UDP) and control calls (TCP, TLS). The systemd unit lets the main process bind a port below 1024. Its
@@ -143,13 +143,13 @@ class NetworkPart:
 
 @dataclass(frozen=True, slots=True)
 class RelayPart:
-    """What this site does for members that others cannot call. A site on a metered link never relays."""
+    """What this site does for sites behind NAT, which others cannot call. A site on a metered link never relays."""
 
     enabled: bool = setting(True, ANY_ADMIN)
-    """Whether it is a home of such members, and relays connections between members."""
+    """Whether it is a home relay for such sites, and relays connections between members."""
 
     sites_max: Annotated[int, Between(1, 2000)] = setting(500, ANY_ADMIN)
-    """Members whose home it is at a time; further ones are refused and choose another."""
+    """Most relay clients at a time; further ones are refused and choose another."""
 
     bytes_per_s: Annotated[int, AtLeast(0, high=1 << 40)] = setting(0, ANY_ADMIN)
     """Bytes a second that it relays in all, shared equally among the sites that send. 0: no limit."""
@@ -182,12 +182,12 @@ class MembershipPart:
     link: Literal["auto", "lan", "wan", "metered"] = setting("auto", ANY_ADMIN)
     """`auto`: this site measures its round trips, and probes sites outside its LAN less often; `lan`: it probes all at
     the pace of a LAN; `wan`: nearly as often, with longer timeouts; `metered`: this site pays for its traffic, so it
-    exchanges little while it idles, and others notice within a minute that it is gone. Time limits grow on a slow link
+    exchanges little while it idles, and others notice within a minute that it is gone. Timeouts grow on a slow link
     except with `lan`."""
 
     transfers: Annotated[str, daily_hours] = setting("22:00-06:00", ANY_ADMIN)
     """If `link` is `metered`: the hours, in local time, in which this site trains and fetches models and upgrades.
-    `atoll model load NAME` fetches one at once. Empty: at any time."""
+    `atoll model load NAME` fetches one immediately. Empty: at any time."""
 
     monthly_allowance_mb: Annotated[int, Between(0, 1_000_000_000)] = setting(0, ANY_ADMIN, is_live=True)
     """Traffic with other sites that this site can afford in a calendar month, sent plus received, MB. It sends an alert

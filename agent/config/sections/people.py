@@ -101,7 +101,7 @@ class PagePart:
 
 @dataclass(frozen=True, slots=True)
 class LoginPart:
-    """Commands from machines that are no sites, such as laptops and pipelines; see docs/operate/login.md."""
+    """Commands from machines that are not sites, such as laptops and pipelines; see docs/operate/login.md."""
 
     host: Annotated[str | None, host_name] = setting(None, DELEGATED, example="0.0.0.0")  # noqa: S104 - an example
     """Address at which this site takes them, over TLS with its own certificate. Without it, the site takes none."""
@@ -156,16 +156,17 @@ class RemoteAccessPart:
     `residency` must allow their jurisdiction too."""
 
     sources: _Names = setting((), FILE_ONLY, is_live=True)
-    """The sources whose pictures or latest readings, events and snapshots admins see there, and on which they draw
-    lines and zones. `["*"]`: all."""
+    """The sources whose images or latest readings, events and snapshots admins see there, and on which they draw lines
+    and zones. `["*"]`: all."""
 
     datasets: _Names = setting((), FILE_ONLY, is_live=True)
-    """The data sets whose samples admins and labellers see and label there. `["*"]`: all without a privacy floor."""
+    """The datasets whose samples admins and labellers see and label there. `["*"]`: all without a minimum privacy
+    level."""
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotsPart:
-    """Small pictures of the events of streams, which admins see in the web UI."""
+    """Small images of the events of streams, which admins see in the web UI."""
 
     sources: _Names = setting((), FILE_ONLY, is_live=True)
     """The sources whose events keep a snapshot at this site. `["*"]`: all. Removing one deletes its snapshots."""

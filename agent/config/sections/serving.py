@@ -71,7 +71,7 @@ class LlamaServerPart:
     this is "", the site forwards requests for such models."""
 
     requests: Annotated[int, Between(1, LLAMA_REQUESTS_MAX)] = setting(4, ANY_ADMIN)
-    """Requests that each model answers at once."""
+    """Concurrent requests that each model serves."""
 
     options: Annotated[tuple[str, ...], LengthLimit(64)] = setting((), DELEGATED, holds_secret=key_in_options)
     """Further arguments for every model's server: `["--ctx-size", "65536"]`. They override the agent's choices. If they
@@ -88,7 +88,7 @@ class ServingPart:
     """Inference at this site."""
 
     request_bytes_max: Annotated[int, Between(64 << 10, 256 << 20)] = setting(16 << 20, ANY_ADMIN)
-    """Largest request and answer body, bytes."""
+    """Largest request and response body, bytes."""
 
     slots: Annotated[int, Between(0, 256)] = setting(0, ANY_ADMIN)
     """How many requests the model workers hold at the same time. Each reserves request_bytes_max of shared memory, but
@@ -104,7 +104,7 @@ class ServingPart:
 
     fuse_operators: bool | None = setting(None, ANY_ADMIN, example=False)
     """Fuse operators of all models that run on the CPU (true), or of none (false). Many image models then take a third
-    less time. If not set: of those whose push has shown that their answers change only by rounding."""
+    less time. If not set: of those whose push has shown that their predictions change only by rounding."""
 
     workers: Annotated[int, Between(0, WORKERS_MAX)] = setting(0, ANY_ADMIN)
     """Model worker processes. With several, a request whose worker dies is run again by another. They divide slots,
@@ -116,7 +116,7 @@ class ServingPart:
     any GPU. Several entries for one model add up."""
 
     copies_kept_s: Annotated[float, Between(1.0, 86_400.0)] = setting(300.0, ANY_ADMIN)
-    """How long a model keeps the further copies that it got while it was busy, seconds."""
+    """How long a model keeps the further replicas that it got while it was busy, seconds."""
 
     server_name: Annotated[str, IS_SERVER_NAME] = setting("atoll", ANY_ADMIN, is_live=True)
     """The server name that `GET /v2` reports. Some clients written for Triton insist on `triton`."""
@@ -128,14 +128,14 @@ class ServingPart:
 
     batch_rows_max: Annotated[int, Between(1, 64)] = setting(64, ANY_ADMIN)
     """Largest batch, in rows, that is formed from waiting requests for one model. Requests are batched only where that
-    is measured to be faster, and only if the model's graph shows that it changes no answer. 1: no batching."""
+    is measured to be faster, and only if the model's graph shows that it changes no prediction. 1: no batching."""
 
     # Needs delegation because a batch may mix the requests of several callers.
     batch_models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = setting(
         (), DELEGATED, is_live=True, stricter=allows_fewer
     )
-    """Models whose requests may be batched although their graph does not prove that the answers stay the same. You have
-    to check that yourself; see docs/publish/speed.md. `*`: every model."""
+    """Models whose requests may be batched although their graph does not prove that the predictions stay the same. You
+    have to check that yourself; see docs/publish/speed.md. `*`: every model."""
 
     batch_delay_ms: Annotated[float, Between(0.0, 1000.0)] = setting(0.0, ANY_ADMIN)
     """How long a request may wait for others to join its batch, milliseconds. It waits only where batching is faster,
@@ -148,10 +148,10 @@ class ServingPart:
 
     queue_max_s: Annotated[float, Between(0.0, 60.0)] = setting(1.0, ANY_ADMIN, is_live=True)
     """A request that would wait longer than this, seconds, goes to another site. If none takes it, it waits here, or
-    gets 503 with Retry-After at once if it could not be answered before its deadline."""
+    gets 503 with Retry-After immediately if it could not be served before its deadline."""
 
     text_max_s: Annotated[float, Between(60.0, 86_400.0)] = setting(3600.0, ANY_ADMIN, is_live=True)
-    """Longest time for one answer of a language model, or for a transcription, seconds. An answer is cut off earlier
+    """Longest time for one response of a language model, or for a transcription, seconds. A response is cut off earlier
     only if the model does nothing for a minute, or the client does not read it."""
 
     text_memory_bytes: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN)
@@ -168,8 +168,8 @@ class ServingPart:
 
     sessions_bytes: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN, is_live=True)
     """Memory for all loaded models together, bytes. Beyond it, the least recently used model is unloaded, and loaded
-    again when it is needed. Models that follow demand get what the others leave of it; see docs/publish/placement.md.
-    0: 40 % of the memory of the machine or the control group."""
+    again when it is needed. Autoscaled models get what the others leave of it; see docs/publish/placement.md. 0: 40 %
+    of the memory of the machine or the control group."""
 
     blob_bytes_per_s: Annotated[int, AtLeast(0, high=1 << 40)] = setting(0, ANY_ADMIN, is_live=True)
     """Bandwidth for models, parameters and updates that other sites fetch here, bytes a second, shared equally among
@@ -202,8 +202,8 @@ class UpstreamPart:
     """Environment variable of the agent with the server's API key, instead of a file."""
 
     requests: Annotated[int, Between(1, UPSTREAM_REQUESTS_MAX)] = setting(4, DELEGATED)
-    """Requests that each server gets at once, for all its models together. More wait, or go to other sites. Set it to
-    what one server handles at once. If there is more than 1 in all, one is kept free for other applications."""
+    """Concurrent requests that each server gets, for all its models together. More wait, or go to other sites. Set it
+    to what one server handles concurrently. If there is more than 1 in all, one is kept free for other applications."""
 
     public: bool = setting(False, DELEGATED)
     """Allow an address that is neither on this machine nor in a private network. Requests then leave the site, and

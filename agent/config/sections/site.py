@@ -33,11 +33,11 @@ class SitePart:
     certificate, and this key may be left out. `atoll site rename` changes the name."""
 
     state_dir: Annotated[Path, absolute_path] = setting(STATE_DIR, FILE_ONLY)
-    """Folder for everything that must survive a restart: keys, database, models, job files."""
+    """Directory for everything that must survive a restart: keys, database, models, job files."""
 
     runtime_dir: Annotated[Path | None, absolute_path] = setting(None, FILE_ONLY, example="/run/atoll")
-    """Folder of the admin socket `agent.sock`. Unset: /run/atoll if state_dir is /var/lib/atoll, else the folder `run`
-    in state_dir."""
+    """Directory of the admin socket `agent.sock`. Unset: /run/atoll if state_dir is /var/lib/atoll, else the directory
+    `run` in state_dir."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,19 +45,19 @@ class FleetPart:
     """Settings that admins publish for many sites; this file always wins. See docs/operate/fleet-settings.md."""
 
     labels: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = setting((), FILE_ONLY, is_live=True)
-    """Labels of your choice, by which `[settings.NAME]` documents select sites. The roles in this site's certificate
+    """Labels of your choice, by which `[settings.NAME]` resources select sites. The roles in this site's certificate
     count too."""
 
     delegate: Annotated[tuple[str, ...], LengthLimit(256)] = setting((), FILE_ONLY, is_live=True)
-    """What documents may set although it protects this site's data: sections, keys or named tables, such as
+    """What settings resources may set although it protects this site's data: sections, keys or named tables, such as
     `["datasets", "serving.code.allowed", "upstreams.big"]`, or `["*"]` for all of it. Without that, they may set only
-    limits and what affects speed. An admin who may set `datasets` can let any code read the files within `paths`.
-    If you remove an entry, the site at once drops the documents that needed it."""
+    limits and what affects speed. An admin who may set `datasets` can let any code read the files within `paths`. If
+    you remove an entry, the site immediately drops the resources that needed it."""
 
     paths: Annotated[tuple[Path, ...], LengthLimit(64), Each(absolute_path)] = setting((), FILE_ONLY, is_live=True)
-    """Folders within which documents may name files, such as those of data sets: `["/srv/data"]`. Paths are compared as
-    written, without following links. Those that this file names, and the folders above them, are refused. An admin who
-    may name a key file can have the key sent elsewhere."""
+    """Directories within which settings resources may name files, such as those of datasets: `["/srv/data"]`. Paths are
+    compared as written, without following links. Those that this file names, and the directories above them, are
+    refused. An admin who may name a key file can have the key sent elsewhere."""
 
     move_to: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = setting((), FILE_ONLY, is_live=True)
     """Jurisdictions and groups to which an admin may move this site, such as `["AT", "EU"]`. Any other needs
@@ -112,7 +112,7 @@ class HardwarePart:
     profiles_dir: Annotated[Path | None, absolute_path] = setting(
         None, DELEGATED, example="/etc/atoll/firmware_profiles"
     )
-    """Folder of your own profiles. One with the name of a shipped profile replaces it."""
+    """Directory of your own profiles. One with the name of a shipped profile replaces it."""
 
     power_supply_w: Annotated[float, AtLeast(0.0, high=1e6)] = setting(0.0, ANY_ADMIN)
     """What this machine's supply, battery or solar panel can deliver, watts. Whatever the machine does not draw is
@@ -136,13 +136,13 @@ class HardwarePart:
     sandbox_paths: Annotated[tuple[Path, ...], LengthLimit(SANDBOX_PATHS_MAX), Each(absolute_path)] = setting(
         (), FILE_ONLY
     )
-    """Further files and folders that workers with a GPU may read, if its driver needs them. The code of jobs can read
-    them too, so paths with the site's keys, state or data are refused. Atoll cannot know your other secrets."""
+    """Further files and directories that workers with a GPU may read, if its driver needs them. The code of jobs can
+    read them too, so paths with the site's keys, state or data are refused. Atoll cannot know your other secrets."""
 
     sandbox_devices: Annotated[tuple[Path, ...], LengthLimit(SANDBOX_PATHS_MAX), Each(absolute_path)] = setting(
         (), FILE_ONLY
     )
-    """Further device files in /dev, or folders of them, that workers with a GPU may use."""
+    """Further device files in /dev, or directories of them, that workers with a GPU may use."""
 
     def device_settings(self, providers: tuple[str, ...] = ()) -> DeviceSettings:
         """Return how a worker opens its GPU."""

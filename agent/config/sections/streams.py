@@ -79,7 +79,7 @@ class _Shapes:
             if problem := IS_NAME(name):
                 return f"has a name that {problem}"
             if not isinstance(points, list) or not all(map(_is_point, points)):
-                return f"has a wrong point in {name!r}; write [[x, y], ...] in shares of the picture, from 0 to 1"
+                return f"has a wrong point in {name!r}; write [[x, y], ...] in shares of the image, from 0 to 1"
             if len({tuple(one) for one in points}) < self.points_min or len(points) > self.points_max:
                 return f"has the wrong number of points in {name!r}; {self.form}"
         return None
@@ -106,7 +106,7 @@ def _are_stays(stays: Mapping[str, Any]) -> str | None:
 def _aspect_ratio(text: str) -> str | None:
     sides = re.fullmatch(r"([1-9]\d{0,3}):([1-9]\d{0,3})", text)
     is_valid = sides and 1 / ASPECT_RATIO_MAX <= int(sides[1]) / int(sides[2]) <= ASPECT_RATIO_MAX
-    return None if is_valid or not text else 'must be the shape of a picture in whole numbers, such as "16:9"'
+    return None if is_valid or not text else 'must be the shape of an image in whole numbers, such as "16:9"'
 
 
 def _rotation(degrees: int) -> str | None:
@@ -118,7 +118,7 @@ def _crop(edges: tuple[float, ...]) -> str | None:
         case (left, top, right, bottom) if 0 <= left < right <= 1 and 0 <= top < bottom <= 1:
             return None
         case _:
-            return "must be [left, top, right, bottom] in shares of the picture, from 0 to 1" if edges else None
+            return "must be [left, top, right, bottom] in shares of the image, from 0 to 1" if edges else None
 
 
 _ARE_MASKS = _Shapes(3, CORNERS_MAX, f"a mask has 3 to {CORNERS_MAX} different corners")
@@ -128,13 +128,13 @@ _ARE_ZONES = _Shapes(3, CORNERS_MAX, f"a zone has 3 to {CORNERS_MAX} different c
 
 @dataclass(frozen=True, slots=True)
 class SourcePart:
-    """A camera, video file, folder or sensor that streams may read."""
+    """A camera, video file, directory or sensor that streams may read."""
 
     url: Annotated[str, LengthLimit(2048), _source_url] = setting(
         "", DELEGATED, holds_secret=token_in_camera_url, is_private=True, is_source=True
     )
     """`rtsp://HOST/PATH`, `http://HOST/PATH` (MJPEG, FLV or snapshots) or `mqtt://HOST/TOPIC`, each also with TLS; or
-    the path of a video file, a folder of pictures or a device such as `/dev/video0`."""
+    the path of a video file, a directory of images or a device such as `/dev/video0`."""
 
     url_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/door.url")
     """File with the whole address, instead of `url`, if the address holds a token."""
@@ -150,31 +150,31 @@ class SourcePart:
     camera's own certificate, which is then trusted whatever its name and dates."""
 
     aspect_ratio: Annotated[str, _aspect_ratio] = setting("", DELEGATED)
-    """True shape of a camera's squeezed picture before `rotate`, such as `"16:9"`. Empty: as the video says."""
+    """True shape of a camera's squeezed image before `rotate`, such as `"16:9"`. Empty: as the video says."""
 
     rotate: Annotated[int, _rotation] = setting(0, DELEGATED)
-    """Degrees by which the picture is turned clockwise: 0, 90, 180 or 270."""
+    """Degrees by which the image is turned clockwise: 0, 90, 180 or 270."""
 
     crop: Annotated[tuple[float, ...], LengthLimit(4), _crop] = setting((), DELEGATED)
-    """The part of the turned picture that is used, as left, top, right and bottom in shares: `[0.5, 0, 1, 1]`. Lines,
+    """The part of the turned image that is used, as left, top, right and bottom in shares: `[0.5, 0, 1, 1]`. Lines,
     zones, masks and boxes are in shares of this part."""
 
     width_max: Annotated[int | None, Between(32, 4096)] = setting(None, DELEGATED, example=960)
-    """Pixels to which a wider picture is scaled down after `crop`, for models that do not state their size."""
+    """Pixels to which a wider image is scaled down after `crop`, for models that do not state their size."""
 
     motion_masks: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_MASKS] = setting({}, DELEGATED)
     """Areas in which a change is no motion, by their corners: `{ clock = [[0, 0], [0.3, 0], [0.3, 0.1], [0, 0.1]] }`.
     The model still sees them."""
 
     lines: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_LINES] = setting({}, DELEGATED)
-    """Lines whose crossings are events, in shares of the picture from its top left corner:
-    `{ entrance = [[0.6, 0.1], [0.6, 1.0]] }`."""
+    """Lines whose crossings are events, in shares of the image from its top left corner: `{ entrance = [[0.6, 0.1],
+    [0.6, 1.0]] }`."""
 
     zones: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_ZONES] = setting({}, DELEGATED)
     """Zones that things enter and leave, by their corners: `{ till = [[0, 0], [0.5, 0], [0.5, 1]] }`."""
 
     inside: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _are_sides] = setting({}, DELEGATED)
-    """Where the inside of each line is in the picture, `left`, `right`, `up` or `down`: `{ entrance = "left" }`.
+    """Where the inside of each line is in the image, `left`, `right`, `up` or `down`: `{ entrance = "left" }`.
     Otherwise it is `right`, or `down` for a flat line."""
 
     stay_s_max: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _are_stays] = setting({}, DELEGATED)
@@ -208,8 +208,8 @@ class SourcePart:
     """Seconds for which a field's last value may fill a gap or a joined row. Unset: `silent_after_s`."""
 
     silent_after_s: Annotated[float | None, Between(1, 366 * 86_400)] = setting(None, DELEGATED, example=600.0)
-    """Seconds without a reading or a new file after which an MQTT topic, one of its devices, or a watched folder is
-    reported as silent. Unset: 600 for MQTT, and never for a folder."""
+    """Seconds without a reading or a new file after which an MQTT topic, one of its devices, or a watched directory is
+    reported as silent. Unset: 600 for MQTT, and never for a directory."""
 
     expected_devices: Annotated[tuple[str, ...], LengthLimit(1024), Each(LengthLimit(256))] = setting(
         (), DELEGATED, is_private=True
@@ -217,12 +217,12 @@ class SourcePart:
     """The devices whose silence is reported, by key or topic. Empty: all that have sent."""
 
     normal_answers: Annotated[tuple[str, ...], LengthLimit(64), Each(LengthLimit(200))] = setting((), DELEGATED)
-    """The classes that mean a device is well, such as `["ok"]`. The web UI shows any other class as an alarm. Empty:
-    the `silence` of the data set that collects the stream's model."""
+    """The classes that mean a device is healthy, such as `["ok"]`. The web UI shows any other class as an alarm. Empty:
+    the `silence` of the dataset that collects the stream's model."""
 
     file_time: Literal["auto", "metadata", "changed"] = setting("auto", DELEGATED)
-    """What tells when a file in a watched folder was recorded. `auto` tries its name, its `metadata`, and then the
-    time when it was last `changed`; the others begin further down that list."""
+    """What determines when a file in a watched directory was recorded. `auto` tries its name, its `metadata`, and then
+    the time when it was last `changed`; the others begin further down that list."""
 
     client_id: Annotated[str, LengthLimit(128), _client_id] = setting("", DELEGATED)
     """Client id at the broker, which may hold `{site}`. Empty: a random one, which the source keeps."""
@@ -301,8 +301,8 @@ class SinkPart:
     """Client id at the broker, which may hold `{site}`. Empty: a random one."""
 
     in_flight_max: Annotated[int | None, Between(1, 100)] = setting(None, DELEGATED, example=20)
-    """Events that may be on their way to an MQTT broker at once. More are faster over a long distance, but a broker
-    that limits the rate may then take them out of order. Unset: one, or as many as give 80 events a second."""
+    """Events that may be on their way to an MQTT broker at the same time. More are faster over a long distance, but a
+    broker that limits the rate may then take them out of order. Unset: one, or as many as give 80 events a second."""
 
     status_topic: Annotated[str | None, LengthLimit(256), _status_topic] = setting(
         None, DELEGATED, example="shops/{site}/status"

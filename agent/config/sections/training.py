@@ -16,13 +16,13 @@ class CodePart:
     """Limits for a job's own code at this site."""
 
     minutes: Annotated[float, Between(0.1, 10_000)] = setting(60.0, ANY_ADMIN, is_live=True)
-    """Time limit of one request, such as the local training of a round, minutes."""
+    """Timeout of one request, such as the local training of a round, minutes."""
 
     memory_mib: Annotated[int, AtLeast(200, high=1 << 24)] = setting(4000, ANY_ADMIN, is_live=True)
     """Memory, MiB. PyTorch takes 180 of it."""
 
     disk_mib: Annotated[int, AtLeast(1, high=1 << 24)] = setting(500, ANY_ADMIN, is_live=True)
-    """How much the code may write during a request and leave in its work folder, MiB."""
+    """How much the code may write during a request and leave in its work directory, MiB."""
 
     update_mib: Annotated[int, Between(1, 8192)] = setting(200, DELEGATED, is_live=True, stricter=is_lower)
     """Size of one file, such as the parameters that leave the site, MiB."""
@@ -42,7 +42,7 @@ class CodePart:
 
 @dataclass(frozen=True, slots=True)
 class LauncherPart:
-    """Trains jobs with their own code on the hosts of this site, through Slurm, Kubernetes or torchrun.
+    """Trains jobs with their own code on the node pool of this multi-node site, through Slurm, Kubernetes or torchrun.
 
     See docs/operate/many-machines.md.
     """
@@ -52,7 +52,7 @@ class LauncherPart:
     appended. Empty: jobs train on this machine."""
 
     folder: Annotated[Path | None, absolute_path] = setting(None, FILE_ONLY, example="/shared/atoll")
-    """A folder that this machine and all hosts share, at the same path. Required with `command`."""
+    """A directory that this machine and all hosts share, at the same path. Required with `command`."""
 
     processes: Annotated[int, Between(1, RANKS_MAX)] = setting(1, FILE_ONLY)
     """The most ranks that a job gets."""
@@ -65,7 +65,7 @@ class LauncherPart:
 
     network: Literal["sealed", "open"] = setting("sealed", FILE_ONLY)
     """`sealed`: the ranks connect to each other, and lose the network before the job's code runs. `open`: code keeps
-    the network, as NCCL needs, but only on data sets with `code = "approved"`."""
+    the network, as NCCL needs, but only on datasets with `code = "approved"`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class TrainingPart:
     """Federated learning at this site."""
 
     enabled: bool = setting(True, ANY_ADMIN, is_live=True, stricter=is_turned_off)
-    """Take part in training jobs whose data set is configured below. The hardware profile may still forbid it."""
+    """Take part in training jobs whose dataset is configured below. The hardware profile may still forbid it."""
 
     threads: Annotated[int, Between(0, 512)] = setting(0, ANY_ADMIN)
     """Threads of one trainer. 0: as the hardware profile says."""
@@ -90,7 +90,7 @@ class TrainingPart:
 
     kept_warm_s: Annotated[float, Between(0.0, 86_400.0)] = setting(600.0, ANY_ADMIN)
     """How long PyTorch stays loaded after the last job (some 150 MiB), seconds, so that the next job or export begins
-    at once. 0: not at all."""
+    immediately. 0: not at all."""
 
     jobs_kept: Annotated[int, Between(0, 10_000)] = setting(500, DELEGATED)
     """How many finished jobs keep their rounds and updates here. For older ones, only the outcome is kept (64 bytes

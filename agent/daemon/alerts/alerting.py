@@ -463,7 +463,8 @@ class Alerting:
             sorted({origin.name or "labelled requests" for origin in origins if not self._deliverer([origin])})
         )
         evidence = (
-            f"alerts about {names} reach nobody: a residency or a privacy floor keeps them from the sending sites"
+            f"alerts about {names} reach nobody: a residency or a minimum privacy level keeps them"
+            " from the sending sites"
         )
         remedy = "give this site its own [alerts]"
         return [Finding("alerts-withheld", "advice", evidence, remedy, readers=Reader.DOCTOR)] if names else []

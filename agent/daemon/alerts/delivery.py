@@ -76,7 +76,7 @@ async def send(settings: AlertsPart, channel: str, message: Json, events: Sequen
     try:
         return dict(json.loads(done.output))
     except ValueError:
-        return failed(f"nothing was sent: {done.failure or 'the process gave no answer'}")
+        return failed(f"nothing was sent: {done.failure or 'the process gave no response'}")
 
 
 def _settings_of(settings: AlertsPart, channel: str) -> Json:

@@ -58,9 +58,9 @@ async def ask_fleet(
         async with link_timeout(wait_s, grown_s_max=GROWN_WAIT_S_MAX):
             await ask_each(meant[:sites_max], begin, note, at_once)
     for name in under_way:
-        found.add(name, Unreachable(f"{name} does not answer", why=f"no answer within {wait_s:g} s"))
+        found.add(name, Unreachable(f"{name} does not respond", why=f"no response within {wait_s:g} s"))
     for name in away:
-        found.add(name, Unreachable(f"{name} does not answer", why="it is offline"))
+        found.add(name, Unreachable(f"{name} does not respond", why="it is offline"))
     return found.select(meant + away)
 
 
@@ -70,7 +70,7 @@ async def answer_within(wait_s: float, asking: Awaitable[T]) -> T:
         async with link_timeout(wait_s):
             return await asking
     except TimeoutError:
-        raise Unreachable("the site does not answer", why=f"no answer within {wait_s:g} s") from None
+        raise Unreachable("the site does not respond", why=f"no response within {wait_s:g} s") from None
 
 
 def sort_for_sample(names: Iterable[str]) -> list[str]:
@@ -112,8 +112,8 @@ async def answer_of(name: str, ask: Callable[[str], Awaitable[T]]) -> T | AtollE
     except AtollError as error:
         return error
     except Exception:  # noqa: BLE001 - a defect must not reach the loop, whose handler would stop the site
-        _log.exception("the answer of %s", name)
-        return AtollError("this site cannot read its answer; see the log here")
+        _log.exception("the response of %s", name)
+        return AtollError("this site cannot read its response; see the log here")
 
 
 async def _each(names: Iterable[str]) -> AsyncIterator[str]:

@@ -92,5 +92,5 @@ class View:
     """The lowest role that is offered the view. This protects no data; the roles of its routes do."""
     position: int = 100
     """Views with lower positions come first."""
-    group: str = "Fleet"
+    group: str = "Cluster"
     """The heading above it. Groups are in the order of their first views."""

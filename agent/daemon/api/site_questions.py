@@ -88,7 +88,7 @@ def _check_login(question: str, sites: object) -> None:
     if question in QUESTIONS and QUESTIONS[question].is_audited and isinstance(sites, list) and "-" in sites:
         raise UsageError(
             "this machine is no site, so the command needs the name of one",
-            why="a login uses whichever of its sites answers",
+            why="a login uses whichever of its sites responds",
             mend="give the name; `atoll members` lists them",
         )
 

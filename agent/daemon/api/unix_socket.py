@@ -76,7 +76,7 @@ def _unusable(path: Path, error: OSError) -> ConfigError:
     return ConfigError(
         f"the admin socket {path} cannot be created",
         why=error.strerror or str(error),
-        mend="set runtime_dir in [site] to a folder that this user may write",
+        mend="set runtime_dir in [site] to a directory that this user may write",
     )
 
 
@@ -105,7 +105,7 @@ def _clear(path: Path) -> None:
 
 def _taken(path: Path) -> ConfigError:
     return ConfigError(
-        f"another Atoll agent answers on {path}",
+        f"another Atoll agent responds on {path}",
         why="two agents cannot share one identity and one store",
         mend="stop it (`atoll status` names its processes), or give this site its own state_dir and runtime_dir",
     )

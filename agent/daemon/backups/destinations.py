@@ -81,13 +81,13 @@ class OtherSite:
     async def _call(self, message: BackupCall, kind: type[T], timeout_s: float) -> T:
         member = self.core.site.swim.members().get(self.site)
         if member is None or member.state in LOST:
-            raise Unreachable(f"{self.name} does not answer", why="it is offline")
+            raise Unreachable(f"{self.name} does not respond", why="it is offline")
         if not supports(member.record, Capability.RECOVERY):
             raise TooOld(f"{self.name} holds no backups", why="it runs an older version of Atoll")
         _, reply = await self.core.mesh.call(self.site, member.record.endpoint, message, timeout_s)
         if isinstance(reply, kind):
             return reply
-        why = reply.reason if isinstance(reply, Declined) else "its answer is of another kind"
+        why = reply.reason if isinstance(reply, Declined) else "its response is of another kind"
         raise Refused(f"{self.name} declines", why=why)
 
 

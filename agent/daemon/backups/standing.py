@@ -63,7 +63,7 @@ class Standing:
         if self.made_at is not None:
             made = datetime.fromtimestamp(self.made_at, UTC)
             evidence = f"the last good backup is from {made:%Y-%m-%d %H:%M} UTC, held at {', '.join(self.held_at)}"
-        remedy = "set backups.recipients" if self.state == "off" else "`atoll backups now` tries at once"
+        remedy = "set backups.recipients" if self.state == "off" else "`atoll backups now` tries immediately"
         return Finding(
             "backups",
             _SEVERITIES[self.state],
@@ -86,9 +86,9 @@ def judge(last: Round | None, began_at: float, every_s: float, now: float, runni
         if last.waiting and now - began_at <= age_s_max:
             return Standing("waiting", last.waiting)
         if last.silent and running_s < MEETING_S:
-            return Standing("waiting", "its holders have not answered since the start")
+            return Standing("waiting", "its holders have not responded since the start")
         if last.silent:
-            notes.append(f"no answer from {', '.join(last.silent)}, which had its backups")
+            notes.append(f"no response from {', '.join(last.silent)}, which had its backups")
         return Standing("none", "; ".join(notes) or last.waiting)
 
     good = max(held, key=lambda backup: (backup == last.newest, backup.description.made_at))

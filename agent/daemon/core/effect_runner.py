@@ -481,7 +481,7 @@ class EffectRunner:
 
     def _required_data(self, the_job: Job, *, is_asked: bool = False) -> LocalData:
         if (data := self._data(the_job, is_asked=is_asked)) is None:
-            raise AttemptFailed(f"the job may no longer use the data set {the_job.dataset!r}")
+            raise AttemptFailed(f"the job may no longer use the dataset {the_job.dataset!r}")
         return data
 
     async def _count_rows(self, effect: job.CountRows) -> None:

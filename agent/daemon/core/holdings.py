@@ -84,7 +84,7 @@ class Holdings:
             return [Uncertain("", "it has not started yet")]
         finder, origins = self._finders[kind]
         if not RECIPIENT.get().may_get(origins()):
-            return [Uncertain("", "a residency or privacy floor keeps that from this site")]
+            return [Uncertain("", "a residency or minimum privacy level keeps that from this site")]
         found = finder(site, change)
         return [*(await found if isinstance(found, Awaitable) else found)]
 
@@ -109,7 +109,7 @@ class Holdings:
             "lost_models": change.lost_models,
             "stream_models": dict(change.stream_models),
         }
-        why = "it does not answer"
+        why = "it does not respond"
         try:
             async with link_timeout(timeout_s):
                 told = await self._questions.ask(name_of(self._site, site), HOLDINGS, wanted)
@@ -121,7 +121,7 @@ class Holdings:
         except TooOld:
             why = "it runs an older version of Atoll"
             if change.operation == "drain":
-                why += " (before 0.4.0, a drained site does not answer its own streams and applications either)"
+                why += " (before 0.4.0, a drained site does not serve its own streams and applications either)"
         except Refused as error:
             why = f"it declines to answer: {error.why}"
         except (AtollError, TimeoutError, KeyError, TypeError):

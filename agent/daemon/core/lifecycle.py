@@ -122,7 +122,7 @@ class Lifecycle:
 
     async def complete(self, requests: Coroutine[Any, Any, None]) -> None:
         """Wait for the requests in progress; a second signal ends the wait."""
-        self._report("answering what has begun")
+        self._report("finishing the requests in progress")
         self.notifier.extend_timeout(STOP_S_MAX)
         tasks = {asyncio.create_task(requests), asyncio.create_task(self._is_urgent.wait())}
         _, others = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

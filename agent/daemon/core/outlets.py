@@ -46,7 +46,7 @@ def guarded(outlet: Outlet[Awaitable[T]]) -> Callable[..., Awaitable[T]]:
 
     async def answer(*arguments: Any) -> T:
         if not outlet.is_told():
-            raise Withheld(f"the answer is {WITHHELD}", mend="run the command at that site")
+            raise Withheld(f"the response is {WITHHELD}", mend="run the command at that site")
         return await outlet(*arguments)
 
     return answer
@@ -90,7 +90,7 @@ def withheld_notice(origins: Iterable[Origin], recipient: Recipient) -> list[Fin
     """Say which findings a recipient never gets, whether there are any now or not."""
     closed = (origin for origin in origins if origin.kind != "request" and not recipient.may_get([origin]))
     names = ", ".join(sorted({origin.name for origin in closed}))
-    evidence = f"any findings about {names} are {WITHHELD}; `atoll doctor` at the site shows them"
+    evidence = f"any check results about {names} are {WITHHELD}; `atoll doctor` at the site shows them"
     return [Finding("withheld", "not_measured", evidence)] if names else []
 
 

@@ -311,7 +311,7 @@ class PrivacyLedgers:
         """Return the former sites and data sets that may have had the same data, each with its spent epsilon."""
         own = "" if self._is_charged(dataset) or self.is_confirmed(dataset) else self._source(dataset)
         found = [
-            (f"data set {name}", self._spent(name))
+            (f"dataset {name}", self._spent(name))
             for name, source in self._sources.items()
             if source == own != self._source(name) and self._is_charged(name)
         ]
@@ -545,7 +545,7 @@ class PrivacyLedgers:
         No guarantee depends on the count, so a full disk does not prevent the release.
         """
         if self.ledger(dataset).floor.epsilon_total:  # set while the work was under way
-            raise OverBudget(f"nothing leaves data set '{dataset}' without noise")
+            raise OverBudget(f"nothing leaves dataset '{dataset}' without noise")
         try:
             await self._change(dataset, lambda ledger: [ledger.note_exact(job, **counts)])
         except StoreFault as error:

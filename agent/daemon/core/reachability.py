@@ -31,7 +31,7 @@ def obstacles(
         reason = site.planner.obstacle(member.site) or reason
         if not reason and fault is UnreachableReason.TLS_BLOCKED:
             is_detoured = site.planner.way_in_use(member.site) not in (None, DIRECT)
-            reason = "" if is_detoured else f"TCP port {where.mesh_port} does not answer"
+            reason = "" if is_detoured else f"TCP port {where.mesh_port} does not respond"
         elif not reason and fault not in (None, UnreachableReason.UDP_BLOCKED):
             reason = str(fault)
         elif not reason and not site.reachability.is_reachable(member.site):
@@ -60,7 +60,7 @@ def clock_check(site: Site) -> Finding:
     evidence = f"{ahead_s:+.0f} s from the median of {heard} members"
     if abs(ahead_s) < DIFFERS_MS / 1000:
         return Finding("clock", "ok", evidence)
-    remedy = "set it here or there: documents stamped 300 s ahead are refused; timedatectl status"
+    remedy = "set it here or there: resources stamped 300 s ahead are refused; timedatectl status"
     reason = (
         f"the clock here is {abs(ahead_s):.0f} s {'ahead of' if ahead_s > 0 else 'behind'} the median of {heard} other"
         " sites: set it (timedatectl status), or theirs"

@@ -74,7 +74,7 @@ class SecureSumEffects:
         try:
             await asyncio.to_thread(self._trainers.sums.secrets.forget, effect.job.id, effect.until)
         except (AtollError, OSError) as error:
-            _log.warning("job %s: the keys of a secure sum were not deleted: %s", effect.job.id, error)
+            _log.warning("job %s: the keys of a secure aggregation were not deleted: %s", effect.job.id, error)
 
     async def result(self, effect: Step) -> job.JobEvent:
         """Return the event in which ``effect`` ends. Feed it without an ``await``, as after ``stored``."""

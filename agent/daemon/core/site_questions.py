@@ -92,7 +92,7 @@ class SiteQuestions:
             if not isinstance(message, SiteAsked):
                 return await others(sender, message)
             if self._under_way >= UNDER_WAY_MAX:
-                return Declined("too many questions are being answered; ask again")
+                return Declined("too many queries are in progress; ask again")
             self._under_way += 1
             try:
                 with answering(recipient_at(self._site, sender)):
@@ -102,7 +102,7 @@ class SiteQuestions:
             finally:
                 self._under_way -= 1
             if len(body) > ANSWER_BYTES_MAX:
-                return Declined(f"the answer is longer than {ANSWER_BYTES_MAX:,} bytes")
+                return Declined(f"the response is longer than {ANSWER_BYTES_MAX:,} bytes")
             return SiteAnswered(body)
 
         return handle
@@ -150,7 +150,7 @@ class SiteQuestions:
         """
         answer = await self.relay(name, question.name, orjson.dumps(arguments), person=person)
         if not has_type(answer, question.answer):
-            raise Malformed(f"{name} gives no valid answer to {question.name}", why="its answer cannot be read")
+            raise Malformed(f"{name} gives no valid response to {question.name}", why="its response cannot be read")
         return cast("Answer", answer)
 
     async def relay(
@@ -187,7 +187,7 @@ class SiteQuestions:
             return _object(reply.body)
         if isinstance(reply, Declined) and reply.is_withheld:
             raise Withheld(f"{name} declines to answer", why=reply.reason)
-        why = reply.reason if isinstance(reply, Declined) else "its answer is of another kind"
+        why = reply.reason if isinstance(reply, Declined) else "its response is of another kind"
         raise Refused(f"{name} declines to answer", why=why)
 
     async def _ask_here(self, question: str, arguments: Json) -> Mapping[str, Any]:
@@ -245,7 +245,7 @@ def _too_old(name: str) -> TooOld:
 
 
 def _offline(name: str, why: str) -> Unreachable:
-    return Unreachable(f"{name} does not answer", why=why, mend="look at that machine, or at atoll peers --why")
+    return Unreachable(f"{name} does not respond", why=why, mend="look at that machine, or at atoll peers --why")
 
 
 def _object(data: bytes) -> Json:

@@ -153,7 +153,7 @@ async def barred_because(store: Store, me: SiteId) -> str:
         )
     return (
         "this site does not vote in training jobs until it has fetched their state from other sites: its database was"
-        f" damaged and moved aside on {day}, and with it the record of its votes"
+        f" damaged and quarantined on {day}, and with it the record of its votes"
     )
 
 

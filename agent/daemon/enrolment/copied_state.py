@@ -86,7 +86,7 @@ class CopiedState:
         self.moves = last.moves
         if last.is_other(addresses):
             self.moves = min(last.moves + 1, MOVES_MAX)
-            _log.info("the state folder was last used on another machine")
+            _log.info("the state directory was last used on another machine")
             if self.is_copy or await self._original_runs():
                 # A copy that waits may be copied again, and each needs keys of its own.
                 shutil.rmtree(self._settings.enrolling_dir, ignore_errors=True)

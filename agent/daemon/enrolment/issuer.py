@@ -147,7 +147,7 @@ class EnrolmentIssuer:
         if not self._joining.is_issuer:
             return pack(EnrolReply("elsewhere", issuers=self.addresses()))
         if self._site.identities.is_gone(machine):
-            raise Refused("this key is revoked or retired", mend="empty the identity folder for a new key")
+            raise Refused("this key is revoked or retired", mend="empty the identity directory for a new key")
         admission = self._to_collect(terms, machine)
         if admission is None and terms.accepts_all and not self._lock.locked():
             # If its name is taken or an issuer is busy, it waits like any other, and asks again.
@@ -363,4 +363,4 @@ def _unpack_admissions(texts: list[str]) -> list[Admission]:
     try:
         return [unpack(Admission, bytes.fromhex(text)) for text in texts[:PAGE]]
     except ValueError:
-        raise Malformed("the answer holds no admissions") from None
+        raise Malformed("the response holds no admissions") from None

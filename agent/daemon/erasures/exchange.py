@@ -92,7 +92,7 @@ class Exchange:
             raise Unreachable(f"{other.claims.name} is no member now")
         _, reply = await self._core.mesh.call(other.site, member.record.endpoint, message, TIMEOUT_S)
         if not isinstance(reply, expected):
-            why = reply.reason if isinstance(reply, Declined) else "its answer is of another kind"
+            why = reply.reason if isinstance(reply, Declined) else "its response is of another kind"
             raise Refused(f"{other.claims.name} declines to answer", why=why)
         return reply
 

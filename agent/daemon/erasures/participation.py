@@ -108,7 +108,7 @@ class Participation:
                 try:
                     await self._carry_out(batch, terms)
                 except AtollError as error:
-                    _log.error("an erasure for the fleet has failed, and is tried again: %s", error)
+                    _log.error("an erasure for the cluster has failed, and is tried again: %s", error)
                     self._applied.difference_update(batch)
                     await self._state_incomplete(batch, _FAILED)
         await self._close_superseded()

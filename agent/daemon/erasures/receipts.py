@@ -120,7 +120,7 @@ class ErasureDesk:
         if len(places := sorted({identity.claims.jurisdiction for identity in sites})) > 1:
             raise UsageError(
                 "it is not known where the person's key may go",
-                why=f"this site has no data set {dataset!r:.80}, whose residency would say that",
+                why=f"this site has no dataset {dataset!r:.80}, whose residency would say that",
                 mend=f"name the jurisdictions, such as --residency {','.join(places)}",
             )
 
@@ -245,7 +245,7 @@ class ErasureDesk:
         matches = list_matches()
         if len(digits) < ID_DIGITS_MIN or len(matches) != 1:
             mend = f"give {ID_DIGITS_MIN} or more digits of an id from `atoll erasure list`"
-            raise NotFound("no single erasure for the fleet has this id", mend=mend)
+            raise NotFound("no single erasure for the cluster has this id", mend=mend)
         return matches[0]
 
     async def list_orders(self, _: web.Request) -> web.Response:

@@ -63,7 +63,7 @@ class RestoredSamples:
         if not found["is_covered"]:
             return "no other site can vouch for all erasures since their backup"
         if not has_all_orders:
-            return "too few sites have said which erasures the fleet has ordered"
+            return "too few sites have said which erasures the cluster has ordered"
         if unapplied := self._participation.list_unapplied(found["oldest_at"] or math.inf):
             return f"erasure {unapplied[0].hex()} has not reached them; see atoll erasure list"
         return ""

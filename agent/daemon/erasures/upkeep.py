@@ -105,14 +105,16 @@ class Upkeep:
         ]
         if incomplete:
             first = incomplete[0]
-            evidence = f"erasures of the fleet that are not complete here: {len(incomplete)}; {book.own[first].reason}"
+            evidence = (
+                f"erasures of the cluster that are not complete here: {len(incomplete)}; {book.own[first].reason}"
+            )
             yield Finding(
                 "open-erasures", "advice", evidence, f"correct that, then: atoll erasure receipt {first.hex()}"
             )
         settings = self._core.settings
         if unknown := ", ".join(sorted(set(settings.erasure.except_datasets) - settings.datasets.keys())):
-            evidence = f"erasure.except_datasets has names that no data set of the settings has: {unknown}"
-            yield Finding("erasure-exceptions", "advice", evidence, "correct them, or erasures reach those data sets")
+            evidence = f"erasure.except_datasets has names that no dataset of the settings has: {unknown}"
+            yield Finding("erasure-exceptions", "advice", evidence, "correct them, or erasures reach those datasets")
         for name, obstacle in self._restored.locked.items():
             evidence = f"the restored samples of data set {name} are locked, because {obstacle}"
             remedy = f"if that lasts, repeat the erasures since the backup, and run `atoll dataset release {name}`"

@@ -23,7 +23,7 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     core.effect_runner.on_trust.append(trials.wake)
     core.lifecycle.close_later(trials.stop)
     trials.protect()
-    remedy = "an admin changes the document, or the operator here [fleet]: atoll settings status"
+    remedy = "an admin changes the resource, or the operator here [fleet]: atoll settings status"
     return Feature(
         views=VIEWS,
         routes=admin.routes(),

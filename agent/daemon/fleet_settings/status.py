@@ -61,7 +61,7 @@ class AdminSettings:
                 what = "are refused" if word == "refuses" else "were taken back"
                 found.append(f"the settings '{one.name}' {what} here: {one.reason}")
         found += [
-            f"the settings '{name}' are left out: a site takes {SETTINGS_PER_SITE_MAX} documents at most"
+            f"the settings '{name}' are left out: a site takes {SETTINGS_PER_SITE_MAX} resources at most"
             for name in machine.surplus[:1]
         ]
         if self._trials.trouble:

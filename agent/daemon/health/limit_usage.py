@@ -48,7 +48,7 @@ def uses(site: Site, audit: AuditLog, tokens_here: int) -> list[LimitUsage]:
             "what is retired or cancelled goes after 400 days: retire versions, and submit fewer jobs",
         ),
         LimitUsage(
-            "sites", len(site.identities), MEMBERS_MAX, "atoll site revoke NAME, for sites that are gone for good"
+            "sites", len(site.identities), MEMBERS_MAX, "atoll site revoke NAME, for sites that are gone permanently"
         ),
         LimitUsage(
             "trust log entries",

@@ -56,7 +56,7 @@ class AdminQuestions:
         if type(lines) is not int or not 0 < lines <= READ_MAX:
             raise UsageError(f"lines: expected a number from 1 to {READ_MAX}")
         if type(since) not in (int, float) or not isinstance(after, str):
-            raise UsageError("since: expected Unix seconds; after: that of the last answer")
+            raise UsageError("since: expected Unix seconds; after: that of the last response")
         records, mark = await asyncio.to_thread(
             read_recent,
             self._settings.recent_log,

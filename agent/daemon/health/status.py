@@ -107,11 +107,11 @@ class AdminStatus:
         """Say which requests would fail if this drained site were switched off."""
         site = self._core.site
         if models := site.site_blobs.list_awaiting_successor():
-            yield f"it answers for {', '.join(models)} until another site does"
+            yield f"it serves {', '.join(models)} until another site does"
         only_here = site.site_blobs.list_awaiting_successor(in_jurisdiction=True)
         if names := ", ".join(name for name in only_here if name not in models):
             place = folded(site.identity.claims.jurisdiction)
-            yield f"it has the only copy of {names} in {place}, and answers the requests that must stay there"
+            yield f"it has the only replica of {names} in {place}, and serves the requests that must stay there"
 
     def _processes(self) -> list[Json]:
         inference = self._inference

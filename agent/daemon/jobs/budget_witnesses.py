@@ -179,7 +179,7 @@ class BudgetWitnesses:
         answers = await self._tell(site, is_forced=True)
         if not self._is_enough(answers):
             raise Unreachable(
-                f"no site answers that may know what {site!r:.80} has spent",
+                f"no site responds that may know what {site!r:.80} has spent",
                 mend="start an issuer, or give the total with atoll dataset confirm NAME --spent EPSILON",
             )
         return _spendings([answer.get("about") for answer in answers.values()])
@@ -208,7 +208,7 @@ class BudgetWitnesses:
         names = sorted({key.partition("/")[2] for key in found})
         if (name := name or (names[0] if len(names) == 1 else dataset)) not in names:
             raise NotFound(
-                f"no spending of data set {name!r:.80} at site {site!r:.80} is known",
+                f"no spending of dataset {name!r:.80} at site {site!r:.80} is known",
                 why=f"that site has spent of {', '.join(names)}" if names else "",
                 mend="name it as SITE/DATASET, or give the total with --spent",
             )

@@ -30,8 +30,8 @@ CHANGE_TIMEOUT_S = 20.0
 retry."""
 ANEW = "no site had the job's parameters, so its training begins anew"
 SECOND_SUM = (
-    "if the job has gone back to parameters for which its sites were in a secure sum, it fails, because a second sum"
-    " could be subtracted from the first; then submit it again"
+    "if the job has gone back to parameters for which its sites were in a secure aggregation, it fails, because a"
+    " second sum could be subtracted from the first; then submit it again"
 )
 
 
@@ -161,7 +161,7 @@ class AdminCommittees:
                     changed.clear()
                     await changed.wait()
         except TimeoutError:
-            raise Busy(what, why=machine.committee_change.trouble or "no majority has answered") from None
+            raise Busy(what, why=machine.committee_change.trouble or "no majority has responded") from None
         finally:
             unwatch()
 
@@ -174,7 +174,7 @@ class AdminCommittees:
         if is_outside(self._driver.site, machine.job) and self._driver.site.me not in machine.holders:
             raise Refused(
                 f"this site cannot change the committee of {job}",
-                why="the job's register holds its metrics, which stay within its residency",
+                why="the replicated job state holds its metrics, which stay within its residency",
                 mend=f"run the command at a site in {' or '.join(machine.job.residency)}",
             )
         if is_claimed and machine.value is None:

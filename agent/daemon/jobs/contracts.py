@@ -75,11 +75,11 @@ async def find_contract(
                 if answers:
                     break
     except TimeoutError:
-        return found | {"problem": "it does not answer in time; submit the job when `atoll model list` shows it ready"}
+        return found | {"problem": "it does not respond in time; submit the job when `atoll model list` shows it ready"}
     except AtollError as error:
         return found | {"problem": str(error)}
     if len((contract := probe.contract(answers).written()).encode()) > CONTRACT_BYTES_MAX:
-        return found | {"problem": "the names of its inputs and answers are too long for a job's document"}
+        return found | {"problem": "the names of its inputs and predictions are too long for a job's resource"}
     problem = f"it refuses made-up requests ({refusal}), so make sure that predict returns the same keys"
     return found | {"contract": contract, "problem": "" if answers else problem}
 

@@ -106,7 +106,7 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
     if able and not any(one.has_majority for one in able.values()):
         return (
             "out_of_reach",
-            f"no majority of the committee answers {', '.join(able)} in time",
+            f"no majority of the committee responds to {', '.join(able)} in time",
             ("timeouts grow by themselves; run atoll doctor there, for blocked ports and full or slow disks"),
         )
     if not able:
@@ -121,12 +121,12 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
 def _no_majority(job: str, members: int, silent: Sequence[str]) -> tuple[str, str]:
     if members == 1:
         return f"the committee's only member, {silent[0]}, does not vote", (
-            "start it, restore it from a backup, or revoke it if it is lost for good; the job then goes on by"
+            "start it, restore it from a backup, or revoke it if it is lost permanently; the job then goes on by"
             f" itself, and atoll job recover {job} ends its wait for sites that are offline"
         )
     why = f"{quorum_of(members)} of the committee's {members} members must vote, and"
     return f"{why} {', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not", (
-        "start them, or see atoll doctor if they run; if they are lost for good, revoke them"
+        "start them, or see atoll doctor if they run; if they are lost permanently, revoke them"
         f" and use atoll job recover {job}"
     )
 
@@ -145,7 +145,7 @@ def _no_candidate(standings: Mapping[str, Standing], away: Sequence[str]) -> tup
     elif NOT_APPROVED in reasons:
         mend = (
             "approve the job's code at one site at least: see atoll code list there. If atoll job show says"
-            " that a data set refuses the job, correct that first"
+            " that a dataset refuses the job, correct that first"
         )
     elif NOT_ALLOWED in reasons:
         mend = "atoll code list at those sites says whether the code is approved, and what else keeps it from running"

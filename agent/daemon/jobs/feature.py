@@ -50,7 +50,7 @@ from agent.wire.questions import (
 JOBS_AGE_S = 10.0
 """A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
 VIEWS = [
-    View("datasets", "Data sets", "datasets.js", position=40, group="Train"),
+    View("datasets", "Datasets", "datasets.js", position=40, group="Train"),
     View("training", "Training", "training.js", "viewer", position=50, group="Train"),
     View("code", "Code", "code.js", "viewer", position=60, group="Security"),
 ]
@@ -150,7 +150,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
 
 def _voting(core: Core) -> Finding:
     site_jobs = core.site.site_jobs
-    barred, remedy = site_jobs.barred_because, "drain this site, remove its state folder and join again"
+    barred, remedy = site_jobs.barred_because, "drain this site, remove its state directory and join again"
     if not site_jobs.is_barred_for_good:
         registers = (machine.register for machine in site_jobs.machines.values() if not machine.is_over)
         barred = max((register.barred_because for register in registers if register.is_held_here), default="")

@@ -469,7 +469,7 @@ class AdminJobs:
                 " upgrade it"
             )
         if job.repeat and job.privacy.epsilon:
-            found.append("each cycle costs the job's epsilon anew, until cycles_max or a data set's epsilon_total")
+            found.append("each cycle costs the job's epsilon anew, until cycles_max or a dataset's epsilon_total")
         if job.is_protected or job.repeat:
             if older := self._without(capability_for_job(job), job.residency):
                 found.append(

@@ -106,7 +106,7 @@ def _check_answers(findings: Findings) -> ModelCheck:
     if findings.refuted_by or not findings.rows:
         return ModelCheck(CheckResult.NOT_MEASURED, "it is not confirmed that requests get what was evaluated")
     if findings.rows == SOME_HELD_OUT:
-        return ModelCheck(CheckResult.FAILED, "as requests, some held-out rows get no answer")
+        return ModelCheck(CheckResult.FAILED, "as requests, some held-out rows get no prediction")
     if findings.rows == HELD_OUT:
         return ModelCheck(CheckResult.PASSED, f"compared on the held-out rows of {_count_sites(findings.answered_by)}")
     return ModelCheck(CheckResult.PASSED, "compared on generated rows only")

@@ -98,10 +98,10 @@ def decide_move(job: Job, older: str, found: FleetAnswers[JobReadiness], seats: 
     unready = sorted(name for name, answer in found.answers.items() if answer["has_data"])
     remedies = []
     if silent:
-        remedies.append(f"submit it when {', '.join(silent[:NAMED_MAX])} can answer")
+        remedies.append(f"submit it when {', '.join(silent[:NAMED_MAX])} can respond")
     if unready:
         remedies.append(f"allow the code or end a drain at {', '.join(unready[:NAMED_MAX])}")
-    remedies.append(f"upgrade a site with data set {job.dataset!r}")
+    remedies.append(f"upgrade a site with dataset {job.dataset!r}")
     mend = f"{', '.join(remedies)}, or list the classes as the earlier job did"
     outcome = "training has to learn the classes again"
     if job.evaluate_only:

@@ -28,7 +28,7 @@ from agent.wire.mesh_calls import (
 
 ASKED_MAX = 64
 """Sites asked one by one, all at once: a screen has no room for more."""
-OFFLINE = {"left": "its agent was stopped", "dead": "it does not answer"}
+OFFLINE = {"left": "its agent was stopped", "dead": "it does not respond"}
 ASK_TIMEOUT_S = 2.0
 """A person is waiting; without a reply only this site's own state is shown."""
 
@@ -79,7 +79,7 @@ class JobCohorts:
         if row["state"] != "resting" or row["withheld"] or machine is None or machine.aggregation is not None:
             return row
         if (report := await self._from_aggregator(machine)) is None:
-            return {**row, "reason": row["reason"] or "its aggregator does not answer"}
+            return {**row, "reason": row["reason"] or "its aggregator does not respond"}
         reasons = row["reason"], report.waiting_for and f"waiting for {report.waiting_for}"
         return {**row, "reason": "; ".join(filter(None, reasons))}
 

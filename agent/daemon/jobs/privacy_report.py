@@ -179,7 +179,7 @@ class AdminPrivacy:
             if one["is_in_doubt"] or (one["room"] is not None and one["room"] < round(wanted, 2))
         ]
         unit = "person" if job.privacy.group_column else "record"
-        what = f"the job costs a {unit} epsilon {wanted:.2f}, and data set '{job.dataset}' may lack the budget"
+        what = f"the job costs a {unit} epsilon {wanted:.2f}, and dataset '{job.dataset}' may lack the budget"
         warnings = []
         if short:
             warnings.append(f"{what} at {_abridge(short)}; a site takes part only if the exact cost fits")
@@ -229,8 +229,8 @@ class AdminPrivacy:
             dataset, spent = str(body.get("dataset")), _number(body.get("spent"))
             if dataset not in self._ledgers.names():
                 raise NotFound(
-                    f"this site has no data set {dataset!r:.80}",
-                    mend="atoll audit report names its data sets; confirm each at its own site",
+                    f"this site has no dataset {dataset!r:.80}",
+                    mend="atoll audit report names its datasets; confirm each at its own site",
                 )
             former, is_other_data = body.get("continues"), body.get("is_other_data") is True
             if sum((body.get("spent") is not None, bool(former), is_other_data)) > 1:

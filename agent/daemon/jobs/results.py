@@ -89,7 +89,7 @@ class AdminJobResults:
         if not job.code:
             return None
         if not self._driver.site.permissions(job) >= {"code", "data"}:
-            raise Refused(f"the job may no longer use the data set {job.dataset!r} here")
+            raise Refused(f"the job may no longer use the dataset {job.dataset!r} here")
         bound = self._datasets[job.dataset]
         require_current(bound.path, bound.residency)
         return bound.local_data()
@@ -108,9 +108,9 @@ class AdminJobResults:
         if part == "final":
             return await self._here(machine, value.parameters)
         if part == "folder" and not await self._has_base_folder(machine):
-            raise NotFound(f"the base of {job} is no folder")
+            raise NotFound(f"the base of {job} is no directory")
         if part == "model" and machine.job.publish_as:
-            raise NotFound(f"the model of {job} is a folder for transformers")
+            raise NotFound(f"the model of {job} is a directory for transformers")
         if part == "model" and value.exported is not None and not value.is_held_back:
             try:
                 return await self._here(machine, value.exported)

@@ -102,12 +102,12 @@ class AdminStatistics:
             await asyncio.to_thread(totals.add_cohort, rows, total.columns())
             for one in cohort:
                 if withheld := await asyncio.to_thread(total.withheld, one):
-                    why = "too few sites have that name and type for a secure sum"
+                    why = "too few sites have that name and type for secure aggregation"
                     left_out[one.key.site] = f"only its {listed_columns(withheld)}: {why}"
         counted = {one.key.site: one for cohort in cohorts for one in cohort}
         for one in offers:
             if one.key.site not in counted:
-                who = "the job" if one.key.sites_min == request.sites_min else "its data set"
+                who = "the job" if one.key.sites_min == request.sites_min else "its dataset"
                 why = f"{who} allows only sums of {one.key.sites_min} sites or more"
                 left_out[one.key.site] = why
         reasons = sorted((names[site], why) for site, why in left_out.items())
@@ -160,7 +160,7 @@ class AdminStatistics:
             if isinstance(reply, Declined):
                 raise Refused(reply.reason)
             if not isinstance(reply, MaskedSums) or len(reply.row) != total.row_bytes:
-                raise Malformed("its answer is of another kind")
+                raise Malformed("its response is of another kind")
             row = added(row, reply.row)
 
         while total.wanted is not None:
@@ -170,7 +170,7 @@ class AdminStatistics:
             )
             failed = [f"{names[_site(name)]}: {error}" for name, error in found.failures.items()]
             if failed:
-                raise Busy("a site has dropped out of the secure sum", why=min(failed), mend="ask again")
+                raise Busy("a site has dropped out of the secure aggregation", why=min(failed), mend="ask again")
             await asyncio.to_thread(total.open, row)
         return total
 
@@ -199,7 +199,7 @@ class AdminStatistics:
         if isinstance(reply, Declined):
             raise Refused(reply.reason)
         if not isinstance(reply, StatisticsOffer | NoSumsYet):
-            raise Malformed("its answer is of another kind")
+            raise Malformed("its response is of another kind")
         return reply if isinstance(reply, StatisticsOffer) else None
 
     async def _call(self, site: SiteId, wanted: StatisticsWanted | MaskedSumsWanted) -> Reply:
@@ -213,7 +213,7 @@ class AdminStatistics:
         try:
             return (await self._mesh.call(site, member.record.endpoint, wanted, CALL_S))[1]
         except Unreachable as error:
-            raise Unreachable("it does not answer", why=error.why or error.what) from None
+            raise Unreachable("it does not respond", why=error.why or error.what) from None
 
 
 def _site(name: str) -> SiteId:

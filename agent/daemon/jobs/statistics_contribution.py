@@ -199,7 +199,7 @@ class StatisticsContribution:
             Refused: it has got one, or may have before a restart.
         """
         if digest in self._answered:
-            raise Refused("it has answered this signed request already", mend="ask again")
+            raise Refused("it has served this signed request already", mend="ask again")
         if request.at < self._started_s:
             raise Refused("it has started after the request was signed", mend="ask again, or set the clocks")
 
@@ -211,7 +211,7 @@ class StatisticsContribution:
         async with self._masking:
             reply = MaskedSums(await asyncio.to_thread(offered.own.masked_row, wanted))
         if self._settings.datasets.get(request.dataset) != offered.bound:
-            raise Refused("its operator has changed the data set's settings meanwhile")
+            raise Refused("its operator has changed the dataset's settings meanwhile")
         sites = len(wanted.cohort.keys)
         told = f"sum {wanted.level + 1} of {len(SPANS)}, "
         told += f"masked among {sites} sites" if sites > 1 else "without a mask, as the only site"
@@ -238,7 +238,7 @@ class StatisticsContribution:
         if not bound.statistics:
             return f'its operator can allow it with statistics = ["*"] in [datasets.{request.dataset}]'
         if bound.privacy.epsilon_total and not request.epsilon:
-            return "its data set has a privacy budget; ask with atoll dataset describe --epsilon"
+            return "its dataset has a privacy budget; ask with atoll dataset describe --epsilon"
         if why := _grouping_refusal(request.group_column, bound):
             return why
         identities, label = self._site.identities, bound.residency
@@ -292,5 +292,5 @@ class StatisticsContribution:
 def _grouping_refusal(column: str, bound: DatasetPart) -> str:
     allowed = {*map(column_name, (bound.person, *bound.statistics))}
     if column and allowed.isdisjoint((ALL, column_name(column))):
-        return f"its data set's settings person and statistics do not name the column {column!r:.80}"
+        return f"its dataset's settings person and statistics do not name the column {column!r:.80}"
     return grouping_refusal(column, bound.person, bound.privacy, "--group-column {}")

@@ -77,7 +77,7 @@ class AdminSamples:
         requester = access.admit(settings, "datasets", name)
         require_collecting(self._core.settings, name)
         if name not in status["datasets"]:  # the origins of its samples are not known yet
-            raise Busy("the data set is not open", mend="try again")
+            raise Busy("the dataset is not open", mend="try again")
         origins = [*sample_origins(self._core, status, name)]
         access.require_within(requester, origins)
         match arguments:
@@ -103,7 +103,7 @@ class AdminSamples:
                 for sent in samples:  # the worker's last report may be older than these samples
                     origins += self._origins_of(name, sent)
             case _:
-                raise UsageError("expected labels, the id of a picture, or labeller and skip")
+                raise UsageError("expected labels, the id of an image, or labeller and skip")
         await access.record_sending(requester, f"samples of {name}", origins, content)
         return content
 
@@ -125,8 +125,8 @@ class AdminSamples:
         origins = [Origin(**fields | {"residency": tuple(fields["residency"])}) for fields in sample["derives_from"]]
         origins += [origin for origin in source_origins(self._core.settings) if origin.name == sample["source"]]
         if not (origins or self._core.settings.datasets[name].residency):
-            what = f"data set {name} has samples of an earlier release, which did not record where they may be"
-            raise Refused(what, mend="give the data set a residency")
+            what = f"dataset {name} has samples of an earlier release, which did not record where they may be"
+            raise Refused(what, mend="give the dataset a residency")
         return origins
 
     async def _ask_other_site(self, request: web.Request, **arguments: object) -> Json | None:
@@ -235,7 +235,7 @@ class AdminSamples:
     async def _requester(self, request: web.Request) -> Requester:
         requester = await requester_of(request)
         if requester.dataset not in ("", request.match_info["name"]):
-            raise Refused(f"your link is only for data set {requester.dataset}", mend="ask for a link to this one")
+            raise Refused(f"your link is only for dataset {requester.dataset}", mend="ask for a link to this one")
         return requester
 
     async def _admit(self, request: web.Request) -> tuple[str, Requester]:
@@ -304,7 +304,7 @@ def require_collecting(settings: SiteSettings, name: str) -> None:
     """Raise ``NotFound`` unless this data set collects."""
     if name not in (known := [key for key, dataset in settings.datasets.items() if dataset.collect]):
         raise NotFound(
-            f"no data set {name!r:.80} collects at this site",
+            f"no dataset {name!r:.80} collects at this site",
             why=f"these do: {', '.join(known)}" if known else "",
             mend="use the site that has the samples; see docs/train/learning.md",
         )

@@ -45,7 +45,7 @@ def follow_comparisons(
             continue
         dataset, comparison, reason = terms.better_on, Comparison.UNABLE, _obstacle(core, terms, own.candidate)
         if not reason and dataset in candidates:  # a sample is held for one candidate
-            reason = f"data set {dataset!r} is first used to compare {candidates[dataset].model}"
+            reason = f"dataset {dataset!r} is first used to compare {candidates[dataset].model}"
         if not reason:
             candidate = _candidate(core, terms, own.candidate, own.served, own.rollout)
             candidates[dataset] = replace(candidate, elsewhere=elsewhere.get(candidate.holder, ()))
@@ -184,11 +184,11 @@ def _obstacle(core: Core, terms: Rollout, version: ModelVersion) -> str:
     dataset = terms.better_on
     part = core.settings.datasets.get(dataset)
     if part is None or not part.collect:
-        return f"it has no data set {dataset!r} that collects samples"
+        return f"it has no dataset {dataset!r} that collects samples"
     if part.privacy.epsilon_total:
-        return f"data set {dataset!r} has a privacy budget, and a verdict would leave the site without noise"
+        return f"dataset {dataset!r} has a privacy budget, and a verdict would leave the site without noise"
     if not any(fnmatchcase(version.name, pattern) for pattern in part.models):
-        return f"the setting models of data set {dataset!r} does not allow this model"
+        return f"the setting models of dataset {dataset!r} does not allow this model"
     if version.kind.needs_upstream:
         return "samples are not sent to an upstream server"
     return ""

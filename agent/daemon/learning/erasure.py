@@ -185,20 +185,20 @@ class Erasure:
         model, key = (own.collect, column_name(own.person)) if own and own.collect else ("", "")
         for other, part in settings.datasets.items():
             if other != name and not part.path.is_relative_to(settings.samples_dir):
-                yield f"your own data in {part.path}, and the logs of the jobs on data set {other}"
+                yield f"your own data in {part.path}, and the logs of the jobs on dataset {other}"
             if part.collect not in ("", model) and not (key and column_name(part.person) == key):
-                yield f"other samples of the person in data set {other}: forget them there"
+                yield f"other samples of the person in dataset {other}: forget them there"
 
     def _not_reached(self, name: str, searched: Collection[str] = ()) -> Iterator[str]:
         settings = self._core.settings
         supervisor = self._supervisor
         for folder in sorted(settings.samples_dir.glob("*/")):
             if folder.name not in (name, *searched) and folder.name not in supervisor.status["datasets"]:
-                yield f"data set {folder.name}, which is not open: atoll dataset forget {folder.name} --all"
+                yield f"dataset {folder.name}, which is not open: atoll dataset forget {folder.name} --all"
         if (part := settings.datasets.get(name)) and not part.path.is_relative_to(settings.samples_dir):
             yield f"your own data in {part.path}"
         for path in sorted(settings.state_dir.glob("replaced-*")):
-            yield f"{path}, which was set aside: delete it"
+            yield f"{path}, which was quarantined: delete it"
         if settings.streams_dir.exists():
             yield "the files of sources, and their names in the list that keeps a stream from reading them twice"
             yield "events in sinks, and for up to 7 days events and readings here that no person's key finds"
@@ -211,6 +211,6 @@ class Erasure:
             yield "the totals of lines and zones, which name nobody"
         yield "trained models, which keep what they have learned, and what a Python model's own code keeps"
         yield "backups and exports"
-        yield "other sites that have collected or answered such requests"
+        yield "other sites that have collected or served such requests"
         yield "the system's journal, and request ids in the site's log and audit log"
-        yield "answers to requests with an Idempotency-Key, in memory for up to ten minutes"
+        yield "responses to requests with an Idempotency-Key, in memory for up to ten minutes"

@@ -15,7 +15,7 @@ def learning_holdings(core: Core, supervisor: LearningSupervisor) -> dict[Holdin
     def labels(*_: object) -> Found:
         for name in (file.parent.name for file in LABELS.files(core.settings)):
             if (counts := supervisor.status["datasets"].get(name)) is None:
-                yield Uncertain(name, "that data set does not collect now")
+                yield Uncertain(name, "that dataset does not collect now")
             elif counts["labelled"]:
                 yield f"{counts['labelled']} in {name}"
 

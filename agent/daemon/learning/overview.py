@@ -107,7 +107,7 @@ class LearningOverview:
                 )
                 alerts |= {f'{labels},kind="{kind}"': kinds.count(kind) for kind in ("metric", "recall", "share")}
         drift = metric_family("atoll_drift_level", "gauge", "Drift of confidence; 1 raises the alert", levels)
-        return drift + metric_family("atoll_quality_alerts", "gauge", "Figures that have fallen or moved", alerts)
+        return drift + metric_family("atoll_quality_alerts", "gauge", "Metrics that have fallen or moved", alerts)
 
     def _origins_of(self, name: str) -> tuple[Origin, ...]:
         return sample_origins(self._core, self._worker.status, name)
@@ -226,5 +226,5 @@ def _troubles(name: str, status: Json) -> Iterator[tuple[str, str, str]]:
         evidence = f"{model} has become worse on data set {name}: {change}"
         yield "quality", evidence + " (model-labelled)" * fall["is_model_labelled"], f"{look}; retrain or roll back"
     if move := next((alert for alert in alerts if alert["kind"] == "share"), None):
-        change = f"the share of one answer went from {move['before']:.1%} to {move['now']:.1%}"
+        change = f"the share of one prediction went from {move['before']:.1%} to {move['now']:.1%}"
         yield "answer-shares", f"{model} answers differently on data set {name}: {change}", f"{look}; check the inputs"

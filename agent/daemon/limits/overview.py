@@ -78,7 +78,7 @@ class Overview:
             if isinstance(reply, Statements):
                 statements = {statement.application: statement for statement in reply.statements}
         except AtollError as error:
-            problem = f"its coordinator {name} does not answer: {error.what}"
+            problem = f"its coordinator {name} does not respond: {error.what}"
 
         rows = []
         for entry in entries:

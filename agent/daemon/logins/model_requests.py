@@ -56,8 +56,8 @@ def routes(gateway: Gateway, token_for: Callable[[tuple[str, ...]], Awaitable[st
         headers = {name: value for name, value in request.headers.items() if _is_passed(name)}
         headers[hdrs.AUTHORIZATION] = await authorization(request, login)
         if running[login.key_id] >= AT_ONCE_MAX:
-            mend = "ask fewer at once, or use the site's port for applications"
-            raise Busy("this key asks too many models at once", why=f"the limit is {AT_ONCE_MAX}", mend=mend)
+            mend = "send fewer concurrent requests, or use the site's port for applications"
+            raise Busy("this key asks too many models concurrently", why=f"the limit is {AT_ONCE_MAX}", mend=mend)
         # Built from parts, so that no path can name another host.
         path = "/" + request.rel_url.raw_path.removeprefix(PREFIX).lstrip("/")
         target = URL.build(path=path, query_string=request.rel_url.raw_query_string, encoded=True)

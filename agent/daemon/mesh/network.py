@@ -177,12 +177,12 @@ class MeshNetwork:
             connection = await self._open_socket(home, HOME_PATH, HEARTBEAT_S)
         except AtollError as error:
             self.home_failures[home] = error.why or str(error)
-            _log.debug("%s does not become a home: %s", name, error)
+            _log.debug("%s does not become a home relay: %s", name, error)
         else:
             self.home_failures.pop(home, None)
-            _log.info("%s is a home of this site", name)
+            _log.info("%s is a home relay of this site", name)
             await self.homes.stay_at(home, connection)
-            _log.info("the connection to the home %s has ended", name)
+            _log.info("the connection to the home relay %s has ended", name)
         self._selection.failed(home, monotonic_s())
         self.changed()
 

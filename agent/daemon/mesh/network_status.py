@@ -119,7 +119,9 @@ class AdminNetwork:
             if not any(one.state in REACHABLE for one in site.swim.members().values()):
                 return Finding(code, "not_measured", "not tested, because no other site is alive")
             return Finding(code, "ok", "other sites can call this one")
-        detour = "other sites reach it through its homes" if self._network.homes.homes else "it needs a home"
+        detour = (
+            "other sites reach it through its home relays" if self._network.homes.homes else "it needs a home relay"
+        )
         if is_by_choice:
             return Finding(code, "ok", f"this site accepts none ([network] inbound = false); {detour}")
         reason = f"none arrives at TCP port {port} of this site, as is usual behind a router; {detour}"
@@ -132,10 +134,10 @@ class AdminNetwork:
             f"open UDP port {site.swim.record.endpoint.mesh_port} in both directions, here and in firewalls on the way"
         )
         if not paths.versions:
-            return Finding("gossip", "ok", "this site has no UDP port, so gossip goes through its homes")
+            return Finding("gossip", "ok", "this site has no UDP port, so gossip goes through its home relays")
         if paths.links and paths.is_udp_blocked(now):
-            evidence = "no UDP packet comes back, so gossip uses the connections between sites and their homes"
-            advice = f"nothing needs to change; to take that work from the homes, {mend}"
+            evidence = "no UDP packet comes back, so gossip uses the connections between sites and their home relays"
+            advice = f"nothing needs to change; to take that work from the home relays, {mend}"
             return Finding("gossip", "advice", evidence, advice, readers=Reader.DOCTOR)
         living = [one for one in site.swim.members().values() if one.state in REACHABLE]
         if not living:
@@ -148,7 +150,7 @@ class AdminNetwork:
         hops = {one.site: paths.last_hop(one.site) for one in living}
         detoured = sum(hop is not None and (hop.address is None or hop.site != one) for one, hop in hops.items())
         if detoured:
-            evidence = f"{detoured} of {len(living)} members are heard through homes, not by UDP"
+            evidence = f"{detoured} of {len(living)} members are heard through home relays, not by UDP"
             return Finding("gossip", "ok", evidence)
         return Finding("gossip", "ok", "UDP comes back from every member")
 
@@ -187,7 +189,7 @@ class AdminNetwork:
         if not homes.guests:
             return None
         evidence = (
-            f"this site is a home of {len(homes.guests)} of at most {homes.guests_max} sites;"
+            f"this site is a home relay of {len(homes.guests)} of at most {homes.guests_max} sites;"
             f" connections relayed now: {relayed}"
         )
         is_full = len(homes.guests) >= homes.guests_max
@@ -232,8 +234,8 @@ class AdminNetwork:
         return "".join(
             metric_family(name, kind, text, {"": value})
             for name, kind, text, value in (
-                ("atoll_homes", "gauge", "Homes to which this site is connected", len(network.homes.homes)),
-                ("atoll_relay_guests", "gauge", "Sites whose home this one is", len(network.homes.guests)),
+                ("atoll_homes", "gauge", "Home relays to which this site is connected", len(network.homes.homes)),
+                ("atoll_relay_guests", "gauge", "Sites whose home relay this one is", len(network.homes.guests)),
                 (
                     "atoll_relay_connections",
                     "gauge",

@@ -111,7 +111,7 @@ def _interfaces(mdns: Mdns | None) -> Iterator[Json]:
             "failed",
             "name conflict",
             f"{mdns.conflict} announces something under this site's name ({counts.conflicts} times)",
-            "a copy of this site's state folder runs there, or somebody forges announcements",
+            "a copy of this site's state directory runs there, or somebody forges announcements",
         )
 
 
@@ -158,7 +158,7 @@ def _members(site: Site, now: float) -> Iterator[Json]:
             host_port(where.host, where.mesh_port),
             outcome,
             fault.value,
-            called.detail if called is not None and called.detail else "TCP is answered, UDP is not",
+            called.detail if called is not None and called.detail else "TCP responds, UDP does not",
             remedy(fault, where.host, where.mesh_port, where.data_port),
         )
         row["site"], row["name"] = member.site.hex(), _name(site, member.site)

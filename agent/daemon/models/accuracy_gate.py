@@ -246,17 +246,17 @@ def find_obstacle(plan: WorkerPlan, version: ModelVersion, judged: Judged) -> st
         return "its rollout names no target"
     bound = plan.holdouts.get(judged.holdout)
     if bound is None:
-        return f"no data set {judged.holdout!r} for it"
+        return f"no dataset {judged.holdout!r} for it"
     if not bound.may_judge(version.name):
-        return f"data set {judged.holdout!r} has a privacy budget, or its setting models does not list it"
+        return f"dataset {judged.holdout!r} has a privacy budget, or its setting models does not list it"
     return _why_rows_may_not_go(plan, bound, version, judged) if judged.target else ""
 
 
 def _why_rows_may_not_go(plan: WorkerPlan, bound: Holdout, version: ModelVersion, judged: Judged) -> str:
     if version.kind.needs_approval and not bound.may_run(is_approved=judged.is_approved):
-        return f"the setting code of data set {judged.holdout!r} does not allow its code"
+        return f"the setting code of dataset {judged.holdout!r} does not allow its code"
     if not bound.may_ask(version.name, is_approved=judged.is_approved):
-        return f"the setting models of data set {judged.holdout!r} does not list it"
+        return f"the setting models of dataset {judged.holdout!r} does not list it"
     server = plan.upstreams.get(version.upstream_name)
     if version.kind.needs_upstream and server is not None and server.is_public:
         return "its upstream is public, and rows do not leave the site"

@@ -38,7 +38,9 @@ def check_enforcement(site: Site) -> list[Finding]:
         return []
     sites = _abridge(older)
     if names := list_unenforced(entries.values(), site.catalog.of_kind(Scope), wall_s()):
-        evidence = f"older sites accept the tokens of {_abridge(names)} without the terms of their entries: {sites}"
+        evidence = (
+            f"older sites accept the tokens of {_abridge(names)} without the restrictions of their entries: {sites}"
+        )
         remedy = "upgrade these sites, or replace the tokens that were made before the entries (atoll app token list)"
         return [Finding("application-entries", "problem", evidence, remedy, scope="cluster")]
     evidence = f"older sites keep neither the queues nor the prompt caches of applications apart: {sites}"

@@ -245,7 +245,7 @@ class AdminApplications:
         where = host_port(listen.http_host, listen.http_port)
         count = f"{valid} valid {'token' if valid == 1 else 'tokens'}"
         if listen.is_token_required and self._awaits_witnesses:
-            return Finding("tokens", "not_measured", "they are held back until the witnesses have answered")
+            return Finding("tokens", "not_measured", "they are held back until the witnesses have responded")
         if listen.is_token_required:
             evidence = f"applications need a token at {where}; there is none: all are refused"
             return Finding("tokens", problem_if(not valid), count if valid else evidence, MAKE_ONE)

@@ -249,7 +249,7 @@ class DedicatedWorkers:
     def _give_up_copy(self, worker: WorkerProcess, reason: str) -> None:
         """The other copies serve on, and this GPU is not tried again while they do."""
         at = self.places[worker]
-        _log.warning("model %s gets no further copy on GPU %s: %s", self.label, at.device, reason)
+        _log.warning("model %s gets no further replica on GPU %s: %s", self.label, at.device, reason)
         self._failed_places.add(at)
         self._site.placer.drop(self, self.source.key, at)
 

@@ -1,13 +1,14 @@
 """Shows the operator which models fail their requests, as the gateway has found (``serving.outlier_detection``)."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from agent.daemon.core.findings import Finding, Reader, Severity
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
 from agent.wire.gateway_control_messages import FailingModel, Traffic, model_key
 
-REMEDY = "atoll logs, atoll model logs and an upstream's own log have the errors; answered requests clear this"
+REMEDY = "atoll logs, atoll model logs and an upstream's own log have the errors; successful requests clear this"
 
 
 def why_failing(traffic: Traffic | None, site: SiteId, key: bytes) -> str:
@@ -19,7 +20,10 @@ def why_failing(traffic: Traffic | None, site: SiteId, key: bytes) -> str:
 
 
 def failing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
-    """A model that fails here is a problem. One that fails at another site is advice, since that site must act."""
+    """A model that fails here is a problem. One that fails at another site is advice, since that site must act.
+
+    The alert keys keep their released wording, because sites and receivers store them.
+    """
     if traffic is None or not traffic.failing:
         return
     names = {model_key(*version): ":".join(version) for version in site.versions.all_versions()}
@@ -27,7 +31,8 @@ def failing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
         if (name := names.get(failing.key)) is None:
             continue
         if failing.is_one_worker:
-            yield _finding("advice", f"a worker of the model {name} is set aside", failing, REMEDY)
+            found = _finding("advice", f"a worker of the model {name} is ejected", failing, REMEDY)
+            yield replace(found, alert_key=f"a worker of the model {name} is set aside")
         elif failing.site == site.me:
             what = f"the model {name} is failing here"
             if failing.is_outdated:  # its alert stays open, since nothing has shown that it is over
@@ -40,8 +45,9 @@ def failing_checks(site: Site, traffic: Traffic | None) -> Iterator[Finding]:
             member = site.swim.members().get(failing.site)
             is_known_there = member is not None and failing.key in member.failing  # then that site sends the alert
             readers = ~Reader.ALERTS if is_known_there else Reader.ALL
-            what = f"the model {name} is failing at {other}, which is set aside while another site can answer"
-            yield _finding("advice", what, failing, f"atoll doctor --site {other}", readers)
+            what = f"the model {name} is failing at {other}, which is ejected while another site can serve it"
+            key = f"the model {name} is failing at {other}, which is set aside while another site can answer"
+            yield replace(_finding("advice", what, failing, f"atoll doctor --site {other}", readers), alert_key=key)
 
 
 def _finding(

@@ -93,7 +93,7 @@ async def pass_on(
 def no_answer(error: Exception) -> Busy:
     """Return the error for a gateway that cannot be asked."""
     return Busy(
-        "this site's gateway does not answer",
+        "this site's gateway does not respond",
         why=str(error) or type(error).__name__,
         mend="it restarts automatically; try again in a moment",
     )

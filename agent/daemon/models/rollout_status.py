@@ -109,7 +109,9 @@ class AdminRollouts:
         )
         why_outside = "it is not meant by the deployment"
         if deployment.replicas_max:
-            why_outside = "it is not among the copies" if sites else "no site has a copy; the first request begins it"
+            why_outside = (
+                "it is not among the replicas" if sites else "no site has a replica; the first request begins it"
+            )
         here = own_progress(part, why_outside)
         if part is not None and part.state.stage in GONE_BACK:
             here["waiting"] = ""

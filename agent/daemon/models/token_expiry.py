@@ -21,7 +21,7 @@ def check_expiry(tokens: Iterable[Json], applications: Container[str], now: floa
             yield Finding(
                 "token-expiry",
                 "advice",
-                f"application {name} has no token for the fleet after {end:%Y-%m-%d %H:%M} UTC",
+                f"application {name} has no token for the cluster after {end:%Y-%m-%d %H:%M} UTC",
                 f"atoll app token create {name} --fleet makes the next one",
                 scope="cluster",
                 readers=~Reader.STATUS,

@@ -456,7 +456,7 @@ class Workers:
         unserved = {labels: int(bool(group.waits_because)) for labels, group in upstreams.items()}
         metrics = (
             ("atoll_upstream_down", "gauge", "1 if no server of a model's upstream has it", unserved),
-            ("atoll_upstream_servers_down", "gauge", "Servers of a model that are set aside while others serve", down),
+            ("atoll_upstream_servers_down", "gauge", "Servers of a model that are ejected while others serve", down),
             ("atoll_code_processes", "gauge", "Processes that run the code of models", {"": up}),
             (
                 "atoll_code_process_ends_total",

@@ -89,7 +89,7 @@ async def deletions(core: Core, place: str) -> list[str]:
     else:  # whether there are such samples tells of the data
         collecting = (name for name, part in core.settings.datasets.items() if part.collect)
         samples = [
-            f"any samples of data set {name} that may not be in {place}, with their labels" for name in collecting
+            f"any samples of dataset {name} that may not be in {place}, with their labels" for name in collecting
         ]
     return cleanup_for(core, place)[1] + samples
 
@@ -153,14 +153,14 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
     }
     yield from ((text, []) for path, text in labelled.items() if path.exists())
     if core.settings.backups_dir.exists():
-        text = "the scheduled backups in its state folder; other sites send their newest again where that is allowed"
+        text = "the scheduled backups in its state directory; other sites send their newest again where that is allowed"
         yield text, [core.settings.backups_dir]
     if devices := [*core.settings.streams_dir.glob(f"{core.settings.devices_path.name}*")]:
         yield "the names of the devices that have sent readings", devices
     if lists := former_file_lists(core.settings, (stream.name for stream in core.site.catalog.of_kind(Stream))):
         yield "the names of the files that former sources and streams have read", lists
     for folder, why in forbidden_samples(core, place):
-        yield f"the samples of data set {folder.name}, because {why}", [folder]
+        yield f"the samples of dataset {folder.name}, because {why}", [folder]
 
 
 def _forbidden_logs(core: Core, place: str) -> list[Path]:
@@ -177,7 +177,7 @@ def what_stays(place: str) -> str:
     return (
         f"these go to {place} with the machine: its database (the metrics of jobs, privacy ledgers, the audit log), its"
         " history, its own log and the samples that may be there; also"
-        " your own files, backups and folders replaced-N, unless you remove them"
+        " your own files, backups and directories replaced-N, unless you remove them"
     )
 
 

@@ -59,7 +59,7 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
     result["notes"] += [
         f"its former name {name} goes on selecting it, as used by {', '.join(_users_of(site, name))}"
         if name in after.aliases
-        else f"no document selects it as {name}, so that name becomes free"
+        else f"no resource selects it as {name}, so that name becomes free"
         for name in before.names
         if name != after.name
     ]
@@ -169,9 +169,9 @@ async def _ask(core: Core, before: Claims, after: Claims, *, is_urgent: bool) ->
     try:
         told = await core.questions.ask(before.name, SITE_MOVE, arguments)
     except (Unreachable, NotFound):
-        known = {"waits_for": ["it does not answer now"]}
+        known = {"waits_for": ["it does not respond now"]}
         if is_crossed(before, after):
-            known["waits_for"].append(f"it must consent, and have no data set or source that may not be in {place}")
+            known["waits_for"].append(f"it must consent, and have no dataset or source that may not be in {place}")
             known["deletes"] = [
                 f"model {name}, if it has that"
                 for name, one in forbidden_versions(core.site, place).items()

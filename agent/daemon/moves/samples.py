@@ -33,15 +33,15 @@ def plan_samples(
         try:
             origins, has_unknown = read_origins(folder)
         except sqlite3.Error:
-            waits_for.add(f"the samples of data set {name} cannot be read now: see `atoll status` there")
+            waits_for.add(f"the samples of dataset {name} cannot be read now: see `atoll status` there")
             continue
         if has_unknown and not settings.datasets[name].residency:
             waits_for.add(
-                f"data set {name} has samples of an earlier release, which did not record where they may be: give it a"
+                f"dataset {name} has samples of an earlier release, which did not record where they may be: give it a"
                 f" residency with {place}, or delete them with `atoll dataset forget {name} --before DATE`"
             )
         deletes.update(
-            f"the samples of data set {name} from {f'source {origin.name}' if origin.name else 'requests'} that must"
+            f"the samples of dataset {name} from {f'source {origin.name}' if origin.name else 'requests'} that must"
             f" stay in {', '.join(origin.residency)}, with their labels and the logs of models and jobs"
             for origin in origins
             if not may_be_in(place, [origin], groups)

@@ -113,7 +113,7 @@ def _all_matching(body: Mapping[str, Any], key: str, pattern: re.Pattern[str], w
 
 def _files(given: object) -> dict[str, int]:
     if not isinstance(given, dict) or len(given) > FILES_MAX:
-        raise UsageError(f"a model may have at most {FILES_MAX:,} files", mend="choose the model's own folder")
+        raise UsageError(f"a model may have at most {FILES_MAX:,} files", mend="choose the model's own directory")
     for path, size in given.items():
         is_plain = path.isprintable() and len(path.encode()) <= PATH_BYTES_MAX
         if not is_plain or {"", ".", ".."} & {*path.split("/")}:

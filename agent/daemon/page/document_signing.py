@@ -118,7 +118,7 @@ def _decoded(given: object) -> bytes:
     except ValueError:
         data = b""
     if not 0 < len(data) <= UNSIGNED_BYTES_MAX:
-        raise UsageError("expected a document in base64")
+        raise UsageError("expected a resource in base64")
     return data
 
 

@@ -154,7 +154,7 @@ def _why(error: AtollError) -> str:
     if isinstance(error, Unreachable):
         return f"it is offline: {error.why}"
     if isinstance(error, Malformed):
-        return "its answer cannot be read"
+        return "its response cannot be read"
     if isinstance(error, TooOld):
         return OLDER
     return error.why or error.what

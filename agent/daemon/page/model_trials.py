@@ -47,7 +47,7 @@ def routes(gateway: Gateway, token: Callable[[], Awaitable[str]]) -> list[web.Ro
     async def ask(request: web.Request) -> web.StreamResponse:
         nonlocal running
         if running >= TRIALS_MAX:
-            raise Busy("too many models are being tried at once", why=f"the limit is {TRIALS_MAX}")
+            raise Busy("too many models are being tried concurrently", why=f"the limit is {TRIALS_MAX}")
         headers = {name: request.headers[name] for name in REQUEST_HEADERS if name in request.headers}
         target = URL(f"{_path(request)}/{'infer' if HEADER_NAME in headers else 'ask'}")
         running += 1

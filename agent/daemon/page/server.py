@@ -332,7 +332,7 @@ class PageServer:
         needed = self._roles.get(route, "admin")
         if _login(request) and route.replace("HEAD ", "GET ") in self._closed_to_logins:
             raise Refused(
-                "samples and pictures are not shown over a login",
+                "samples and images are not shown over a login",
                 why="the site's operator decides who sees them",
                 mend="run `atoll ui` at the site, or open its web UI at [page] host",
             )

@@ -300,7 +300,7 @@ def health(member: Json, report: Mapping[str, Any]) -> tuple[str, str, list[str]
         return "off", "left", [away or "its agent was stopped"]
     causes = [one for one in (member["unreachable"], *report.get("reasons", ())) if one]
     if status == "suspect":
-        return ("warning", "silent", ["it does not answer; if that continues, it is marked as away", *causes])
+        return ("warning", "silent", ["it does not respond; if that continues, it is marked as unreachable", *causes])
     if status == "draining":
         return "off", "draining", causes
     state = str(report.get("state", "ready"))

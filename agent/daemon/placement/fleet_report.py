@@ -94,7 +94,7 @@ class FleetPlacement:
         living = (member for member in self._site.swim.members().values() if member.state in REACHABLE)
         if older := [member.site for member in living if not supports(member.record, Capability.DEMAND)]:
             return f"sites of an older release cannot wait for a load: {name_some(self._site, older)}"
-        return "a copy needs a successor"
+        return "a replica needs a successor"
 
     def _list_models(self, name: str) -> list[Json]:
         self._site.placement.catch_up(monotonic_s())
@@ -148,7 +148,7 @@ def _find_shortage(rows: Sequence[Json], copies: int) -> str:
     """Say why a region lacks capacity; empty if it does not."""
     serving = [row for row in rows if row["copy"] in SERVING]
     if serving and len(serving) >= copies and all(row["is_overloaded"] for row in serving):
-        return "requests queue at all of its copies"
+        return "requests queue at all of its replicas"
     has_demand = sum(row["requests_per_s"] for row in rows) >= DEMAND_PER_S_MIN
     if has_demand and (shut_out := next((row["site"] for row in rows if row.get("is_shut_out")), "")):
         return f"at {shut_out}, {SHUT_OUT}"

@@ -105,7 +105,7 @@ def check_placement(site: Site) -> Iterator[Finding]:
             yield Finding(
                 "placement",
                 "advice",
-                f"no site takes a copy of model {model} that is needed" + (f": {reason}" if has_searched else ""),
+                f"no site takes a replica of model {model} that is needed" + (f": {reason}" if has_searched else ""),
                 f"atoll model status {model} shows what the sites lack",
                 scope="models" if has_searched else "elsewhere",
                 readers=Reader.ALL if has_searched else Reader.DOCTOR,

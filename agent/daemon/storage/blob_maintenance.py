@@ -140,7 +140,7 @@ class AdminBlobs:
             if size > BLOB_BYTES_MAX:
                 raise Refused(f"a blob of {size:,} bytes", why=f"the limit is {BLOB_BYTES_MAX:,}")
             if uploads.locked():
-                raise Busy("too many uploads at once", why=f"the limit is {UPLOADS_MAX}")
+                raise Busy("too many concurrent uploads", why=f"the limit is {UPLOADS_MAX}")
             pid = peer_pid(connection) if (connection := request.get_extra_info("socket")) else 0
             async with uploads:
                 stored = await self.store_blob(_body(request, size))

@@ -112,6 +112,6 @@ def _may_read(kind: str) -> bool:
 
 def _check_kind(kind: str, *known: str) -> None:
     if kind in KINDS and not _may_read(kind):
-        raise Refused(f"from another machine, only admins may read documents of the kind {kind}", mend="ask an admin")
+        raise Refused(f"from another machine, only admins may read resources of the kind {kind}", mend="ask an admin")
     if kind not in known:
         raise UsageError(f"kind: {kind!r:.80} is unknown", why=f"known: {', '.join(FILE_KINDS)}")

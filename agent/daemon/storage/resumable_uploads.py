@@ -94,7 +94,7 @@ class ResumableUploads:
         if (length := request.content_length) is None or length > UPLOAD_PIECE_BYTES_MAX:
             raise UsageError(f"a piece needs a Content-Length of at most {UPLOAD_PIECE_BYTES_MAX:,}")
         if self._places.locked():
-            raise Busy("too many uploads at once", why=f"the limit is {PIECES_AT_ONCE_MAX}", mend="try again")
+            raise Busy("too many concurrent uploads", why=f"the limit is {PIECES_AT_ONCE_MAX}", mend="try again")
         piece = bytearray()
         async with self._places:
             with suppress(TimeoutError, web.RequestPayloadError):

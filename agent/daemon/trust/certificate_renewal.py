@@ -402,7 +402,7 @@ class CertificateRenewal:
             async with asyncio.timeout(link_limit_s(timeout_s or NOW_TIMEOUT_S, link_s, DIRECT_ROUND_TRIPS)):
                 error = await waiter
         except TimeoutError:
-            error = "some sites have not answered yet"
+            error = "some sites have not responded yet"
         if error and self._plan is not None and self._plan.needs_token(monotonic_s()):
             raise Refused("this site needs a new token", why=f"{self.problem()}\n{error}")
         if error:
@@ -444,7 +444,10 @@ class CertificateRenewal:
 
     def checks(self, members: Collection[object]) -> Iterator[Finding]:
         """Whether the certificate keeps this site out of the mesh."""
-        problem, remedy = self.problem(), "set the clock, or start an issuer (atoll members); atoll renew tries at once"
+        problem, remedy = (
+            self.problem(),
+            "set the clock, or start an issuer (atoll members); atoll renew tries immediately",
+        )
         if self._plan is not None and self._plan.needs_token(monotonic_s()):
             remedy = f"with a new token: {self._join_commands}"
         good = f"certificate good until {self.keys.identity.not_after:%Y-%m-%d %H:%M} UTC"

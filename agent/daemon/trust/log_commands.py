@@ -111,7 +111,7 @@ class AdminTrust:
         _, reply = await self.mesh.call(site, member.record.endpoint, IssuerKeyWanted(), CALL_TIMEOUT_S)
         if isinstance(reply, IssuerKeyOffer):
             return reply.request
-        said = reply.reason if isinstance(reply, Declined) else "an answer of another kind"
+        said = reply.reason if isinstance(reply, Declined) else "a response of another kind"
         raise Refused(f"{short(site)} does not offer an issuer key", why=said)
 
     # --- for status and doctor -------------------------------------------------------------------
@@ -136,7 +136,7 @@ class AdminTrust:
         reasons = [] if log.fork is None else [f"the trust log is forked at height {log.fork.height} and frozen"]
         yield Finding("trust-log-fork", problem_if(reasons), self._fork_text(), _MEND_FORK, "cluster", reasons=reasons)
         if trouble := self.issuing.trouble:
-            yield Finding("issuer-key", "problem", trouble, "mend the identity folder", readers=~Reader.STATUS)
+            yield Finding("issuer-key", "problem", trouble, "mend the identity directory", readers=~Reader.STATUS)
         if site.me in log.revoked():
             why = log.reasons().get(site.me, "")
             remedy = "to bring it back with its data, stop its agent and run atoll recover with a new token"

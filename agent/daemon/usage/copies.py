@@ -150,7 +150,7 @@ class UsageCopies:
         _, reply = await self._mesh.call(keeper.site, member.record.endpoint, KeepUsage(parts), CALL_TIMEOUT_S)
         if isinstance(reply, UsageKept) and len(reply.sequences) == len(parts):
             return reply.sequences
-        raise Refused(reply.reason if isinstance(reply, Declined) else "its answer is of another kind")
+        raise Refused(reply.reason if isinstance(reply, Declined) else "its response is of another kind")
 
     def check(self) -> Iterator[Finding]:
         """Yield advice if the loss of this site would lose usage."""

@@ -37,7 +37,7 @@ SEARCH_S_MAX: Final = 2.0
 """For each of the two steps of ``is_kept_elsewhere``, for which ``atoll site retire`` waits."""
 STEP_S_MAX: Final = 900.0
 """For all sites together. Each question has a much shorter limit of its own."""
-LOSS: Final = "it has counted usage with a residency in or near these days, of which no answering site has a copy"
+LOSS: Final = "it has counted usage with a residency in or near these days, of which no responding site has a copy"
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +171,7 @@ class FleetUsage:
             page = unpack_json(UsageSums, answer)
             for key, figures in page.sums:
                 if len(key) != len(query.by) + 1:
-                    raise Malformed(f"{name} gives no valid answer", why="its sums have other groups")
+                    raise Malformed(f"{name} gives no valid response", why="its sums have other groups")
                 add_figures(sums, key, figures)
             _check_size(sums)
             if page.next is not None:

@@ -134,7 +134,7 @@ class SiteUsage:
         try:
             return work(self._store)
         except DamagedUsage:
-            with as_store_fault("the damaged file of usage cannot be set aside"):
+            with as_store_fault("the damaged file of usage cannot be quarantined"):
                 self._store.set_aside()
             return work(self._store)
         finally:

@@ -62,7 +62,7 @@ def _check(notes: SealedNotes) -> Iterator[Finding]:
         evidence = f"{trouble}; its tokens, code, samples and budgets are held back"
         yield Finding("witnesses", "problem", evidence, END_THE_WAIT)
     elif trouble:
-        remedy = "start those sites, or retire them if they are gone for good; this site keeps trying"
+        remedy = "start those sites, or retire them if they are gone permanently; this site keeps trying"
         yield Finding("witnesses", "advice", trouble, remedy, readers=~Reader.STATUS)
     elif witnesses := notes.witnesses():
         yield Finding("witnesses", "ok", f"{sum(witnesses.values())} of {len(witnesses)} have this site's latest note")

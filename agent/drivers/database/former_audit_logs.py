@@ -62,7 +62,7 @@ def read_pages(identity_dir: Path) -> Iterator[list[Row]]:
         try:
             yield from _read_new_pages(path, last_rows)
         except (Malformed, OSError, UnicodeDecodeError) as error:
-            mend = "move it out of that folder; reports then lack its entries"
+            mend = "move it out of that directory; reports then lack its entries"
             raise Corruption(f"the former audit log {path} cannot be read", why=str(error), mend=mend) from None
 
 

@@ -161,7 +161,7 @@ class HistoryFile:
         except (sqlite3.Error, UnicodeDecodeError) as error:
             if is_new or not FORMAT.is_damage(error):
                 raise StoreFault(f"{self._path} cannot be used", why=str(error), mend=_MEND) from None
-        with as_store_fault(f"{self._path} is damaged and cannot be moved aside"):
+        with as_store_fault(f"{self._path} is damaged and cannot be quarantined"):
             set_aside(self._path, FORMAT)
         return self._use(work, is_new=True)
 

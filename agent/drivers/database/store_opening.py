@@ -52,7 +52,7 @@ def open_examined(path: Path) -> tuple[Database, tuple[Corruption, ...]]:
         raise ConfigError(f"{path} is a symbolic link", mend="put the database itself there")
     if not path.exists():
         was_moved = _aside(path, 1).exists()
-        _make(path, [], "a start that moved it aside was interrupted" if was_moved else "")
+        _make(path, [], "a start that quarantined it was interrupted" if was_moved else "")
     rescued: _Rescued = []
     database, wrong = _open(path, rescued)
     if wrong:
@@ -69,7 +69,7 @@ def open_examined(path: Path) -> tuple[Database, tuple[Corruption, ...]]:
         return database, ()
     return database, (
         Corruption(
-            "the database was damaged and has been moved aside",
+            "the database was damaged and has been quarantined",
             why=str(row[0]),
             mend="the site must not vote before it has a fresh epoch; check the disk, then remove "
             f"{path.name}.damaged-*",

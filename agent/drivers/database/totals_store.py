@@ -221,7 +221,7 @@ class TotalsStore:
             raise (DamagedTotals if is_damaged else StoreFault)(
                 "the totals of streams cannot be read or stored",
                 why=str(error),
-                mend=f"stop the agent, and move {self._path.name} out of the state folder"
+                mend=f"stop the agent, and move {self._path.name} out of the state directory"
                 if is_damaged
                 else "check the site's disk",
             ) from error

@@ -242,7 +242,7 @@ class UsageStore:
             self.close()  # the heads are then read again
             what = "the usage of applications cannot be read or stored"
             if FORMAT.is_damage(error):
-                mend = f"stop the agent, and move {self._path.name} out of the state folder"
+                mend = f"stop the agent, and move {self._path.name} out of the state directory"
                 raise DamagedUsage(what, why=str(error), mend=mend) from error
             raise StoreFault(what, why=str(error), mend="check the site's disk") from error
 

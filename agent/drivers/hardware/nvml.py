@@ -42,20 +42,20 @@ def read_nvml(timeout_s: float = TIMEOUT_S, python: str = sys.executable) -> Nvm
     """Query NVML in a separate process; blocks up to ``timeout_s`` seconds, never raises."""
     done = run_process(module_command("agent.drivers.hardware.nvml", python=python), timeout_s)
     if done.is_late:
-        return NvmlReading(problem=f"NVML did not answer within {timeout_s:g} s")
+        return NvmlReading(problem=f"NVML did not respond within {timeout_s:g} s")
     return NvmlReading(problem=f"NVML cannot be read: {done.failure}") if done.failure else decode(done.output)
 
 
 def decode(data: bytes) -> NvmlReading:
     """Parse the JSON of the reader process; never raises."""
     if len(data) > ANSWER_BYTES_MAX:
-        return NvmlReading(problem="the NVML reader's answer is too long")
+        return NvmlReading(problem="the NVML reader's response is too long")
     try:
         plain = json.loads(data)
         gpus = tuple(str(name) for name in plain["gpus"][:GPUS_MAX])
         return NvmlReading(str(plain["driver"]), gpus, str(plain["problem"]))
     except (ValueError, KeyError, TypeError) as error:
-        return NvmlReading(problem=f"the NVML reader's answer does not decode: {error}")
+        return NvmlReading(problem=f"the NVML reader's response does not decode: {error}")
 
 
 def ask_nvml() -> NvmlReading:

@@ -57,7 +57,7 @@ class RenewalCalls:
 
         def request(there: SiteId) -> bytes:
             if there == keys.site:
-                raise Unreachable("this site itself answers", why="it is its own address")
+                raise Unreachable("this site itself responds", why="it is its own address")
             made = make_renewal(
                 there, keys.passport, keys.site_private, keys.gossip_private, wall(), self._trust_head(), move
             )
@@ -95,7 +95,7 @@ class RenewalCalls:
                 there = read_passport(Passport(shown.chain), keys.root)
                 return await _request(session, proxy, "POST", path, request(there.site), bytes_max)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise Unreachable("it does not answer", why=_reason(error, host, port, proxy)) from None
+            raise Unreachable("it does not respond", why=_reason(error, host, port, proxy)) from None
 
 
 async def _request(
@@ -120,7 +120,7 @@ async def _request(
         text = data[:REFUSAL_CHARS_MAX].decode("utf-8", "replace")
         if response.status == HTTPStatus.FORBIDDEN:
             raise Refused(text)
-        raise Malformed(f"{path} is answered with {response.status}", why=text)
+        raise Malformed(f"{path} got the response {response.status}", why=text)
 
 
 def _reason(error: BaseException, host: str, port: int, proxy: Proxy | None) -> str:
@@ -129,7 +129,7 @@ def _reason(error: BaseException, host: str, port: int, proxy: Proxy | None) -> 
     if proxy and isinstance(error, aiohttp.ClientProxyConnectionError):
         return str(proxy.unreachable(error.os_error))
     if isinstance(error, TimeoutError):
-        return "no answer in time"
+        return "no response in time"
     inner = getattr(error, "certificate_error", None) or getattr(error, "os_error", None) or error
     if isinstance(inner, ssl.SSLError):
         return f"TLS failed: {getattr(inner, 'verify_message', '') or inner.reason or inner}"

@@ -282,7 +282,7 @@ async def read_body(response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
         total += len(part)
         if total > bytes_max:
             response.close()
-            raise Malformed("the answer is too long", why=f"the limit is {bytes_max} bytes")
+            raise Malformed("the response is too long", why=f"the limit is {bytes_max} bytes")
         parts.append(part)
     return b"".join(parts)
 
@@ -296,7 +296,7 @@ def _call_error(who: str, error: aiohttp.ClientError | OSError) -> Unreachable:
     cause = cause_of(error)
     is_unconnected = isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)
     kind = NotConnected if is_unconnected and cause in NO_ANSWER else Unreachable
-    return kind(f"{who} does not answer", why=_reason(error), cause=cause)
+    return kind(f"{who} does not respond", why=_reason(error), cause=cause)
 
 
 def _who(site: SiteId | None, endpoint: Endpoint) -> str:
@@ -306,6 +306,6 @@ def _who(site: SiteId | None, endpoint: Endpoint) -> str:
 
 def _reason(error: BaseException) -> str:
     if isinstance(error, TimeoutError):
-        return "no answer in time"
+        return "no response in time"
     inner = getattr(error, "os_error", None) or error.__cause__ or error
     return str(inner) or type(error).__name__

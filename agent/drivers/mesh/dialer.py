@@ -185,7 +185,7 @@ class Dialer:
                 return Dialed(await self._relayed(target, via), relay=None if via == self._me else via)
         except OSError as error:
             through = "" if via == self._me else f" through {self._planner.name(via)}"
-            why = error.strerror or str(error) or "no answer in time"
+            why = error.strerror or str(error) or "no response in time"
             raise OSError(f"no {way.kind} connection{through}: {why}") from None
 
     async def _directly(self, site: SiteId, target: Target, caller: SiteId) -> Dialed:

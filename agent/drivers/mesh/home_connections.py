@@ -57,7 +57,7 @@ class HomeConnections:
     async def serve_guest(self, request: web.Request, guest: SiteId) -> web.StreamResponse:
         """Be the home of a member until it disconnects; ``Busy`` if there are too many."""
         if len(self.guests) >= self.guests_max and guest not in self.guests:
-            text = f"it is the home of {self.guests_max} sites, the most that its [relay] sites_max allows"
+            text = f"it is the home relay of {self.guests_max} sites, the most that its [relay] sites_max allows"
             raise Busy(text)
         connection = web.WebSocketResponse(
             heartbeat=3 * HEARTBEAT_S, compress=False, timeout=1.0, max_msg_size=MESSAGE_BYTES_MAX

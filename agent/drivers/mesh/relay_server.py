@@ -61,7 +61,7 @@ class RelayPlaces:
         if self.in_use.total() >= most or self.in_use[caller] >= most // CALLER_SHARE:
             raise Busy(
                 f"it relays at most {most} connections, and {most // CALLER_SHARE} for one site",
-                mend="send fewer requests at once, or add a site that others can call",
+                mend="send fewer concurrent requests, or add a site that others can call",
             )
         self.in_use[caller] += 1
         try:
@@ -139,7 +139,7 @@ class RelayServer:
     def _guest(self, request: web.Request) -> SiteId:
         site = site_in(request, "site")
         if site not in self._homes.guests:
-            raise NotFound("that site is no guest here")
+            raise NotFound("that site is no relay client here")
         return site
 
 

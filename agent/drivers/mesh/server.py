@@ -176,7 +176,7 @@ class MeshServer:
             return await handler(request, self._caller(request).site)
         except (Malformed, Refused, NotFound, OSError, Busy) as error:
             status = next(number for kind, number in _STATUSES.items() if isinstance(error, kind))
-            text = str(error) or "no answer in time"
+            text = str(error) or "no response in time"
             header = " ".join(text.encode("ascii", "replace").decode().split())[:REFUSAL_CHARS_MAX]
             return web.Response(status=status, text=text, headers={REFUSAL_HEADER: header})
 
@@ -196,7 +196,7 @@ class MeshServer:
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 reply = await self._handle(identity.site, message)
         except TimeoutError:
-            return web.Response(status=504, text="the call was not answered in time")
+            return web.Response(status=504, text="the call got no response in time")
         except AtollError as error:
             return web.Response(status=503, text=str(error))
         finally:

@@ -97,7 +97,7 @@ class Proxy:
             )
         found = _STATUS.match(head)
         if found is None or not _HEAD_END.search(head):
-            raise ProxyRefused(f"{self} does not answer as an HTTP proxy does; check [network] proxy")
+            raise ProxyRefused(f"{self} does not respond as an HTTP proxy does; check [network] proxy")
         status = int(found[1])
         if not HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
             raise self.refusal(status, host, port, head)
@@ -129,13 +129,13 @@ class Proxy:
 
     def unreachable(self, error: OSError) -> ProxyRefused:
         """Return the error for a failed connection to the proxy itself."""
-        why = error.strerror or "no answer in time"
+        why = error.strerror or "no response in time"
         return ProxyRefused(f"the proxy {self} cannot be reached ({why}); check its address and that it runs")
 
     def refusal(self, status: int, host: str, port: int, head: bytes = b"") -> ProxyRefused:
         """Return the error for a response with this status; ``head``: its lines, if they are known."""
         remedy = self._remedy(status, head, port)
-        return ProxyRefused(f"the proxy {self} answers {status} for {authority(host, port)}: {remedy}", status)
+        return ProxyRefused(f"the proxy {self} responds with {status} for {authority(host, port)}: {remedy}", status)
 
     def _remedy(self, status: int, head: bytes, port: int) -> str:
         # tinyproxy answers a wrong password with 401.

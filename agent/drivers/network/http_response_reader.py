@@ -112,7 +112,7 @@ class ResponseReader:
             self._buffer += received
         status_line = _STATUS_LINE.match(self._buffer)
         if blank is None or status_line is None:
-            raise BadStatusLine("its answer is not HTTP")
+            raise BadStatusLine("its response is not HTTP")
         self.status = int(status_line[2])
         self.headers = {}
         for line in self._buffer[: blank.start()].decode("latin-1").split("\n")[1:]:

@@ -60,5 +60,5 @@ def interception(issuer: str, hosts: Iterable[str]) -> Refused:
         INTERCEPTED,
         why=f"the certificate is from {issuer!r}, not from the cluster; sites accept only each other's keys",
         mend=f"have the proxy or firewall exempt {', '.join(dict.fromkeys(hosts))} from TLS inspection;"
-        " if a web server or load balancer answers at that port, it must pass TCP on unchanged",
+        " if a web server or load balancer responds at that port, it must pass TCP on unchanged",
     )

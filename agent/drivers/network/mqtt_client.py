@@ -99,13 +99,13 @@ def unreachable(name: str, error: Exception) -> Unreachable:
         case socket.gaierror() | UnicodeError():
             what, mend = f"the name of {name} does not resolve", "check the url, and this machine's name servers"
         case TimeoutError():
-            what, mend = f"{name} does not answer within {TIMEOUT_S:.0f} s", "check the url, and firewalls on the way"
+            what, mend = f"{name} does not respond within {TIMEOUT_S:.0f} s", "check the url, and firewalls on the way"
         case ConnectionRefusedError():
             what, mend = f"{name} accepts no connection", "check that it runs, and at this port"
         case OSError():
             what, mend = f"no connection to {name}: {error.strerror or error}", "check the network, and its log"
         case _:
-            what, mend = f"{name} answers in another protocol", "check the scheme and the port in the url"
+            what, mend = f"{name} responds in another protocol", "check the scheme and the port in the url"
     return Unreachable(what, mend=mend)
 
 

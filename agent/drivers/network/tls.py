@@ -135,7 +135,7 @@ def require_peer(connection: Connection | None, verify: Verify, target: SiteId) 
     identity = peer_identity(connection, verify)
     if identity is None or identity.site != target:
         raise Refused(
-            f"another site than {short(target)} answers at this address",
+            f"another site than {short(target)} responds at this address",
             why="it shows no identity" if identity is None else f"it is {short(identity.site)}",
             mend="wait for its record with the new address",
         )

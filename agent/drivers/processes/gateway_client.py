@@ -90,7 +90,7 @@ class _Connection:
             self._slots = SharedSlots.create(1, TENSORS_BYTES_MAX)
         except OSError as error:
             connection.close()
-            raise Busy("this site's gateway does not answer", why=error.strerror or "") from None
+            raise Busy("this site's gateway does not respond", why=error.strerror or "") from None
         self.channel = Channel(connection)
         self._unsent = [self._slots.fileno()]
 

@@ -45,7 +45,7 @@ class LearningClient:
             async with await self._request(self._session, method, path, body) as response:
                 content = await response.read()
         except (aiohttp.ClientError, TimeoutError):
-            raise Unreachable(f"the {self._worker} does not answer", mend="try again, or see atoll status") from None
+            raise Unreachable(f"the {self._worker} does not respond", mend="try again, or see atoll status") from None
         if response.status != OK:
             told = orjson.loads(content)["error"]
             raise type(error_of(response.status, ""))(told["what"], why=told["why"], mend=told["mend"])
@@ -71,7 +71,7 @@ class LearningClient:
     def _require_open(self) -> None:
         """Tasks outlive this client for a moment, and any other error of theirs would cancel a restart."""
         if self._is_closed:
-            raise Unreachable(f"the {self._worker} does not answer", why="the site is stopping", mend="try again")
+            raise Unreachable(f"the {self._worker} does not respond", why="the site is stopping", mend="try again")
 
     async def close(self) -> None:
         """Close the connections for good."""

@@ -85,7 +85,7 @@ class Installation:
         if self.kind == "debian" and extra in _DEBIAN_PACKAGES:
             architecture = "arm64" if os.uname().machine == "aarch64" else "amd64"
             file = f"{_DEBIAN_PACKAGES[extra]}_{__version__}_{architecture}.deb"
-            return f"run `sudo apt install ./{file}` in the folder with Atoll's packages"
+            return f"run `sudo apt install ./{file}` in the directory with Atoll's packages"
         if self.kind == "image" and extra in _IMAGE_VARIANTS:
             return f"use the image `atoll:{__version__}-{_IMAGE_VARIANTS[extra]}`"
         if extra == "demo":

@@ -589,7 +589,7 @@ def _read(path: Path, *, is_private: bool) -> bytes:
         raise ConfigError(
             f"this user may not read {path}",
             why="it belongs to another user: a command that root has run may have made it",
-            mend=f"give the folder to the user that runs the agent: sudo chown -R USER {path.parent}",
+            mend=f"give the directory to the user that runs the agent: sudo chown -R USER {path.parent}",
         ) from error
     except OSError as error:
         raise _damaged(path, error.strerror or "it cannot be read") from error
@@ -621,7 +621,7 @@ def _in_use(directory: Path) -> ConfigError:
     return ConfigError(
         f"{directory} already holds an identity",
         why="a site belongs to one cluster, and its keys are never overwritten",
-        mend="choose another state_dir, or move the folder away if the site is to start anew",
+        mend="choose another state_dir, or move the directory away if the site is to start anew",
     )
 
 
@@ -643,7 +643,7 @@ def _as_config_error(directory: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise ConfigError(
-            f"cannot write the identity folder {directory}",
+            f"cannot write the identity directory {directory}",
             why=error.strerror or str(error),
             mend="check owner, permissions and free space of state_dir",
         ) from error

@@ -36,7 +36,7 @@ def read_last_machine(path: Path) -> LastMachine:
     try:
         return read_state_file(path, partial(unpack, LastMachine), "the site writes it anew") or LastMachine()
     except Corruption as error:
-        _log.error("the state folder may be a copy: %s", error)
+        _log.error("the state directory may be a copy: %s", error)
         return LastMachine(("unknown",))
 
 

@@ -19,8 +19,8 @@ from agent.wire.internal.learning_messages import LABELLED
 from agent.wire.residency_matching import stays_within
 
 MARKS = f"{LABELLED}.residency"
-OUTDATED = "the data set's residency has changed, and its samples are not sorted out yet"
-REWRITE = "restart the agent while the data set has `collect`, which writes the file anew"
+OUTDATED = "the dataset's residency has changed, and its samples are not sorted out yet"
+REWRITE = "restart the agent while the dataset has `collect`, which writes the file anew"
 
 _log = logging.getLogger("atoll.learning")
 

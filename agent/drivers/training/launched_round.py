@@ -234,7 +234,7 @@ async def launched_round(
         await launched.queue(order, files, launcher.wait_s)
         yield launched
     except OSError as error:
-        raise HostsFailed(f"cannot use the shared folder {launcher.folder}", why=str(error)) from None
+        raise HostsFailed(f"cannot use the shared directory {launcher.folder}", why=str(error)) from None
     except HostsFailed:
         await trainer.end()  # the hosts may have seen newer data than it has
         raise

@@ -19,8 +19,8 @@ from agent.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Job
 from agent.wire.internal.learning_messages import LABELLED
 
-EMPTY = "the data set has no rows yet"
-UNREADABLE = "the data set cannot be used yet; atoll job logs at that site says why"
+EMPTY = "the dataset has no rows yet"
+UNREADABLE = "the dataset cannot be used yet; atoll job logs at that site says why"
 FAILURE_REUSES_MAX = 10
 """Unchanged data that could not be read are tried again, because the cause may have been elsewhere: at the next poll,
 and then after a number of polls that doubles up to this."""
@@ -85,7 +85,7 @@ class NewRowCounts:
 
     async def count(self, job: Job, data: LocalData, read: Callable[[], Awaitable[int]]) -> tuple[int, str]:
         """Return what other sites may know: the number of new rows, and why the data cannot be used, if so."""
-        assert job.repeat is not None, "only standing jobs count"
+        assert job.repeat is not None, "only continuous training jobs count"
         if job.privacy.is_enforced:  # not even the number of rows may leave
             return 0, ""
         fingerprint = await asyncio.to_thread(_fingerprint, data)

@@ -102,7 +102,7 @@ EXPORT_S_MAX = 300.0
 ERASE_S_MAX = 90.0
 """A launcher has 30 s to end, and its guard tries as long to delete the folder."""
 FILE_BYTES_MAX = 9 << 30
-ON_THIS_MACHINE = "also with a launcher, the agent's machine must hold the data set and one copy of the model"
+ON_THIS_MACHINE = "also with a launcher, the agent's machine must hold the dataset and one copy of the model"
 WORK, SERVING, RESULT = "work", "work.serving", "work.result"
 """The folders of a job's trainers, which all print to ``work.log``. No process with rows can write to ``RESULT``."""
 
@@ -861,7 +861,7 @@ class Trainers:
                 f"there is no {dataset}",
                 why=f"it is bound to dataset {job.dataset!r}",
                 mend="correct [datasets] in the configuration",
-                summary="the file or folder of the site's data set is missing",
+                summary="the file or directory of the site's dataset is missing",
                 cause="site",
             )
         if job.id in self._erasing:
@@ -924,7 +924,7 @@ class Trainers:
 
     def _path(self, job_id: str) -> Path:
         if not JOB_ID.fullmatch(job_id):
-            raise AttemptFailed(f"{job_id!r} is not a job id", why="it is used as the name of a folder")
+            raise AttemptFailed(f"{job_id!r} is not a job id", why="it is used as the name of a directory")
         return self._jobs_dir / job_id
 
     def _folder(self, job_id: str, name: str = WORK) -> Path:

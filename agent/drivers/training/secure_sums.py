@@ -188,7 +188,7 @@ class SecureSums:
     def _site(self, job: Job, terms: "_Terms", key: bytes, **more: bytes) -> tuple[Kept, SiteSecret]:
         kept = self.secrets.use(job.id, terms.given.round, key)
         if kept.base != terms.given.base:
-            what = "the cohort of a secure sum has other parameters than the site"
+            what = "the cohort of a secure aggregation has other parameters than the site"
             raise AttemptFailed(what, summary=what, cause="site")
         with _named(terms):
             site = SiteSecret(kept.secret, terms.cohort)
@@ -222,7 +222,7 @@ class _Terms:
 
     def place(self, site: SiteId) -> int:
         if site not in self.given.sites:
-            what = "a site of a secure sum is not in its cohort"
+            what = "a site of a secure aggregation is not in its cohort"
             raise AttemptFailed(what, summary=what, cause="site")
         return self.given.sites.index(site)
 
@@ -238,7 +238,7 @@ class _Terms:
             found = unpack(Tally, _small_file(path), PACKED_BYTES_MAX)
             places = sorted(map(self.place, survivors))
             if [*found.survivors] != places or len(found.figures) != self.figures.bytes:
-                raise Malformed("the tally of a secure sum is not that of its survivors")
+                raise Malformed("the tally of a secure aggregation is not that of its survivors")
         return found
 
 

@@ -259,7 +259,7 @@ class WorkerProcess:
                 advanced(reply)
         except TimeoutError:
             await self.end()
-            why = f"no answer within {timeout_s:g} s"
+            why = f"no response within {timeout_s:g} s"
             raise AttemptFailed(f"the {self.name} was ended", why=why, summary=f"the {self.name} gave {why}") from None
         except Malformed as error:
             await self.end()
@@ -274,7 +274,7 @@ class WorkerProcess:
                 raise OutOfMemory(reply.reason, summary=reply.summary, fault=reply.fault)
             raise AttemptFailed(reply.reason, summary=reply.summary, fault=reply.fault, cause="site")
         await self.end()
-        raise AttemptFailed(f"the {self.name} was ended", why="its answer does not match the request")
+        raise AttemptFailed(f"the {self.name} was ended", why="its response does not match the request")
 
     async def _receive(self, timeout_s: float) -> object:
         async with patient_timeout(timeout_s, self.pid):
@@ -307,7 +307,7 @@ class WorkerProcess:
         for descriptor in descriptors:
             os.close(descriptor)
         if descriptors:
-            raise Malformed("an answer came with descriptors", why="none has any")
+            raise Malformed("a response came with descriptors", why="none has any")
         reply: object = self._replies.unpack(data)
         return reply
 

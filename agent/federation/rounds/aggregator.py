@@ -732,7 +732,7 @@ class Aggregator:
         least = self._participants.survivors_min(cohort, round_, base, here, now)
         if least is not None and least > here:
             self._cohort.give_seats_back(self._participants.passed_over(), now, partial(self._notify, now))
-            why = "a secure sum holds most of the sites that take part"
+            why = "a secure aggregation holds most of the sites that take part"
             self._waiting_for = f"at least {least} updates ({why}), {here} here so far"
             self._timers["invite"] = now + INVITE_TIMEOUT_S
             self._fail_if_hopeless(f"{here} of at least {least} updates ({why})", now)
@@ -1196,7 +1196,7 @@ class Aggregator:
         if self.phase in ("securing", "committing"):
             link_s = max(map(self._context.link_s, self._register.voters().everyone), default=0.0)
             if now - self._stuck_since > link_limit_s(STUCK_S, link_s, TRANSFER_ROUND_TRIPS):
-                return "a majority of the committee has not answered for a while"
+                return "a majority of the committee has not responded for a while"
         if self.phase == "summing":
             return self.sum.resigned_because(now, OUT_OF_REACH_S)
         if self.phase == "collecting" and now - self._cohort.opened_at > OUT_OF_REACH_S:

@@ -61,7 +61,7 @@ NOT_PERSONAL = (
     "look for what the model takes from a site's data without sharing it, and for what evaluate changes in it"
 )
 NOT_PREDICTED = (
-    "predict must answer each row by itself, without random numbers or anything that load or train has left; "
+    "predict must handle each row by itself, without random numbers or anything that load or train has left; "
     "atoll job logs names the row"
 )
 _UNDER_WAY = NoticeReply(participates=True, is_evaluating=True)

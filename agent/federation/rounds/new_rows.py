@@ -84,7 +84,7 @@ class RowPoll:
     def begin(self, value: JobValue, now: float) -> None:
         """Poll once ``hours_min`` have passed."""
         self.stop()
-        assert self._job.repeat is not None, "only standing jobs rest"
+        assert self._job.repeat is not None, "only continuous training jobs rest"
         cycle = value.cycle
         self._notice = Notice(self._job.id, 0, value.round, self._me, count_for=cycle.number + 1)
         self._since = self._at = now

@@ -53,7 +53,7 @@ DISK_PAUSE_S, DISK_PAUSE_MAX_S = 10.0, 300.0
 SEATS_KEPT = 4
 """Invitations that are remembered, because a replaced aggregator's invitation may arrive after its successor's."""
 SOON_S = 0.001
-NO_KEY = "the update was not prepared for a secure sum"
+NO_KEY = "the update was not prepared for secure aggregation"
 TRAINER_IDLE_S = 60.0
 """In a sampled job, the trainer ends this long after its work, and frees its memory until the site is sampled again."""
 
@@ -256,7 +256,7 @@ class Participant:
         if self.is_paused:
             return "paused"
         if value.sum is not None:  # its cohort is closed
-            return "waiting for the secure sum"
+            return "waiting for the secure aggregation"
         return "waiting for the whole job" if value.is_waiting else ""
 
     def _is_late(self, round_: int, value: JobValue) -> bool:

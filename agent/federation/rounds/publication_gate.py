@@ -107,7 +107,7 @@ def check_start(job: Job, start: Measurement, result: Measurement, earlier: Metr
     if check.result == CheckResult.FAILED or not job.is_start_altered:
         return check
     if not earlier:
-        why = "start may answer otherwise than in its own job, whose metrics are unknown or of other data"
+        why = "start may predict otherwise than in its own job, whose metrics are unknown or of other data"
         return ModelCheck(CheckResult.NOT_MEASURED, why)
     return compare(job, earlier, result.metrics, "in the job of start")
 

@@ -76,10 +76,10 @@ PATIENCE_MIN_S = 60.0
 """Least time for which a step waits for its sites: a restarted site is back by then."""
 WORK_FAILURES_MAX = 3
 """Failures of the aggregator's own work after which another site should try."""
-DROPPED_OUT = "it dropped out of the secure sum"
+DROPPED_OUT = "it dropped out of the secure aggregation"
 REPEATED_BY_RECOVERY = (
-    "the recovery of the committee has gone back to a secure sum that may have been opened, and a second one could be"
-    " subtracted from it; submit the job again"
+    "the recovery of the committee has gone back to a secure aggregation that may have been opened, and a second one"
+    " could be subtracted from it; submit the job again"
 )
 
 
@@ -171,7 +171,7 @@ class SumCollection:
         by_site = {one.site: one for one in keys}
         drawn = [by_site[site] for site in sum_order(self._job, sample_round(self._job, value), by_site)]
         cohort = terms_of(self._job).cohort(value.round + 1, value.parameters, drawn[:SUM_SITES_MAX])
-        why = f"a secure sum has at most {SUM_SITES_MAX} sites"
+        why = f"secure aggregation takes at most {SUM_SITES_MAX} sites"
         left_out += tuple(LeftOut(one.site, why) for one in drawn[SUM_SITES_MAX:])
         packed = pack(CohortRecord(cohort, left_out[:LEFT_OUT_MAX], data, is_personal))
         digest, self._dropouts = blob_digest(packed), {}
@@ -393,10 +393,10 @@ class SumCollection:
         why = next((reason for reason, _ in reasons.most_common() if reason), "they are gone")
         what = "shares" if self._step.survivors else "masked updates"
         reason = (
-            f"the secure sum has {len(self._done())} of the {self._needed()} {what} that it needs; "
+            f"the secure aggregation has {len(self._done())} of the {self._needed()} {what} that it needs; "
             f"of the other sites: {why}"
         )
-        too_few = "too few sites stayed in the secure sum"
+        too_few = "too few sites stayed in the secure aggregation"
         dropouts = tuple(
             LeftOut(site, _dropped_out(one.reason) if one.reason and one.state != "done" else too_few)
             for site, one in self._sites.items()
@@ -412,15 +412,17 @@ class SumCollection:
         if self._value is None or self._adding or self._tokens:
             return self._ranges.waiting_for
         if self._record is None:
-            return "the files of the secure sum"
+            return "the files of the secure aggregation"
         what = "shares" if self._step.survivors else "masked updates"
         names = ", ".join(self._context.name(site) for site in self._pending())
-        return f"{what} of the secure sum, {len(self._done())} of at least {self._needed()} here; missing: {names}"
+        return (
+            f"{what} of the secure aggregation, {len(self._done())} of at least {self._needed()} here; missing: {names}"
+        )
 
     def resigned_because(self, now: float, out_of_reach_s: float) -> str:
         """Why another site should take over; it should if sites are out of reach for ``out_of_reach_s``."""
         if self._failures >= WORK_FAILURES_MAX:
-            return f"it could not make the secure sum: {self._trouble}"
+            return f"it could not complete the secure aggregation: {self._trouble}"
         if not self._sites or now - self._began_at <= out_of_reach_s:
             return ""
         alive, pending = self._context.alive(), self._pending().items()
@@ -428,7 +430,7 @@ class SumCollection:
         beyond = sum(one.is_silent and one.failures >= FAILURES_WAITED for one in living)
         spare = len(self._done()) + len(living) - self._needed()
         if 0 <= spare < beyond:
-            return f"the secure sum needs {beyond} living sites that are out of reach"
+            return f"the secure aggregation needs {beyond} living sites that are out of reach"
         return ""
 
     # --- adding ----------------------------------------------------------------------------------

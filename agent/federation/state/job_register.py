@@ -548,7 +548,7 @@ class Register:
         try:
             decoded = decode(value)
         except Malformed as error:
-            return NoMajority(f"the register's value is of another version: {error.what}")
+            return NoMajority(f"the job state is of another version: {error.what}")
         self._heard.clear()  # the members answer
         if decoded is not None:
             self.learn(decoded.roster)

@@ -479,7 +479,7 @@ def advance_sum(step: OpenSum, rounds: int, epoch: int, operation: bytes) -> Cha
         if now.state in ENDED or now.round != rounds:
             return f"round {now.round} is committed, state {now.state}"
         if now.sum != (OpenSum(step.cohort) if step.survivors else None):
-            return "the secure sum is at another step"
+            return "the secure aggregation is at another step"
         return _with(now, operation, sum=step)
 
     return _fenced(epoch, operation, apply)
@@ -699,7 +699,7 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
     """
 
     def apply(now: JobValue) -> JobValue:
-        assert job.repeat is not None, "only standing jobs have cycles"
+        assert job.repeat is not None, "only continuous training jobs have cycles"
         versions = now.cycle.versions
         if now.exported is not None:
             at_ms = max([unix_ms, *(one.published_ms + 1 for one in versions)])  # aggregators' clocks differ
@@ -778,7 +778,7 @@ def replace_member(job: Job, gone: SiteId, by: SiteId, kept: frozenset[Digest], 
         if gone not in roster.members or by in roster.members:
             return "the committee has changed"
         if not now.blobs <= kept:
-            return "the register has moved on"
+            return "the job state has moved on"
         return _with(now, operation, roster=replaced(roster, gone, by))
 
     return _idempotent(operation, apply)
@@ -804,7 +804,7 @@ def release_member(kept: frozenset[Digest], operation: bytes) -> Change:
         if now.roster is None or not now.roster.is_joint:
             return "no change of the committee is under way"
         if not now.blobs <= kept:
-            return "the register has moved on"
+            return "the job state has moved on"
         return _with(now, operation, roster=released(now.roster))
 
     return _idempotent(operation, apply)

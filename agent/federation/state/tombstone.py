@@ -78,7 +78,7 @@ def ended(buried: Buried, known: JobValue | None, job: JobId, me: SiteId, *, has
         me: named as the aggregator if no value was read here.
         has_history: all rounds are known here; else the value names none, as no site keeps them.
     """
-    assert buried.end != "cancelled", "a cancelled job's register has not ended"
+    assert buried.end != "cancelled", "a cancelled job's state has not ended"
     base = known or JobValue(job, 1, me, 0, None, None, "failed", None, 0, "", ())
     is_model = buried.model_bytes > 0
     return replace(

@@ -206,7 +206,7 @@ class Admissions:
         if holders and not wanted.replaces:
             raise UsageError(
                 f"the name {wanted.name} is taken",
-                mend="choose another; or, if this machine is to replace that site for good, add --replace",
+                mend="choose another; or, if this machine is to replace that site permanently, add --replace",
             )
         others = [one for one in under_way if one.site != wanted.site and self.is_news(one)]
         places = self.is_news(wanted) + sum(one.key == wanted.key for one in others)

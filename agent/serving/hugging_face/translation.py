@@ -35,4 +35,4 @@ class Translation:
         try:
             return self.convert(answer)
         except (AttributeError, LookupError, TypeError, ValueError) as error:  # an upstream may write anything
-            raise AtollError("the model's answer cannot be read", why=type(error).__name__) from None
+            raise AtollError("the model's response cannot be read", why=type(error).__name__) from None

@@ -30,13 +30,13 @@ def inherited_names(contract: Contract, names: ModelNames) -> tuple[ModelNames, 
     known = {*read, *(column.name for column, _ in names.unused)}
     template, lacking = _template(contract.form, names)
     differences.extend(
-        f"its answers lack {'.'.join(path)!r}, whose meaning is not certain; return that key from predict"
+        f"its responses lack {'.'.join(path)!r}, whose meaning is not certain; return that key from predict"
         if path
-        else "its answers have another form; push a first version that returns a dict, with the keys of predict"
+        else "its responses have another form; push a first version that returns a dict, with the keys of predict"
         for path in lacking
     )
     differences.extend(
-        f"{'.'.join(path)!r} has another type in its answers; return that key from predict as applications expect it"
+        f"{'.'.join(path)!r} has another type in its responses; return that key from predict as applications expect it"
         for path in _find_changed_types(contract.form, names)
     )
     unread = tuple(name for name in (*contract.arguments, *contract.optional) if name not in known)

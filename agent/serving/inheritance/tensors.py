@@ -51,7 +51,7 @@ def sources_of(contract: Contract, names: ModelNames) -> list[Source]:
     if coded := [column.name for column in names.columns if column.classes]:
         raise UsageError(f"the job has classes for {listed_columns(coded)}", mend="read the inputs as numbers")
     if not contract.outputs:
-        raise UsageError("the served version's outputs are not known", mend="submit the job when it answers")
+        raise UsageError("the served version's outputs are not known", mend="submit the job when it responds")
     return [_source(output, contract, names) for output in contract.outputs]
 
 

@@ -169,7 +169,7 @@ def _finite(value: Any) -> Any:
 
 def _not_a_number() -> UsageError:
     return UsageError(
-        "the model's answer is not a number", why="a value is probably far outside of what it was trained on"
+        "the model's prediction is not a number", why="a value is probably far outside of what it was trained on"
     )
 
 

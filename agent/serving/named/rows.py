@@ -273,7 +273,7 @@ def _cell(column: Column, given: Any) -> Cell | bytes:
             found = value if column.form == "file" else composed(value).strip()
     elif value is None:
         if not column.may_be_missing:
-            raise _wrong(column, None, "the model cannot answer without it")
+            raise _wrong(column, None, "the model cannot respond without it")
         found = math.nan
     else:
         found = _days(column, value) if column.type == DATE else _number(column, value)

@@ -54,7 +54,7 @@ _BY_BEGINNING: Final = (
     (
         b"GGUF",
         "a GGUF file, as llama.cpp uses them",
-        "push the folder of the original model as Hugging Face has it, with .safetensors files",
+        "push the directory of the original model as Hugging Face has it, with .safetensors files",
     ),
     (b"\x93NUMPY", "a NumPy array", "export the model that it belongs to"),
     (b"\x1f\x8b", "a gzip archive", "unpack it (gunzip, or tar xzf) and push the .onnx file inside"),
@@ -103,11 +103,11 @@ def wrong_folder_type(path: Path) -> WrongFileType | None:
     """As ``wrong_file_type``, for a folder."""
     if (path / "saved_model.pb").is_file():
         return WrongFileType(
-            "a TensorFlow SavedModel folder", f"{_TF_EXPORT.format(f'--saved-model {path}')}, then push model.onnx"
+            "a TensorFlow SavedModel directory", f"{_TF_EXPORT.format(f'--saved-model {path}')}, then push model.onnx"
         )
     if found := sorted(path.glob("*.onnx")) or sorted(path.glob("*/*.onnx")):
         files = "an ONNX file" if len(found) == 1 else f"{len(found)} ONNX files"
-        return WrongFileType(f"a folder with {files} inside", f"push the file: {found[-1]}")
+        return WrongFileType(f"a directory with {files} inside", f"push the file: {found[-1]}")
     if (path / "config.json").is_file():
         return _of_transformers(path)
     return None
@@ -121,13 +121,13 @@ def _of_transformers(path: Path) -> WrongFileType:
         architecture = ""
     if architecture.endswith(GENERATORS):
         return WrongFileType(
-            "the folder of a language model without .safetensors files",
+            "the directory of a language model without .safetensors files",
             "download them too; if it has none, in Python:"
-            " transformers.AutoModelForCausalLM.from_pretrained(FOLDER).save_pretrained(FOLDER)",
+            " transformers.AutoModelForCausalLM.from_pretrained(DIR).save_pretrained(DIR)",
         )
     named = f" with the architecture {architecture:.80}, which is not converted here"
     return WrongFileType(
-        f"a folder of Hugging Face Transformers{named if architecture else ''}",
+        f"a directory of Hugging Face Transformers{named if architecture else ''}",
         f"optimum-cli export onnx --model {path} exported, then push exported/model.onnx",
     )
 
@@ -210,7 +210,7 @@ def _of_beginning(head: bytes) -> WrongFileType | None:
     if re.match(rb'.{4}\0{4}\{\s*"', head, re.DOTALL):
         return WrongFileType(
             "a safetensors file: parameters without the model that uses them",
-            "for a language model, push the whole folder; load others in Python and export them: torch.onnx.export",
+            "for a language model, push the whole directory; load others in Python and export them: torch.onnx.export",
         )
     if head and not head.strip(b"\0"):
         return WrongFileType("a file of zero bytes: a copy or download that was not finished", "fetch it again")
@@ -228,7 +228,7 @@ def _of_pickle(head: bytes) -> WrongFileType | None:
             f"save it safely where it was made, with {_SKOPS_EXPORT}",
         )
     return WrongFileType(
-        "a Python pickle", f"where it was made, export the model to ONNX; or save one of tables with {_SKOPS_EXPORT}"
+        "a Python pickle", f"where it was made, export the model to ONNX; or save a tabular model with {_SKOPS_EXPORT}"
     )
 
 
@@ -256,7 +256,7 @@ def _of_tensorflow(head: bytes) -> WrongFileType | None:
     if head.startswith(b"\x08\x01\x12") and (b"serve" in head or b"tensorflow" in head.lower()):
         return WrongFileType(
             "the graph of a TensorFlow SavedModel",
-            f"{_TF_EXPORT.format('--saved-model FOLDER')}, where FOLDER is the folder that contains it",
+            f"{_TF_EXPORT.format('--saved-model DIR')}, where DIR is the directory that contains it",
         )
     if re.match(rb"\x0a.{1,2}\x0a", head, re.DOTALL) and re.search(
         rb"\x12.(Placeholder|Const|VarHandleOp|NoOp)", head, re.DOTALL

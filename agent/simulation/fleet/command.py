@@ -33,7 +33,7 @@ def run(args: Namespace) -> int:
     """Return 1 if a phase has failed, and 2 if no such fleet can be simulated."""
     if not 0 <= args.hidden < 1 or args.sites * (1 - args.hidden) < PUBLIC_SITES_MIN:
         print(
-            f"this fleet cannot be simulated: homes and committees need {PUBLIC_SITES_MIN} public sites;"
+            f"this cluster cannot be simulated: home relays and committees need {PUBLIC_SITES_MIN} public sites;"
             " raise --sites, or lower --hidden (a share from 0 to below 1)",
             file=sys.stderr,
         )

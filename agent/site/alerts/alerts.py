@@ -64,9 +64,9 @@ def gone(site: SiteId, name: str) -> Cause:
     """The cause that ``site`` is gone."""
     return Cause.of(
         site.hex(),
-        f"site {name} does not answer",
+        f"site {name} does not respond",
         "is the machine on, and its network up? `systemctl status atoll` and `atoll doctor` there say more."
-        " `atoll site revoke NAME` if it is gone for good",
+        " `atoll site revoke NAME` if it is gone permanently",
         SITES,
     )
 

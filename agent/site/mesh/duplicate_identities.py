@@ -53,7 +53,7 @@ CALL_AGAIN_S = 10.0
 _THIS_LEAVES = "this one has left the mesh, serves local applications only and asks to be enrolled"
 MEND = (
     "accept the copy as a site of its own (atoll enrol list), or stop it; if both were in the mesh, empty the"
-    " other's state folder and join it again with a new token, or it never votes in training jobs again"
+    " other's state directory and join it again with a new token, or it never votes in training jobs again"
 )
 
 
@@ -131,20 +131,20 @@ class DuplicateIdentities:
             )
             that_leaves = "that one has to leave the mesh"
             self.text = (
-                f"{DUPLICATE}: a copy of this site's state folder runs at {where};"
+                f"{DUPLICATE}: a copy of this site's state directory runs at {where};"
                 f" {_THIS_LEAVES if must_leave else that_leaves}, and neither votes any more"
             )
         elif is_comparable and self._mark[0] < record.mark[0]:
             must_leave = False
             self.text = self.text or (
-                f"{DUPLICATE}: a copy of this site's state folder has run on another machine, at {where};"
+                f"{DUPLICATE}: a copy of this site's state directory has run on another machine, at {where};"
                 " that one has to leave the mesh, and neither votes any more"
             )
         else:
             must_leave = False
             self.text = self.text or (
                 f"{DUPLICATE}: records newer than this process's are signed by this site's"
-                f" key (last at {where}): its state folder was copied, or restored from an"
+                f" key (last at {where}): its state directory was copied, or restored from an"
                 " old copy; it votes in no training job any more; copies behind different routers"
                 " cannot call each other, so neither leaves the mesh by itself"
             )
@@ -171,7 +171,7 @@ class DuplicateIdentities:
     def stay_out(self) -> str:
         """This process is known to be a copy before it has sent anything; returns the finding."""
         self.state = "left"
-        self.text = f"{DUPLICATE}: this machine has a copy of another's state folder; {_THIS_LEAVES}"
+        self.text = f"{DUPLICATE}: this machine has a copy of another's state directory; {_THIS_LEAVES}"
         return self.text
 
     # --- others' keys ----------------------------------------------------------------------------

@@ -233,4 +233,4 @@ def unreachable_reason(record: SiteRecord) -> str:
         return ""
     reason = closed_reason(record.closed, record.endpoint)
     is_homeless = has_one_port(record) and not record.closed & Closed.CLOCK
-    return f"{reason}, and it has no home" if is_homeless else reason
+    return f"{reason}, and it has no home relay" if is_homeless else reason

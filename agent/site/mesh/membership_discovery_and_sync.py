@@ -237,7 +237,7 @@ class SiteMembership:
             why = closed_reason(closed, self.swim.record.endpoint)
             self._emit(Noted(f"other sites cannot call this one: {why}", is_warning=True))
         elif closed & Closed.MESH:
-            self._emit(Noted("other sites cannot call this one, so it keeps connections to two homes"))
+            self._emit(Noted("other sites cannot call this one, so it keeps connections to two home relays"))
         else:
             self._emit(Noted("other sites can call this one"))
         self.step(swim_events.LocalChanged(closed=int(closed)), now)
@@ -570,7 +570,7 @@ class SiteMembership:
             return
         self._warned_refusals[site] = kind
         count = sum(map(bool, errors))
-        text = f"{count} of {self._name(site)}'s documents are refused: {first}"
+        text = f"{count} of {self._name(site)}'s resources are refused: {first}"
         self._emit(Noted(text, is_warning=True))
 
     def sync_with(self, site: SiteId, reason: str = swim_events.CATALOG_DIFFERS) -> None:

@@ -336,7 +336,7 @@ class CopyRepair:
             valid_s = METERED_RECHECK_S if self._swim.is_metered or self._is_metered(site) else RECHECK_S
             self._confirmed[key][site] = _Confirmation(boot_epoch, now + valid_s)
         elif isinstance(call, SpareWanted):
-            shortage.refusals[site] = reply.reason if isinstance(reply, Declined) else "it does not answer"
+            shortage.refusals[site] = reply.reason if isinstance(reply, Declined) else "it does not respond"
         elif reply is not None:
             shortage.lacking.add(site)
         if len(self.list_holders(key)) >= COPIES_MIN:

@@ -212,7 +212,7 @@ class SiteSurroundings(DemandFleet):
         if self._swim.record.status != "alive":
             return "the site is draining"
         if model in self._failing:
-            return "its copy fails its requests"
+            return "its replica fails its requests"
         if (len(self._sites) == 1 or self._swim.is_isolated) and not (
             self.has_files(model) or self.stage(model) == "ready"
         ):

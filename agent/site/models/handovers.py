@@ -17,7 +17,7 @@ from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.model_inventory import handover_key
 
-HANDED_OVER: Final = "it has moved, and stays until its new sites answer"
+HANDED_OVER: Final = "it has moved, and stays until its new sites respond"
 LINGER_S: Final = 60.0
 """Time for which a replica stays at a site that may still have it, so that an unstable site does not make others
 load and unload."""

@@ -563,7 +563,7 @@ class Rollouts:
             return here
         if here.state == "refused":
             here = replace(here, tested=NO_CONDITIONS)
-        why = (own and own.reason) or f"it has no data set {dataset!r} that collects samples"
+        why = (own and own.reason) or f"it has no dataset {dataset!r} that collects samples"
         return replace(here, state="unable", reason=f"it keeps version {self.previous_here(deployment)}: {why}")
 
     def _state(

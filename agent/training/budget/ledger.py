@@ -167,7 +167,7 @@ class Ledger:
         dearest = max(costs, key=lambda one: epsilon_of(one, delta), default=NOTHING)
         if not total or (after := epsilon_of(add(self.spent(), dearest), delta)) <= total * TOLERANCE:
             return ""
-        return f"data set '{self.dataset}' would reach epsilon {after:.2f}, and its budget is {total:g}"
+        return f"dataset '{self.dataset}' would reach epsilon {after:.2f}, and its budget is {total:g}"
 
     def reserve(self, job: Job, plan: Plan) -> Account:
         """Set aside what the job's remaining rounds cost.
@@ -249,12 +249,12 @@ class Ledger:
             UsageError: the ledger has recorded more than ``spent``, or the data set names no person.
         """
         if is_for_person and not self.person:
-            raise UsageError(f"data set '{self.dataset}' names no person", mend="set person beside its path")
+            raise UsageError(f"dataset '{self.dataset}' names no person", mend="set person beside its path")
         known, delta = self.spent(), self.floor.delta
         least = epsilon_of(known, delta)
         if spent < round(least, 2):  # as it is shown
             raise UsageError(
-                f"data set '{self.dataset}' has spent at least epsilon {least:.2f}",
+                f"dataset '{self.dataset}' has spent at least epsilon {least:.2f}",
                 why="what has left is never refunded",
                 mend="give that number or a higher one",
             )
@@ -324,20 +324,20 @@ class Ledger:
     def _check(self, account: Account, cost: Curve) -> None:
         if self.is_in_doubt:
             raise OverBudget(
-                f"the ledger of data set '{self.dataset}' may be out of date; its operator must run atoll dataset "
+                f"the ledger of dataset '{self.dataset}' may be out of date; its operator must run atoll dataset "
                 "confirm"
             )
         if account.is_closed:
             raise OverBudget("the job was under way when this site's ledger was restored; submit it again")
         if self.floor.unit == "person" and not self.protects_person(account):  # set while the work was under way
-            raise OverBudget(f"the budget of data set '{self.dataset}' is for a person, and this protects only rows")
+            raise OverBudget(f"the budget of dataset '{self.dataset}' is for a person, and this protects only rows")
         total, delta = self.floor.epsilon_total, self.floor.delta
         if not total:
             return
         after = epsilon_of(add(self.committed(without=account.name), cost), delta)
         if after > total * TOLERANCE:
             raise OverBudget(
-                f"data set '{self.dataset}' would reach epsilon {after:.2f}, and its budget is {total:g};"
+                f"dataset '{self.dataset}' would reach epsilon {after:.2f}, and its budget is {total:g};"
                 f" it has room for about {self.room():.2f}"
             )
 

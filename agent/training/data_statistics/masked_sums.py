@@ -272,7 +272,7 @@ def check_offer(request: str, site: SiteId, signer: Signer, offer: StatisticsOff
     is_signed = signer.is_signed_by(site, _statement(request, offer.key), offer.key.signature)
     is_unique = len({name for name, _ in offer.names}) == len(offer.names)
     if not (is_whole and is_signed and is_unique and offer.key.site == site):
-        raise Malformed("its answer contradicts itself")
+        raise Malformed("its response contradicts itself")
 
 
 def _finer_parts(found: Mapping[int, Mapping[int, int]]) -> tuple[Part, ...]:

@@ -37,7 +37,7 @@ BASES_MAX = 256
 """The number of sums whose parameters a site remembers. A recovery goes back only a few rounds, because older
 parameters are deleted.
 """
-OTHER_TERMS = "the job was signed twice, and the sites run it on different terms; submit it again"
+OTHER_TERMS = "the job was signed twice, and the sites run it with different job specs; submit it again"
 REPEATED = "it was in a sum of the same parameters, from which a second one could be subtracted"
 
 
@@ -269,7 +269,7 @@ class SumMember:
     def _unfit(self, cohort: SumCohort) -> SumRefused | None:
         terms = self._terms
         if cohort != terms.cohort(cohort.round, cohort.base, cohort.keys):
-            return SumRefused("the cohort has other terms than this site")
+            return SumRefused("the cohort has another job spec than this site")
         if not all(map(terms.are_those_of, cohort.keys)):
             return SumRefused(OTHER_TERMS)
         if len(cohort.keys) < cohort.survivors_min:

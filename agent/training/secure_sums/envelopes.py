@@ -100,7 +100,7 @@ def tally_of(cohort: Cohort, envelopes: Iterable[tuple[int, Envelope]], figures:
         shares[place] = one.shares
         sums = added(sums[0], one.figures), added(sums[1], one.wide)
     if faulty:
-        raise SitesAtFault("an envelope of a secure sum has the wrong size", faulty)
+        raise SitesAtFault("an envelope of a secure aggregation has the wrong size", faulty)
     survivors = tuple(sorted(shares))
     return Tally(survivors, tuple(shares[place] for place in survivors), *sums)
 
@@ -143,7 +143,7 @@ def opening_masks(cohort: Cohort, tally: Tally, released: Mapping[int, bytes]) -
         else:
             return masks
     raise Malformed(
-        f"the shares of {len(released)} sites do not open the secure sum",
+        f"the shares of {len(released)} sites do not open the secure aggregation",
         why=f"it takes right ones from {cohort.threshold}",
     )
 

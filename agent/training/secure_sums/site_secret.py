@@ -55,16 +55,16 @@ class SiteSecret:
         """
         mine, sites = public_key(secret), len(cohort.keys)
         if mine not in cohort.keys or len(set(cohort.keys)) != sites:
-            raise Malformed("the cohort of a secure sum lacks this site's key, or has a key twice")
+            raise Malformed("the cohort of a secure aggregation lacks this site's key, or has a key twice")
         if not sites < 2 * cohort.threshold <= 2 * sites:
-            raise Malformed(f"a secure sum of {sites} sites has the threshold {cohort.threshold}")
+            raise Malformed(f"a secure aggregation of {sites} sites has the threshold {cohort.threshold}")
         self.cohort, self.place, self._digest = cohort, cohort.keys.index(mine), cohort.digest
         key = _private_key(secret)
         self._common = [
             secret if place == self.place else _exchanged(key, cohort.keys[place]) for place in cohort.places
         ]
         if faulty := [place for place, one in enumerate(self._common) if not one]:
-            raise SitesAtFault("a key of a secure sum is unusable", faulty)
+            raise SitesAtFault("a key of a secure aggregation is unusable", faulty)
 
     def masks(self) -> list[Mask]:
         """Return the site's own mask, and for each other site a mask that cancels with that site's mask."""
@@ -94,7 +94,7 @@ class SiteSecret:
             raise Malformed(f"the survivors are not {cohort.threshold} sites of the cohort")
         held = {owner: self._opened(owner, box) for owner, box in zip(survivors, boxes, strict=True)}
         if faulty := [one for one in held if len(held[one]) != len(cohort.keys) * SHARE_BYTES]:
-            raise SitesAtFault("the sealed shares of a secure sum do not open", faulty)
+            raise SitesAtFault("the sealed shares of a secure aggregation do not open", faulty)
         return b"".join(
             held[owner][partner * SHARE_BYTES : (partner + 1) * SHARE_BYTES]
             for owner, partner in seeds_to_open(cohort, survivors)

@@ -56,7 +56,7 @@ def golden_question(value: object) -> str | None:
         return f"is not JSON: {error}"
     if isinstance(found, dict) and all(isinstance(found.get(part), list) for part in ("inputs", "outputs")):
         return None
-    return 'must be {"inputs": [...], "outputs": [...]}, tensors as in a request and its answer'
+    return 'must be {"inputs": [...], "outputs": [...]}, tensors as in a request and its response'
 
 
 def ascending(value: object) -> str | None:

@@ -44,11 +44,11 @@ def prediction_reader(
             part = None if answer is None else _preferred(field_of(answer, field), keys)
             found = find_prediction(part, {}, lambda key: _comparable(key) in classes)
         except UsageError as error:
-            raise Unmeasurable("its answer names no class", why=error.what, mend=error.mend) from None
+            raise Unmeasurable("its prediction names no class", why=error.what, mend=error.mend) from None
         if found.label is not None:
             return found.label if found.number is None else found.number
         if isinstance(part, dict) and isinstance(found.value, float):
-            raise Unmeasurable("its answer names no class", why="its number may be no score", mend=NAME_THE_FIELD)
+            raise Unmeasurable("its prediction names no class", why="its number may be no score", mend=NAME_THE_FIELD)
         return Score(found.value) if isinstance(found.value, float) else found.value
 
     return read
@@ -81,7 +81,7 @@ def count_right(predictions: Sequence[Prediction], expected: Sequence[str], clas
     has_numbers = any(isinstance(one, int) for one in found)
     if has_numbers and not classes and all(isinstance(one, str) for one in wanted):
         raise Unmeasurable(
-            "it answers with class numbers, and the data have names",
+            "it responds with class numbers, and the data have names",
             mend='list the names in the rollout table, in the order of the numbers: classes = ["no", "yes"]',
         )
     names = dict(enumerate(classes))

@@ -66,7 +66,7 @@ def measure(data: LocalData, terms: Rollout, models: Sequence[ModelLink]) -> Acc
             if failed <= LOGGED_MAX:
                 print(f"a held-out row has failed: {error}", file=sys.stderr)  # noqa: T201 - into the log
             if failed == len(predictions) == min(FAILED_FIRST_MAX, len(chosen)):
-                raise Unmeasurable("it answers the rows with errors") from None
+                raise Unmeasurable("it responds to the rows with errors") from None
     right = count_right(predictions, expected, terms.classes)
     return AccuracyReply(len(chosen), right, failed)
 

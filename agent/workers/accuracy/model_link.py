@@ -85,16 +85,16 @@ class ModelLink:
             if ring.is_last:
                 return answers
             message = MoreRing(self._number)
-        raise Unmeasurable("its answer to a row does not end")
+        raise Unmeasurable("its response to a row does not end")
 
     def _exchange(self, message: InferRing | MoreRing) -> AnswerRing:
         try:
             self._doorbell.send(message.pack())
             ring = unpack_ring(self._doorbell.recv(RING_BYTES_MAX))
         except TimeoutError:
-            raise Unmeasurable(f"it does not answer a row within {ROW_S_MAX:g} s") from None
+            raise Unmeasurable(f"it does not respond to a row within {ROW_S_MAX:g} s") from None
         except (OSError, Malformed):
             ring = None
         if not isinstance(ring, AnswerRing):
-            raise Unmeasurable("its process has ended while it answered a row")
+            raise Unmeasurable("its process has ended while it processed a row")
         return ring

@@ -68,7 +68,7 @@ def question_for(models: Sequence[ModelLink], rows: HeldOutRows, inputs: Sequenc
         return _for_trained(models, rows, [one.name for one in trained.columns])
     if model.signature.platform == LANGUAGE:
         if GENERATE not in dict(model.signature.notes).get("tasks", ""):
-            raise Unmeasurable("it generates no text, so no answer of it is right or wrong")
+            raise Unmeasurable("it generates no text, so no response of it is right or wrong")
         return partial(_generated, model, rows, _only(inputs or rows.others))
     needed = [one for one in model.signature.inputs if one.name not in model.kinds.optional]
     columns = [*inputs] or rows.others
@@ -184,7 +184,7 @@ def _of_pixels(model: ModelLink, spec: TensorSpec, pixels: NDArray[np.uint8 | np
     )
     found, dtype = next(fitting, None), _NUMPY.get(spec.datatype.name)
     if found is None or dtype is None:
-        raise RowFailed(f"it takes {spec.datatype.name} {[*spec.shape]}, and a picture has {[*pixels.shape]}")
+        raise RowFailed(f"it takes {spec.datatype.name} {[*spec.shape]}, and an image has {[*pixels.shape]}")
     white = 255 if dtype == "u1" else 1
     given = np.stack([found * float(white) / np.iinfo(found.dtype).max] * max(1, batch)).astype(dtype)
     tensor = {

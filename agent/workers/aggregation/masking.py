@@ -151,7 +151,7 @@ def _changes(update: Stored, base: Stored, change_max: float) -> Iterator[tuple[
 
 def _wide_indices(like: Parameters) -> NDArray[np.intp]:
     if wide_bytes(like) > ROW_BYTES_MAX:
-        what = f"secure sums take at most {ROW_BYTES_MAX // WIDE_BYTES} running statistics"
+        what = f"secure aggregation takes at most {ROW_BYTES_MAX // WIDE_BYTES} running statistics"
         raise AttemptFailed(what, summary=what, cause="code")
     ranges = (range(one.start, one.stop) for one in places_of(like, STATISTICS))
     return np.fromiter(chain.from_iterable(ranges), np.intp)
@@ -168,7 +168,7 @@ def _too_large(name: str, change_max: float) -> AttemptFailed:
     what = f"a value of tensor {name[:80]!r} has changed by more than {change_max:g} in one round"
     return AttemptFailed(
         what,
-        why="a secure sum has no room for it",
+        why="a secure aggregation has no room for it",
         mend="lower learning_rate, scale inputs and targets, or raise change_max in [privacy]",
         summary=f"{what}: lower learning_rate, or raise change_max",
     )

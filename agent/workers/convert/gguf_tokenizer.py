@@ -93,7 +93,7 @@ def write_tokenizer(reader: Any, folder: Path) -> None:
     if (split := _SAME.get(split, split)) not in _SPLITS:
         raise NotSupported(f"its tokenizer splits texts as {split}")
     if (end := given("eos_token_id")) is None:
-        raise NotSupported("it names no token that ends an answer")
+        raise NotSupported("it names no token that ends a response")
     if given("suppress_tokens"):
         raise NotSupported("it forbids some of its tokens")
     tokens = given("tokens")

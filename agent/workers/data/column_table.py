@@ -122,7 +122,7 @@ class ColumnTable(Mapping[str, Column]):
 
         images: Any = self._read(IMAGE)
         if isinstance(images, list) and images and isinstance(images[0], str):
-            raise TypeError("dataset() is for folders of images, and the column image is text")
+            raise TypeError("dataset() is for directories of images, and the column image is text")
         targets: Any = None
         if BOXES in self and LABELS in self:
             pairs = zip(self[BOXES], self[LABELS], strict=True)

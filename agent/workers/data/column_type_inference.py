@@ -75,8 +75,8 @@ SERIAL_OF_1970, SERIALS_END = 25_569, 2_958_466
 """Excel's numbers of 1970-01-01 and of the day after 9999-12-31."""
 SERIAL_OF_NO_DAY = 60
 """Excel counts a 29 February 1900, which did not exist."""
-SAY_DECIMAL = 'set decimal = "point" or "comma" for the data set, or save 1.234 as 1234 or 1.2340'
-SAY_DATES = 'set dates = "dmy" or "mdy" for the data set, or save dates as 2024-12-31'
+SAY_DECIMAL = 'set decimal = "point" or "comma" for the dataset, or save 1.234 as 1234 or 1.2340'
+SAY_DATES = 'set dates = "dmy" or "mdy" for the dataset, or save dates as 2024-12-31'
 
 Numbers: TypeAlias = NDArray[np.float64]
 
@@ -253,7 +253,7 @@ def _check_stated(column: _Source, reading: Reading) -> None:
     (stated,) = select_readings(column.cells.stated, DATE_RIVALS if reading in DATE_RIVALS else NUMBER_RIVALS)
     row = next(row for row, cell in enumerate(column.texts()) if not stated.cell.fullmatch(plain(cell)))
     setting = "dates" if reading in DATE_RIVALS else "decimal"
-    raise column.unclear(row, f"does not fit the data set's setting {setting}", "correct the cell or the setting")
+    raise column.unclear(row, f"does not fit the dataset's setting {setting}", "correct the cell or the setting")
 
 
 def _as_text(column: _Source) -> Typed:

@@ -7,7 +7,7 @@ from agent.training.code_report_filter import TOO_FEW_ROWS
 class DatasetUnreadable(ConfigError):
     """A file of the dataset is missing, damaged or does not match the others."""
 
-    summary = "the site's data set cannot be read"
+    summary = "the site's dataset cannot be read"
 
 
 class SamplesUnfit(DatasetUnreadable):
@@ -18,7 +18,7 @@ class SamplesUnfit(DatasetUnreadable):
         super().__init__(
             "cannot read the original data together with the samples",
             why=f"they are {original}, and the samples are {samples}",
-            mend="both must be tables, pictures in a folder for each class, or pictures with boxes",
+            mend="both must be tables, images in a directory for each class, or images with boxes",
         )
 
 

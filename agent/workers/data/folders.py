@@ -48,7 +48,7 @@ from agent.workers.data.label_encoding import LabelEncoder
 
 T = TypeVar("T")
 NO_CLASSES = (
-    f'; if the subfolders are no classes, such as images and masks, have the code open the files in table["{PATH}"]'
+    f'; if the subdirectories are no classes, such as images and masks, have the code open the files in table["{PATH}"]'
 )
 KEY_BYTES = 1 << 18
 """Only this much of a file's beginning is compared; whole videos and scans would take hours."""
@@ -333,7 +333,7 @@ def _collected(
 
 
 def _in_pixels(sample: Sample, size: tuple[int, int]) -> torch.Tensor:
-    assert sample.boxes is not None, "all samples of a folder have boxes, or none"
+    assert sample.boxes is not None, "all samples of a directory have boxes, or none"
     return torch.from_numpy(sample.boxes * ((*size, *size) if sample.is_relative else 1)).float()
 
 
@@ -356,7 +356,7 @@ def _check_links(folder: Path, links: Mapping[Path, Path], form: Format) -> None
         return
     for link, target in links.items():
         if form is Format.FILES:
-            why = "a job's code opens these files itself, and may read nothing outside the data set's folder"
+            why = "a job's code opens these files itself, and may read nothing outside the dataset's directory"
         elif is_text_file(link) and not (target.is_dir() or is_text_file(target)):
             why = "that is not named like a text file"
         else:

@@ -41,7 +41,7 @@ def split_by_group(data: LocalData, groups: Sequence[str]) -> tuple[torch.Tensor
         raise HoldoutEmpty(
             f"cannot train on {data.path}",
             why=f"it has fewer than {ROWS_MIN * data.parts} groups, and some must be held out",
-            mend="bind a data set with more groups, or correct group_column in the job file",
+            mend="bind a dataset with more groups, or correct group_column in the job file",
         )
     order = sorted(sizes, key=lambda name: sha256(name.encode(errors="replace")).digest())
     ends = accumulate(sizes[name] for name in order)
@@ -126,7 +126,7 @@ def _held_out(data: LocalData, count: int) -> int:
         raise HoldoutEmpty(
             f"cannot train on {data.path}",
             why=f"it has fewer than {rows_min} rows, and some must be held out",
-            mend="bind a data set with more rows",
+            mend="bind a dataset with more rows",
         )
     # Each pretended site needs a row to train on and one held out.
     return min(max(data.parts, int(count * data.holdout)), count - data.parts)

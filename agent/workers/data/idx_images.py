@@ -31,7 +31,7 @@ _Pair = tuple[torch.Tensor, torch.Tensor]
 class LabelUnknown(ConfigError):
     """The recipes have no class for some labels."""
 
-    summary = "the site's data set has labels that are none of the recipe's classes"
+    summary = "the site's dataset has labels that are none of the recipe's classes"
 
 
 def read_idx_images(data: LocalData, *, is_for_recipe: bool) -> tuple[ColumnTable, ColumnTable]:
@@ -133,6 +133,6 @@ def _read(path: Path, magic: int, dimensions: int) -> tuple[Bytes, tuple[int, ..
 
 
 def _bad(
-    kind: type[ConfigError], path: Path, why: str, mend: str = "correct the folder bound to the dataset"
+    kind: type[ConfigError], path: Path, why: str, mend: str = "correct the directory bound to the dataset"
 ) -> ConfigError:
     return kind(f"cannot train on {path}", why=why, mend=mend)

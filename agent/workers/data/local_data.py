@@ -76,7 +76,7 @@ class GroupColumnUnsuitable(ConfigError):
         super().__init__(
             f"cannot group the rows of {path} by {name!r}",
             why=why,
-            mend="correct group_column in the job file, the data set's setting person, or the data",
+            mend="correct group_column in the job file, the dataset's setting person, or the data",
         )
         self.summary = f"the site's data cannot be grouped by {name!r}"
 
@@ -171,7 +171,7 @@ def read_local_data(
         raise DatasetUnreadable(
             f"cannot read {getattr(error, 'filename', None) or data.path}",
             why=getattr(error, "strerror", None) or str(error),
-            mend="correct the path of the data set in the configuration, or the file and its permissions",
+            mend="correct the path of the dataset in the configuration, or the file and its permissions",
         ) from None
     except ImportError as error:
         # A site that was installed before Parquet, workbooks or images could be read lacks their packages.
@@ -228,12 +228,12 @@ def _check_fit(data: LocalData, form: Format, time_column: str, group_column: st
     if data.samples and (form is Format.IDX or path.is_dir() != Path(data.samples).is_dir()):
         raise SamplesUnfit(form, format_of(Path(data.samples)))
     if time_column and path.is_dir():
-        raise TimeColumnUnsuitable(time_column, path, "a folder has no such column; leave time_column out")
+        raise TimeColumnUnsuitable(time_column, path, "a directory has no such column; leave time_column out")
     if group_column and form is Format.IDX:
         raise GroupColumnUnsuitable(group_column, path, f"{form} have no groups")
     if group_column and path.is_dir() and column_name(group_column) != FOLDER:
         why = (
-            f'the files of a folder are grouped by their subfolders, with group_column = "{FOLDER}";'
+            f'the files of a directory are grouped by their subdirectories, with group_column = "{FOLDER}";'
             " lay them out as CLASS/GROUP/FILE, or for paths as GROUP/FILE"
         )
         raise GroupColumnUnsuitable(group_column, path, why)
@@ -241,7 +241,7 @@ def _check_fit(data: LocalData, form: Format, time_column: str, group_column: st
         raise DatasetUnreadable(
             f"cannot query {path}",
             why=f"it is {form}, and only SQLite databases can be queried",
-            mend="remove query from the data set's configuration, or import the file into a database",
+            mend="remove query from the dataset's configuration, or import the file into a database",
         )
 
 
@@ -280,7 +280,7 @@ def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str, 
 
 def _check_groups(data: LocalData, name: str, trained: Sequence[Sample], held: Sequence[Sample]) -> None:
     if loose := next((one for one in (*trained, *held) if not one.group), None):
-        why = f"{loose.file} is in no group's folder, as in CLASS/GROUP/FILE"
+        why = f"{loose.file} is in no group's directory, as in CLASS/GROUP/FILE"
         raise GroupColumnUnsuitable(name, data.path, why)
     if both := {one.group for one in trained} & {one.group for one in held}:
         why = f"{min(both)} has files both for training and for validation"

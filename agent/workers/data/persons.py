@@ -50,8 +50,8 @@ def require_minimum(minimum: Minimum, table: ColumnTable, kept: int | None = Non
         whose = f", which may be those of only {persons} persons" if minimum.persons else ""
         raise AttemptFailed(
             f"the job {'trains' if table.is_training else 'is evaluated'} on {rows} rows{whose}",
-            why=f"the data set has rows_min = {minimum.rows} and persons_min = {minimum.persons}",
-            mend="bind more data, change the data set's holdout, or have the job keep more rows",
+            why=f"the dataset has rows_min = {minimum.rows} and persons_min = {minimum.persons}",
+            mend="bind more data, change the dataset's holdout, or have the job keep more rows",
             summary=BELOW_MINIMUM,
             cause="site",
         )

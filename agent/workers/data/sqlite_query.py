@@ -81,7 +81,7 @@ def _whole_table(path: Path, database: sqlite3.Connection) -> str:
     if len(names) == 1:
         name = names[0].replace('"', '""')
         return f'select * from "{name}"'  # noqa: S608 - of the operator's database
-    raise _bad(path, f"it has {len(names)} tables ({', '.join(names[:TABLES_SHOWN])}) and the data set has no query")
+    raise _bad(path, f"it has {len(names)} tables ({', '.join(names[:TABLES_SHOWN])}) and the dataset has no query")
 
 
 def _damaged(path: Path) -> DatasetUnreadable:
@@ -92,5 +92,5 @@ def _bad(path: Path, why: str) -> DatasetUnreadable:
     return DatasetUnreadable(
         f"cannot read {path.name}",
         why=why,
-        mend='correct the data set\'s query in the configuration, such as query = "select age, bmi from visits"',
+        mend='correct the dataset\'s query in the configuration, such as query = "select age, bmi from visits"',
     )

@@ -17,7 +17,7 @@ from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.sandbox.library_aborts import abort_reported_as
 
 SHEETS_SHOWN = 10
-_NAME_IT = 'name the sheet in the configuration of the data set: query = "NAME"'
+_NAME_IT = 'name the sheet in the configuration of the dataset: query = "NAME"'
 
 
 def read_workbook(path: Path, wanted: str) -> Cells:

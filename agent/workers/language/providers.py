@@ -78,7 +78,7 @@ def encoders_differ(on_gpu: Encoder, on_cpu: Encoder) -> str:
     difference = np.abs(found - expected).max() / np.abs(expected).max()
     if difference <= ENCODER_DIFFERENCE_MAX:
         return ""
-    return f"its answers differ from the CPU's by {difference:.2g} of the largest number"
+    return f"its predictions differ from the CPU's by {difference:.2g} of the largest number"
 
 
 def decoders_differ(on_gpu: Decoder, on_cpu: Decoder) -> str:

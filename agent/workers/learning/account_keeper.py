@@ -34,7 +34,7 @@ _UNAVAILABLE: Final = "the first model is not loaded, or this site is too busy t
 _FAILING: Final = "the first model fails on the labelled requests"
 _TOO_FEW: Final = f"fewer than {LABELS_MIN} requests that were chosen at random got a label in {RECENT_DAYS} days"
 _MISSED: Final = (
-    "the data set drops labels before the first model answers; raise samples_max, or send labels more often"
+    "the dataset drops labels before the first model responds; raise samples_max, or send labels more often"
 )
 _READINGS: Final = "failures of devices are too rare for it"
 

@@ -62,7 +62,7 @@ def alarms_route(collectors: Mapping[str, Collector], models: LocalModels) -> we
 
     async def show(request: web.Request) -> web.Response:
         if (collector := collectors.get(request.match_info["name"])) is None:
-            raise Busy("the data set is not open", mend="try again; if it lasts, see atoll doctor")
+            raise Busy("the dataset is not open", mend="try again; if it lasts, see atoll doctor")
         try:
             return answer({"alarms": await teach_alarms(collector, models)})
         except (OSError, sqlite3.Error) as error:
@@ -99,7 +99,7 @@ async def teach_alarms(collector: Collector, models: LocalModels) -> list[Taught
                     taught.append(alarm)
     except TimeoutError:
         _log.warning(
-            "model %s answers too slowly, so a job learns only %d of its alarms; see atoll learning review %s",
+            "model %s responds too slowly, so a job learns only %d of its alarms; see atoll learning review %s",
             terms.model,
             len(taught),
             terms.name,

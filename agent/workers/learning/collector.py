@@ -64,9 +64,9 @@ DEFER_S_MAX: Final = DAY_S
 REFUSALS_MAX: Final = 10
 """So many refused labels in a day are no slip, but rather a new class."""
 _UNCONFIRMED: Final = (
-    "the feedback is one-sided, so jobs and comparisons leave it out: hardly any report confirms an answer that differs"
-    " from `silence`, as when flagged requests are blocked; send feedback on all that the application acts on, or set"
-    " `random_feedback` if the model really is that poor"
+    "the feedback is one-sided, so jobs and comparisons leave it out: hardly any report confirms a prediction that"
+    " differs from `silence`, as when flagged requests are blocked; send feedback on all that the application acts on,"
+    " or set `random_feedback` if the model really is that poor"
 )
 _TAGS: Final = {b"\xff\xd8": rb"\xff[\xe1-\xed\xef\xfe]", b"\x89P": rb"eXIf|tEXt|[iz]TXt", b"P6": rb"\A.{0,20}#"}
 """What begins EXIF data or a comment in JPEG, PNG and PPM, by the first bytes of the file."""
@@ -263,7 +263,7 @@ class Collector:
             return ""
         return (
             f"the feedback is one-sided, so jobs and comparisons leave it out: {why}; send it for all requests, or set"
-            " the data set's `silence` and `feedback_days`, or `random_feedback` if chance decides which get it"
+            " the dataset's `silence` and `feedback_days`, or `random_feedback` if chance decides which get it"
         )
 
     def weight(self, sample: Sample) -> float:
@@ -296,7 +296,7 @@ class Collector:
         for sample, _ in self.weigh_labelled():
             if label := next((origin.residency for origin in sample.derives_from if origin.residency in stricter), ()):
                 self.problems["residency"] = (
-                    f"{begin}, which must stay in {', '.join(label)}; give the data set a `residency` within that,"
+                    f"{begin}, which must stay in {', '.join(label)}; give the dataset a `residency` within that,"
                     " or set `train_on_samples = false` if they only measure the model"
                 )
             elif terms.person and len(sample.persons(terms.person)) != 1:
@@ -610,8 +610,8 @@ class Collector:
             found |= {"task": task, "has_pictures": has_pictures}
         elif has_pictures != found.get("has_pictures") or (task == "boxes") != (self.task == "boxes"):
             raise UsageError(
-                "the model's inputs or answers are of another kind than the samples",
-                mend=f"collect into another data set, or empty this one: atoll dataset forget {self.name} --all",
+                "the model's inputs or predictions are of another kind than the samples",
+                mend=f"collect into another dataset, or empty this one: atoll dataset forget {self.name} --all",
             )
         if found.get("field", "") != self.terms.answer_field:
             found["field"] = self.terms.answer_field

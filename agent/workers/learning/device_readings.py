@@ -27,7 +27,7 @@ def device_route(collectors: Mapping[str, Collector]) -> web.RouteDef:
     async def show(request: web.Request) -> web.Response:
         query = await read_object(request, ("source", "device", "since", "fields", "window"))
         if (collector := collectors.get(request.match_info["name"])) is None:
-            raise Busy("the data set is not open", mend="try again; if it lasts, see atoll doctor")
+            raise Busy("the dataset is not open", mend="try again; if it lasts, see atoll doctor")
         return answer(device_readings(collector, **query))
 
     return web.post(DEVICE_PATH, show)
@@ -41,9 +41,7 @@ def device_readings(
     ``fields`` are the names of the device's values, and ``window`` is the stream's.
     """
     if collector.awaits_release:
-        raise UsageError(
-            f"the samples of data set {collector.name} are locked after a restore", mend="see atoll doctor"
-        )
+        raise UsageError(f"the samples of dataset {collector.name} are locked after a restore", mend="see atoll doctor")
     kept = collector.store.of_device(source, device, since, READINGS_MAX)
     waiting = collector.waiting.of_device(source, device, since, READINGS_MAX) if collector.waiting else []
     full = [rows for rows in (kept, waiting) if len(rows) == READINGS_MAX]

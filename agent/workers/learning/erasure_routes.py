@@ -57,7 +57,7 @@ class ErasureRoutes:
                     collectors[name] = open_removed(name, settings, wall_s())
                     stack.callback(collectors[name].close)
                 except (OSError, sqlite3.Error) as error:
-                    _log.error("a removed data set cannot be opened; see atoll doctor: %s: %s", name, error)
+                    _log.error("a removed dataset cannot be opened; see atoll doctor: %s: %s", name, error)
             yield collectors
 
     async def _erase(self, request: web.Request) -> web.Response:

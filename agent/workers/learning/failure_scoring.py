@@ -28,7 +28,7 @@ from agent.workers.learning.collector import Collector
 SCORED_CASES: Final = "scored cases"
 """The name of their fact in the store."""
 _UNSCORED: Final = (
-    "some failures are left out, because the data set was full before they could be scored;"
+    "some failures are left out, because the dataset was full before they could be scored;"
     " lower its `samples_per_day`, or import the log more often"
 )
 

@@ -69,7 +69,7 @@ class Forgetting:
         if "person" in conditions:
             if not self._field:
                 mend = "set its `person` to the column with the key, or use --where COLUMN=KEY"
-                raise UsageError(f"data set {collector.name} does not name the key of a person", mend=mend)
+                raise UsageError(f"dataset {collector.name} does not name the key of a person", mend=mend)
             self._persons.append({compared_key(str(conditions["person"]))})
         if "where" in conditions:
             column, values = conditions["where"]

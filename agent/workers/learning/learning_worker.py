@@ -90,7 +90,7 @@ class LearningWorker:
                 except (OSError, sqlite3.Error) as error:
                     self._unopened[terms.name] = _disk_problem(terms.name, error)
                     if terms.name not in reported:
-                        _log.error("a data set cannot be opened; see atoll doctor: %s", self._unopened[terms.name])
+                        _log.error("a dataset cannot be opened; see atoll doctor: %s", self._unopened[terms.name])
                     continue
                 self._teachers[terms.name] = Teacher(collector, self.models)
             collector.reserve_bytes = settings.reserve_bytes
@@ -219,7 +219,7 @@ class LearningWorker:
 
     async def _feedback(self, request: web.Request) -> web.Response:
         body, counts = await read_object(request, ("id", "label", "labels", "is_check")), []
-        missing: AtollError = Busy("the data set is not open", mend="see atoll status")
+        missing: AtollError = Busy("the dataset is not open", mend="see atoll status")
         for collector in self._collecting(request.query["model"]):
             try:
                 counts.append(await take_feedback(collector, self._recent, request.query["application"], body))

@@ -38,7 +38,7 @@ COLUMNS_MAX: Final = 1024
 """An input with more numbers is a prepared picture or recording, and no row of a table."""
 ROWS_MAX: Final = 10_000
 """As many as ``ask`` takes."""
-_SEND: Final = "send pictures, texts or rows to /ask, or collect the model that gets them first"
+_SEND: Final = "send images, texts or rows to /ask, or collect the model that gets them first"
 _UNLABELLED_TASKS: Final = {
     "token-classification": "marks words in a text",
     "automatic-speech-recognition": "transcribes speech",
@@ -85,7 +85,7 @@ def read_observations(
         )
         rows, body_id = (_of_question(request, question), "") if question else _of_tensors(request, signature)
     except (ArithmeticError, LookupError, TypeError, ValueError, RecursionError, struct.error):
-        raise UsageError("a request is neither pictures nor rows with one answer each", mend=_SEND) from None
+        raise UsageError("a request is neither images nor rows with one prediction each", mend=_SEND) from None
     labels, seen = class_names(signature.notes), list[Observation]()
     order = tuple(labels[number] for number in sorted(labels)) or tuple(classes)
     body_id, persons = body_id or next(iter(request.ids), ""), _persons(request, rows)
@@ -148,8 +148,8 @@ def _check_kind(request: TappedRequest, signature: Signature) -> None:
         does = "takes recordings"
     if does or not request.answer:
         raise UsageError(
-            f"model {signature.name!r} {does or 'answers in pieces'}, so no label fits its requests",
-            why="a label is a class, a number or boxes, for a row, a text or a picture",
+            f"model {signature.name!r} {does or 'responds in pieces'}, so no label fits its requests",
+            why="a label is a class, a number or boxes, for a row, a text or an image",
             mend="remove `collect`, or collect a Python model that calls it and returns one of these",
         )
 

@@ -35,7 +35,7 @@ class Picture:
     def pixels(self) -> NDArray[np.uint8]:
         """Return the pixels in RGB; raises ``UsageError`` if the file cannot be decoded."""
         if find_spec("PIL") is None:
-            raise UsageError("pictures cannot be kept without Pillow", mend=site_advice("images"))
+            raise UsageError("images cannot be kept without Pillow", mend=site_advice("images"))
         content = self.content
         if isinstance(content, np.ndarray):
             return np.broadcast_to(content, (*content.shape[:2], 3))

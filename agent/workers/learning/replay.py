@@ -51,14 +51,14 @@ async def replay(
     except AtollError as error:  # whose text may quote the request
         if isinstance(error, UsageError) and isinstance(given, TappedRequest):
             raise BrokenContract(await models.refusal(given, new)) from None
-        raise BrokenContract("it fails on an input that the served version answers") from None
+        raise BrokenContract("it fails on an input that the served version handles") from None
     answers = {}
     for row, (first, second) in enumerate(zip(served, results, strict=False)):
         if not candidate.is_previous and (why := difference(first, second)):
             raise BrokenContract(why)
         if (before := label_of(first, collector.classes)) is not None:
             if (after := label_of(second, collector.classes)) is None or len(served) != len(results):
-                raise BrokenContract("it gives no usable answer for a row that the served version answers")
+                raise BrokenContract("it gives no usable prediction for a row that the served version handles")
             answers[row] = before, after
     return answers
 

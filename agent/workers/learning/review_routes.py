@@ -35,5 +35,5 @@ class ReviewRoutes:
     def _monitor(self, request: web.Request) -> Monitor:
         monitor = self._monitors.get(request.match_info["name"])
         if monitor is None or monitor.collector.awaits_release:
-            raise Busy("the data set is not open, or its samples are locked", mend="try again, or see atoll doctor")
+            raise Busy("the dataset is not open, or its samples are locked", mend="try again, or see atoll doctor")
         return monitor

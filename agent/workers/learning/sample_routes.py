@@ -64,7 +64,7 @@ class SampleRoutes:
         found = _find_collector(request, self._collectors)
         if found.awaits_release:
             raise UsageError(
-                f"the samples of data set {found.name} are locked",
+                f"the samples of dataset {found.name} are locked",
                 why="a backup may have brought forgotten persons back",
                 mend=f"see atoll doctor; if it lasts, forget them again, then run `atoll dataset release {found.name}`",
             )
@@ -84,7 +84,7 @@ class SampleRoutes:
     async def _picture(self, request: web.Request) -> web.Response:
         store = self._collector(request).store
         if not (file := store.pictures / store.sample(request.match_info["id"]).file).is_file():
-            raise NotFound("the sample has no picture")
+            raise NotFound("the sample has no image")
         if size := request.query.get("preview"):
             from PIL import Image  # noqa: PLC0415 - a site with only tables may lack it
 
@@ -150,7 +150,7 @@ class SampleRoutes:
         collector = self._collector(request)
         if (waiting := collector.waiting) is None:
             mend = "set its `feedback_days` and `silence`, and run atoll reload"
-            raise UsageError(f"data set {collector.name} keeps no readings for later reports", mend=mend)
+            raise UsageError(f"dataset {collector.name} keeps no readings for later reports", mend=mend)
         rows, last = waiting.page(int(request.query.get("after", 0)), KEYS_MAX)
         if last is None:
             rows = [row for row in collector.store.labelled() if row.is_settled or row.labeller == "application"]
@@ -208,7 +208,7 @@ class SampleRoutes:
 def _find_collector(request: web.Request, collectors: Mapping[str, Collector]) -> Collector:
     if (found := collectors.get(request.match_info["name"])) is None:
         raise Busy(
-            "the data set is not open",
+            "the dataset is not open",
             why="it is still being opened, or its samples.db is damaged or cannot be read",
             mend="try again; if it lasts, atoll status and atoll doctor at its site give the cause and the remedy",
         )

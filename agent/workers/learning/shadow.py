@@ -249,7 +249,7 @@ class Shadow:
         if self.candidate.is_ready and self.candidate.is_served_refused:  # the site would otherwise answer nobody
             return self._checks.veto(self.candidate)
         if not (self.candidate.is_ready and self._knows_contract):
-            return "it has not answered a request of this site yet"
+            return "it has not served a request of this site yet"
         return self._partial or self._checks.veto(self.candidate)
 
     def overrule(self, *, is_accepted: bool) -> None:
@@ -474,7 +474,7 @@ class Shadow:
             self._obstacle = "the served version fails on the samples as they are kept; see docs/train/learning.md"
             return {}
         self._obstacle = (
-            "" if answers else "the model's answers cannot be read as labels; set the data set's answer_field"
+            "" if answers else "the model's predictions cannot be read as labels; set the dataset's answer_field"
         )
         self._knows_contract |= bool(answers) and isinstance(given, TappedRequest)
         return answers
@@ -489,7 +489,7 @@ class Shadow:
 def _describe_partial(unscored: int, labels: int) -> str:
     if unscored <= UNSCORED_SHARE_MAX * labels:
         return ""
-    return f"its figures are incomplete: both versions have yet to answer {unscored} of {labels} labelled inputs"
+    return f"its metrics are incomplete: both versions have yet to process {unscored} of {labels} labelled inputs"
 
 
 def _row(sample: Sample) -> _Row:

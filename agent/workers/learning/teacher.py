@@ -67,7 +67,7 @@ class Teacher:
         try:
             label = collector.checked(sample, label)
         except UsageError:
-            self._report("its answers are not among the data set's classes, or of another kind than the model's")
+            self._report("its predictions are not among the dataset's classes, or of another kind than the model's")
             return
         collector.problems.pop("teacher", None)
         if task_of(result) != "class" or result.confidence is None or result.confidence >= score_min:

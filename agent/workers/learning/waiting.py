@@ -176,7 +176,7 @@ def silent_label(collector: Collector, row: Sample) -> Label:
     try:
         return collector.checked(row, silence if collector.task == "class" else orjson.loads(silence))
     except (UsageError, ValueError):
-        what = f"the `silence` of data set {collector.name} is no label of its model"
+        what = f"the `silence` of dataset {collector.name} is no label of its model"
         raise UsageError(what, mend="set it to the label of a row that nobody reports") from None
 
 

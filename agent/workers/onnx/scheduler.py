@@ -524,7 +524,7 @@ def _handling_picture(work: Work, session: ModelSession) -> Iterator[None]:
     except (AtollError, MemoryError):
         raise
     except Exception as error:  # noqa: BLE001 - of Pillow or numpy, and other requests go on
-        raise RunFailed(f"model {session.name!r} failed on this picture", why=type(error).__name__) from None
+        raise RunFailed(f"model {session.name!r} failed on this image", why=type(error).__name__) from None
     finally:
         work.mark_running(False)
 

@@ -35,7 +35,7 @@ _ROW: Final = 6
 
 def _refused(why: str) -> UsageError:
     return UsageError(
-        "this model of Ultralytics takes no pictures", why=why, mend="send tensors, or call it from a Python model"
+        "this model of Ultralytics takes no images", why=why, mend="send tensors, or call it from a Python model"
     )
 
 
@@ -68,7 +68,7 @@ class UltralyticsPictures:
             UsageError: the picture or the threshold is invalid. The function raises it for an output of another form.
         """
         if request.outputs[0].classes:
-            raise UsageError("classification is only for tensors", why="the answer to a picture has labels already")
+            raise UsageError("classification is only for tensors", why="the response to an image has labels already")
         given = {one.spec.name: only_element(one, body) for one in request.inputs}
         threshold = read_value("json", given.get(THRESHOLD.name, "null"), THRESHOLD.name, float)
         if not 0 <= (threshold or 0) <= 1:

@@ -81,9 +81,7 @@ class Models:
 
         def call(**inputs: Any) -> Any:
             if self._is_over():  # a later request may have another residency label
-                text = (
-                    f"model {name!r} is called for a request that was answered; use the models that each request gets"
-                )
+                text = f"model {name!r} is called for a request that has ended; use the models that each request gets"
                 raise ModelCallFailed(text, 500)
             return self._calls.call(name, inputs)
 
@@ -147,7 +145,7 @@ class ModelCallClient:
                 error.is_prompt_refused = error.status in _PROMPT_REFUSALS
                 raise
         if called.kinds.is_stream:
-            raise TypeError(f"model {name!r} gives several answers, and a call takes one")
+            raise TypeError(f"model {name!r} gives several responses, and a call takes one")
         header, parts = self._encode(name, called, inputs)
         return self._exchange(name, header, parts, lambda body, ring: _outputs(body, ring, called.kinds))
 
@@ -350,7 +348,7 @@ class _Link:
             return
         ring = unpack_ring(packet)
         if not isinstance(ring, AnswerRing):
-            raise Malformed("the gateway sent a message that is not the answer to a call")
+            raise Malformed("the gateway sent a message that is not the response to a call")
         if ring.number in self._given_up:
             self._free.append(self._given_up.pop(ring.number))
         elif ring.number in self._waiting:

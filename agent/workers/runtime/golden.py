@@ -52,19 +52,19 @@ def check_golden(model: Model, text: str) -> None:
         golden = read_json(text.encode())
         given, expected, tolerance = _read(golden, model.signature)
     except (KeyError, TypeError, ValueError, UsageError) as error:
-        raise LoadRefused(f"its golden question does not fit this model: {error}") from None
+        raise LoadRefused(f"its smoke test (golden question) does not fit this model: {error}") from None
     try:
         found = model.run_plain(given)
     except (Busy, DeadlineExceeded) as error:
-        raise Busy(f"it cannot answer its golden question now: {error}") from None
+        raise Busy(f"it cannot run its smoke test (golden question) now: {error}") from None
     except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-        raise LoadRefused(f"it fails on its golden question: {str(error)[:300]}") from None
+        raise LoadRefused(f"it fails on its smoke test (golden question): {str(error)[:300]}") from None
     names = [spec.name for spec in model.signature.outputs]
     is_json = {name: kind == "json" for name, kind in kinds_of(model.signature).outputs.items()}
     for name, wanted in expected.items():
         differ = _json_differs if is_json[name] else _differ
         if why := differ(found[names.index(name)], wanted, tolerance):
-            raise LoadRefused(f"it answers its golden question wrongly: output {name!r} {why}")
+            raise LoadRefused(f"it fails its smoke test (golden question): output {name!r} {why}")
 
 
 def _read(golden: Any, signature: Signature) -> tuple[dict[str, Array], dict[str, Array], float]:

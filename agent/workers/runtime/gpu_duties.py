@@ -172,7 +172,9 @@ def lack_of_memory(error: Exception, *, is_on_gpu: bool = False) -> MemoryShorta
     if isinstance(error, MemoryShortage):
         return error
     why = describe_error(error, is_on_gpu=is_on_gpu)
-    return MemoryShortage("the model worker is out of memory", why=why, mend="try again later, or send less at once")
+    return MemoryShortage(
+        "the model worker is out of memory", why=why, mend="try again later, or send less per request"
+    )
 
 
 DUTIES: Final = GpuDuties()

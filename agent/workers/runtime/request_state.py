@@ -85,7 +85,7 @@ class GatewayConnection:
         if ring is None:
             return None
         if not isinstance(ring, InferRing):
-            raise Malformed("the gateway sent an answer instead of a request")
+            raise Malformed("the gateway sent a response instead of a request")
         if ring.slot >= self.slots.slots or ring.offset + ring.body_bytes > self.slots.slot_bytes:
             raise Malformed("the gateway named shared memory that is not there")
         work = self.pending[ring.number] = Work(self, ring, ring.deadline)
@@ -290,7 +290,7 @@ class Work:
     def fail(self, error: AtollError | MemoryError, ran: RunStats | None = None) -> None:
         """Answer with an error; ``ran`` defaults to ``stats``."""
         if isinstance(error, Terminated):
-            error = DeadlineExceeded("the deadline passed before the answer was there")
+            error = DeadlineExceeded("the deadline passed before the response was there")
             status = STATUS_CANCELLED if self.is_cancelled else status_of(error)
         elif isinstance(error, MemoryError):
             error = MemoryShortage("the model worker is out of memory")

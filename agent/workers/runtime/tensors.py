@@ -244,7 +244,7 @@ def least_elements(spec: TensorSpec, rows: int) -> int:
 
 def _too_large(size: str, bytes_max: int) -> AnswerTooLarge:
     return AnswerTooLarge(
-        f"the answer of {size} bytes is too large",
+        f"the response of {size} bytes is too large",
         why=f"the limit is {bytes_max} bytes",
         mend="send fewer rows, ask for fewer outputs, in binary, or raise serving.request_bytes_max",
     )

@@ -161,7 +161,7 @@ class RunChecks:
         if self._warning:
             yield StreamProblem("stream-classes", f"stream {stream.name}: {self._warning}", remedy, is_advice=True)
         if self._classes.are_doubtful(monotonic_s()):
-            seen = ", ".join(sorted(self._classes.names)[:CLASSES_SHOWN]) or "answers without a class"
+            seen = ", ".join(sorted(self._classes.names)[:CLASSES_SHOWN]) or "predictions without a class"
             evidence = f"the model has given none of the classes of stream {stream.name} for {source}"
             yield StreamProblem("stream-classes", evidence, remedy, f"it has given {seen}; {remedy}", is_advice=True)
 

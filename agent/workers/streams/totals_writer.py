@@ -166,7 +166,7 @@ class TotalsWriter:
         except StoreFault as error:
             self._problem = StreamProblem("stream-totals", f"{error.what}: {error.why}", error.mend)
             if isinstance(error, DamagedTotals):
-                _log.error("the totals of streams are damaged; they are set aside, and new ones begin")
+                _log.error("the totals of streams are damaged; they are quarantined, and new ones begin")
                 with suppress(OSError):
                     self._store.set_aside()
 

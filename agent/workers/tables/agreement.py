@@ -51,7 +51,7 @@ def check_class_order(headings: Sequence[str], given: Sequence[str]) -> None:
     is_default = named == [*map(str, range(len(named)))]  # pandas numbers the columns of an array
     if sorted(named) == sorted(given) and named != [*given] and not is_default:
         raise UsageError(
-            "the answers have the classes in another order",
+            "the predictions have the classes in another order",
             why=f"their columns are {','.join(named):.200}",
             mend="give both in the order of the model's classes_",
         )
@@ -75,12 +75,12 @@ def _read_answers(table: Any, predictor: Predictor, given: Sequence[str], width:
         numbers = table.astype(float)
     except (TypeError, ValueError):
         raise UsageError(
-            "the answers have a text that is no class of the model", why=_NAME_CLASSES, mend=mend
+            "the predictions have a text that is no class of the model", why=_NAME_CLASSES, mend=mend
         ) from None
     if targets == numbers.shape[1] == width - 1 == 1:  # the probability of the second class
         numbers = np.hstack([1 - numbers, numbers])
     if numbers.shape[1] not in (0, width):
-        what = f"each answer has {numbers.shape[1]} numbers, and the model gives {width}"
+        what = f"each prediction has {numbers.shape[1]} numbers, and the model gives {width}"
         raise UsageError(what, why=_NAME_CLASSES if targets else "", mend=mend)
     return Answers(places, numbers)
 

@@ -109,7 +109,7 @@ def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], r
         if isinstance(found[at][0], str):  # if texts belong to the other column, every request is refused
             remarks.append(f"{remark}, {_STATE}")
         else:  # released programs push such files, which is right unless they were fitted with categorical_feature
-            remarks.append(f"WARNING: {remark}, the answers will be wrong; {_STATE}")
+            remarks.append(f"WARNING: {remark}, the predictions will be wrong; {_STATE}")
     return found
 
 

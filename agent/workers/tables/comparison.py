@@ -85,10 +85,10 @@ def compare(
     if not is_right.all():
         wrong = is_right.argmin()
         raise UsageError(
-            f"it would answer {(~is_right).sum()} of {len(rows)} made-up rows differently from the original",
+            f"it would predict {(~is_right).sum()} of {len(rows)} made-up rows differently from the original",
             why=f"it gives {ours[wrong][:5]} instead of {theirs[wrong][:5]} for {records[wrong]!s:.200}",
         )
-    return f"it answers {len(rows)} made-up rows as the original does, within {differences.max():.0e}", records
+    return f"it predicts {len(rows)} made-up rows as the original does, within {differences.max():.0e}", records
 
 
 def _check_digits(ours: Any, theirs: Any) -> None:
@@ -96,7 +96,7 @@ def _check_digits(ours: Any, theirs: Any) -> None:
     spread = np.ptp(theirs, axis=0)
     rounding = abs(theirs.astype(ours.dtype) - theirs).max(axis=0)
     if (rounding > DIFFERENCE_MAX * spread)[spread > 0].any():
-        raise UsageError("its answers need more digits than float32 has")
+        raise UsageError("its predictions need more digits than float32 has")
 
 
 def _make_up_rows(original: Original, random: np.random.Generator) -> list[Any]:
@@ -107,7 +107,7 @@ def _make_up_rows(original: Original, random: np.random.Generator) -> list[Any]:
     rows = list(zip(*cells_by_column, strict=True))
     rows = [row for row, is_accepted in zip(rows, original.accepts(rows), strict=True) if is_accepted]
     if len(rows) < ROWS_MIN:
-        raise UsageError("it cannot be compared", why=f"the original answers only {len(rows)} of {count} made-up rows")
+        raise UsageError("it cannot be compared", why=f"the original predicts only {len(rows)} of {count} made-up rows")
     if original.scores.is_classifier:
         rows += _close_calls(original, rows)
     return rows

@@ -71,7 +71,7 @@ def decide(model: Any, sample: Sample | None, options: TableOptions) -> Decision
         agreement = []
         if sample is not None:
             whose = "its library does here" if sample.answers is None else "you do"
-            agreement.append(f"it answers {len(sample.frame)} of your rows as {whose}")
+            agreement.append(f"it predicts {len(sample.frame)} of your rows as {whose}")
 
         try:
             converted = _convert(model, checked, options)
@@ -177,7 +177,7 @@ def _compare(converted: "ConvertedModel", checked: CheckedModel, *, is_chosen: b
             found = Answers(outputs[0].argmax(axis=1)[:, None][:, : len(form.classes)], outputs[0])
         difference = describe_difference(found, wanted, tolerance)
         if difference:
-            raise UsageError(f"the conversion gives other answers for {whose} rows", why=difference)
+            raise UsageError(f"the conversion gives other predictions for {whose} rows", why=difference)
 
 
 def _describe_input(model: Any, layout: Layout) -> str:

@@ -70,11 +70,11 @@ def ask_directly(model: Any, sample: Sample, options: TableOptions) -> Sample:
     """Add the answers that the model gives for the rows as they are, without the way through a request."""
     if name_format(model) == "xgboost" and count_used_rounds(model) < model.num_boosted_rounds():
         raise UsageError(
-            "the booster has stopped early, so its answers depend on how you call predict",
+            "the booster has stopped early, so its predictions depend on how you call predict",
             mend="push booster[: booster.best_iteration + 1] for its best rounds, or booster[:] for all",
         )
     predictor = Predictor(model, options.missing)
-    with _explain("the model does not answer your rows", "give rows that its predict takes without their index"):
+    with _explain("the model does not predict your rows", "give rows that its predict takes without their index"):
         form, frame = find_inputs(model, sample, options, [])
         if sample.texts is not None:  # CSV does not keep this type, without which a booster takes no categories
             frame = frame.astype({column.label: CATEGORY for column in form.columns if column.dtype == CATEGORY})
@@ -88,10 +88,10 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
         raise UsageError("--missing does nothing for it", why="it is for XGBoost's own files", mend="leave it out")
     predictor = Predictor(model, options.missing)
     remarks: list[str] = []
-    what = "the model does not answer your rows as a site would pass them on"
+    what = "the model does not predict your rows as a site would pass them on"
     mend = "give rows that its predict takes, in a file that keeps their types, or with --types"
     if sample is None:
-        what = "the model does not answer a made-up row"
+        what = "the model does not predict a made-up row"
         mend = GIVE_ROWS
     with _explain(what, mend):
         form, frame = find_inputs(model, sample, options, remarks)
@@ -106,7 +106,7 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
         check_class_order(sample.answer_names, options.classes)
         difference = compare_with_user(answers, sample.answers, predictor, options.classes)
         if difference:
-            raise UsageError("its answers are not yours", why=difference, mend=_find_cause(model, sample, options))
+            raise UsageError("its predictions are not yours", why=difference, mend=_find_cause(model, sample, options))
     remarks += _describe_classes(model, predictor, options.classes)
     if any(map(_is_own_step, walk_parts(model))):
         form = _mark_integers(form, predictor, records[:ROWS_RETYPED])
@@ -115,11 +115,11 @@ def check_library(model: Any, sample: Sample | None, options: TableOptions) -> C
     if not _depends_on_other_rows(checked, answers):
         return checked
     if describe_difference(checked.answer(records), answers, TOLERANCES["float32"]):
-        remarks.append("its answers depend on chance")
+        remarks.append("its predictions depend on chance")
         return checked
     remarks.append(
-        "WARNING: its answer for a row depends on the other rows of the request. Unless you mean that, let a step learn"
-        " medians, codes and the like in fit, as SimpleImputer and OrdinalEncoder do"
+        "WARNING: its prediction for a row depends on the other rows of the request. Unless you mean that, let a step"
+        " learn medians, codes and the like in fit, as SimpleImputer and OrdinalEncoder do"
     )
     return replace(checked, layout=replace(layout, mixes_rows=True))
 
@@ -174,7 +174,7 @@ def _depends_on_other_rows(checked: CheckedModel, together: Answers) -> bool:
     with_gaps = [at for at in every_row if None in checked.records[at].values()]
     for at in sorted({*every_row[:ROWS_ASKED_ALONE], *with_gaps[:ROWS_ASKED_ALONE]}):
         try:
-            with _explain("the model answers your rows together, but not one alone", "correct the step that fails"):
+            with _explain("the model predicts your rows together, but not one alone", "correct the step that fails"):
                 alone = checked.answer([checked.records[at]])
         except UsageError:
             if at in with_gaps:  # it fills them from the other rows
@@ -231,4 +231,4 @@ def _find_cause(model: Any, sample: Sample, options: TableOptions) -> str:
             return f"a request has one kind of missing value; use only one of None, NaN and '' in column {label!r}"
     if name_format(model) == "xgboost" and model.attr("best_iteration"):
         return "it ends at its best iteration; to use all rounds, save it after booster.set_attr(best_iteration=None)"
-    return "check that the answers are from this model and these rows; --saved-with names your library's version"
+    return "check that the predictions are from this model and these rows; --saved-with names your library's version"

@@ -57,7 +57,7 @@ def _check_decided(questions: Mapping[str, str], fitting: Mapping[str, Any], che
         difference = describe_difference(answers, served, ROUNDING_MAX)
         if question and difference:
             raise UsageError(
-                f"your answers do not show {question}",
+                f"your predictions do not show {question}",
                 why=f"they also fit {option}, with which {difference}",
-                mend="give the unrounded result of predict_proba as the answers",
+                mend="give the unrounded result of predict_proba as the predictions",
             )

@@ -52,7 +52,7 @@ class Predictor:
         if not hasattr(model, "predict"):
             why = "it has no method predict"
             mend = "push a fitted model that has one, such as KMeans, or LocalOutlierFactor with novelty=True"
-            raise UsageError(f"this {type(model).__name__} cannot answer for new rows", why=why, mend=mend)
+            raise UsageError(f"this {type(model).__name__} cannot predict for new rows", why=why, mend=mend)
         self.model = model
         self._missing = np.nan if missing is None else missing
         self._last = steps_of(model)[-1]

@@ -58,7 +58,9 @@ def take_sample(rows: Any, answers: Any = None, texts: Any = None) -> Sample:
     if not count or not width:
         raise UsageError("the rows are empty", mend="give some hundred rows that the model takes")
     if answers is not None and len(answers) != count:
-        raise UsageError(f"there are {count} rows, but {len(answers)} answers", mend="give one answer for each row")
+        raise UsageError(
+            f"there are {count} rows, but {len(answers)} predictions", mend="give one prediction for each row"
+        )
     chosen = np.linspace(0, count - 1, min(count, ROWS_MAX, max(2, CELLS_MAX // width))).astype(int)
     if container == SPARSE:
         frame = pd.DataFrame(table[chosen].toarray())

@@ -48,7 +48,7 @@ def look_up_checked(embedding: Callable[..., Any], *arguments: Any, **options: A
     rows = len(given["weight"])
     if not indices.is_meta and (indices >= rows).any():
         raise UsageError(
-            "the input and its answer are too long for the model, or have a token that it lacks",
+            "the input and its response are too long for the model, or have a token that it lacks",
             why=f"one of its tables has only {rows} entries",
             mend="send a shorter input, or lower max_new_tokens",
         )
@@ -101,7 +101,7 @@ def _load_model(auto_classes: Sequence[Any], weights: Sequence[int], folder: Pat
     elif missing:
         raise LoadRefused(
             f"the model has no weights for {min(missing)}",
-            why="transformers would answer with random ones",
+            why="transformers would respond with random ones",
             mend="name the task that it was trained for with --task",
         )
     return model

@@ -205,7 +205,7 @@ def _refuse_derived_adapters(model: nn.Module) -> None:
         if derived or start not in (True, False, "gaussian", "orthogonal"):
             raise _unfit(
                 f"peft's {derived[0] if derived else start} starts from the model's weights, and they are still random",
-                mend='name the model\'s folder as base, and build it with from_pretrained("base")',
+                mend='name the model\'s directory as base, and build it with from_pretrained("base")',
             )
 
 

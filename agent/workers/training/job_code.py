@@ -29,7 +29,7 @@ from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
 NO_DOWNLOADS = (
-    "sites download nothing: name the model's folder or hf:OWNER/NAME as base in the job file, and load it with"
+    "sites download nothing: name the model's directory or hf:OWNER/NAME as base in the job file, and load it with"
     ' from_pretrained("base")'
 )
 

@@ -59,7 +59,7 @@ def convert_module(module: nn.Module, example: object) -> tuple[bytes, list[str]
             f"on the example, in batches of {sizes}, it differs from the module by {difference:.1g} (relative)",
         ]
         if mixes_rows(model, inputs):
-            report.append("as in the module, the answer for a row depends on the other rows of its request")
+            report.append("as in the module, the prediction for a row depends on the other rows of its request")
     return content + _name_columns(example, inputs), report
 
 

@@ -828,7 +828,7 @@ class Trainer:
         return Written()
 
     def _place(self, file: str) -> Path:
-        assert Path(file).name == file, "files are named by the control process, in one folder"
+        assert Path(file).name == file, "files are named by the control process, in one directory"
         return self._folder / file
 
     def _prepared_job(self) -> Job:

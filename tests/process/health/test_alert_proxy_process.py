@@ -85,7 +85,7 @@ async def test_the_certificate_of_a_webhook_is_checked_through_the_proxy(proxy, 
         assert (await asyncio.to_thread(deliver, order)).is_delivered
         await asyncio.to_thread(wait_for, lambda: is_idle(server.port))
     assert tunnels(tmp_path) == 2
-    assert "the proxy answers 500 for the webhook" in (await asyncio.to_thread(deliver, order)).problem
+    assert "the proxy responds with 500 for the webhook" in (await asyncio.to_thread(deliver, order)).problem
 
 
 @pytest.mark.parametrize(("security", "option"), [("tls", "ssl_context"), ("starttls", "tls_context")])

@@ -70,7 +70,7 @@ async def test_alerts_fire_are_repeated_and_are_resolved(tmp_path: Path, monkeyp
         f'user = "atoll"\nkey_file = "{password}"'
     ).alerts
     mesh, wrong = Mesh("berlin"), [DISK, alerts.gone(IDS["oslo"], "oslo")]
-    both = {"berlin: the disk fills up", "site oslo does not answer"}
+    both = {"berlin: the disk fills up", "site oslo does not respond"}
 
     async def causes() -> list[alerts.Cause]:
         return wrong
@@ -92,17 +92,17 @@ async def test_alerts_fire_are_repeated_and_are_resolved(tmp_path: Path, monkeyp
             "cause": "disk",
             "severity": "warning",
         }
-        assert "site" not in labels["site oslo does not answer"], "any site may resolve it"
+        assert "site" not in labels["site oslo does not respond"], "any site may resolve it"
         while site._outbox.waiting:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
     with alertmanager(tmp_path, address):  # it keeps alerts in memory only
         await until_firing(both)
         wrong.remove(DISK)
-        await until_firing({"site oslo does not answer"})
+        await until_firing({"site oslo does not respond"})
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
         assert (await site.test())[0]["is_delivered"]
         assert firing(address)["berlin: a test; alerts get through"]["severity"] == "info"
         password.write_text("wrong")
-        assert "the receiver am answers 401" in (await site.test())[0]["problem"]
+        assert "the receiver am responds with 401" in (await site.test())[0]["problem"]
     await store.close()

@@ -80,6 +80,6 @@ if PROVES:
             assert steps.logprob_difference(own[0], other[1]) > steps.LOGPROB_DIFFERENCE_MAX
             site.serve("images", "images.onnx")
             found = steps.memory_limit(site)
-            assert found.evidence.endswith("is answered"), "the CPU has no such limit"
+            assert found.evidence.endswith("is served"), "the CPU has no such limit"
         finally:
             site.stop()

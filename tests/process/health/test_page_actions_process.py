@@ -288,7 +288,7 @@ async def test_keys_are_shown_once_and_revoked(sites, browser) -> None:
     await shows(browser, "0 of 7")
     assert token not in hub.log() + await browser.run("document.body.innerText")
     await check_both_widths(browser, "people")
-    await act(browser, PEOPLE, "Revoke till of the fleet")
+    await act(browser, PEOPLE, "Revoke till of the cluster")
     wait_for(lambda: [one["state"] for one in shop.get("/1/applications/tokens")["tokens"]] == ["revoked"], 120)
     local, page = signed_in(hub)  # after `atoll ui`, the site's own key signs
     with local.open(f"{page}/commands", b'{"command": "enrol key revoke", "names": ["shops"]}', timeout=120) as lines:

@@ -145,13 +145,13 @@ async def test_tables_name_firmware_that_differs_and_keep_what_somebody_points_a
     await browser.until(
         "document.querySelector('.scrolling').textContent.includes('such machines have 5.15.148-tegra')"
     )
-    await browser.click("[aria-label=Picture] :nth-child(3)")
+    await browser.click("[aria-label=View] :nth-child(3)")
     await browser.click("[aria-label=Sites] th:nth-child(2) button")  # by state; the pointer stays
     first = "document.querySelector('tbody tr')"
     name = await browser.run(f"{first}.querySelector('button').innerText")
     next(one for one in page.sites.rows if one["name"] == name)["status"] = "dead"
     page.tell("/data/sites")
-    await browser.until(f"{first}.innerText.includes('away')")
+    await browser.until(f"{first}.innerText.includes('unreachable')")
     assert await browser.run(f"{first}.querySelector('button').innerText") == name
     await browser.mouse("mouseMoved", 5, 5)
     await browser.until(f"{first}.querySelector('button').innerText !== '{name}'")
@@ -346,7 +346,7 @@ async def test_an_image_is_scaled_in_the_browser_for_the_model(browser: Chromium
     await browser.click(".trial [type=submit]")
     await browser.until("document.querySelector('.trial pre')?.innerText === '[1,0.25]'")
     told = await browser.run("document.querySelector('.trial [role=status]').innerText")
-    assert told.startswith("Answered by tower-berlin-4 in ")
+    assert told.startswith("Served by tower-berlin-4 in ")
     assert page.views.shapes == [[1, 1, 28, 28]]
     await browser.click(".image-input .quiet")
     await browser.click(".trial [type=submit]")
@@ -402,7 +402,7 @@ async def test_a_restart_of_the_site_costs_neither_the_session_nor_what_was_ente
     await browser.until("!!document.querySelector('.preview')")
     await browser.run("document.querySelector('#trial-label').value = 'FR'")
     await page.stop()
-    await browser.until(f"{told}.innerText.includes('has not answered since')")
+    await browser.until(f"{told}.innerText.includes('has not responded since')")
     again, now = (PageAuthentication(os.urandom, lambda: page.sites.admins), asyncio.get_running_loop().time())
     again.resume(page.access.kept(now, 0.0), now, 0.0)
     await page.serve(again, port)
@@ -590,7 +590,7 @@ async def test_curves_keep_their_gaps_and_name_the_sites_that_are_missing(
     await page.open("history")
     assert await browser.until(f"{lines}.length && {lines}") == [2], "one line, in two parts"
     assert await browser.run("document.querySelector('.unheard').innerText") == (
-        "No figures from hub-berlin-3 (it is offline: the other sites do not hear it)."
+        "No metrics from hub-berlin-3 (it is offline: the other sites do not hear it)."
     )
     await browser.click(".plot summary")
     await browser.until(f"{latest} === '50'")

@@ -180,7 +180,7 @@ def test_a_job_trains_on_a_data_set_while_it_is_bound(sites: list[Daemon]) -> No
         configure(shop)
         assert shop.json("reload")["applied"] == ["datasets.digits"]
         wait_for(lambda: not has_trainer(), what="its trainer ends", of=sites)
-    assert f"job {job} stops here: no data set 'digits' here" in shop.log()
+    assert f"job {job} stops here: no dataset 'digits' here" in shop.log()
     hub.cli("job", "cancel", job)
 
 

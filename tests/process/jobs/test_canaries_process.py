@@ -131,7 +131,7 @@ def more_work(cluster: Watched) -> None:
     site.cli("model", "unload", "raising")
     cluster.ask(site, "model", "load", "raising:1")
     wait_for(
-        lambda: "answers the rows with errors" in site.model("raising", "1")["reason"],
+        lambda: "responds to the rows with errors" in site.model("raising", "1")["reason"],
         300,
         "the gate refuses it",
         cluster.sites,

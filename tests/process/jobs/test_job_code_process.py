@@ -133,7 +133,7 @@ def test_code_runs_where_it_is_approved() -> None:
         for site in (berlin, rome):
             (site.folder / "patients.csv").write_bytes(b"\0\1\2" * 1000)
         shown = failed_job(SOURCE, berlin, rome)
-        assert "no site can begin the job: the site's data set " in shown["reason"]
+        assert "no site can begin the job: the site's dataset " in shown["reason"]
         assert str(rome.folder / "patients.csv") in str(shown["participants"]), "rome's own error"
         assert str(rome.folder) not in str(page_data(rome, f"/data/job/summary?job={shown['id']}"))
 

@@ -110,7 +110,7 @@ def test_a_job_pays_for_all_that_leaves_also_at_a_site_that_is_killed(sites: lis
     assert "protection: secure sums, epsilon 3 (delta 1e-05) for" in berlin.cli(*words).stdout
     wait_for(lambda: " of 10 spent" in berlin.cli(*words).stdout, 120, "rome answers", sites)
     report = berlin.cli("audit", "report").stdout
-    assert f"Data set patients: epsilon {ledger(berlin)['spent']:.2f} of 4 spent" in report
+    assert f"Dataset patients: epsilon {ledger(berlin)['spent']:.2f} of 4 spent" in report
     assert job in report
 
 

@@ -61,7 +61,7 @@ def test_the_successor_of_a_revoked_site_waits_for_its_operator_under_any_name(s
         hub.start().wait_ready(120)
     with running(site := joined(hub, name)):
         site.start().wait_ready(120)
-        told(hub, f"{name}: the ledger of data set 'visits' may be out of date")
+        told(hub, f"{name}: the ledger of dataset 'visits' may be out of date")
         assert "site hospital has spent epsilon 1.00" in site.cli("audit", "report").stdout
         assert site.json("dataset", "confirm", "visits", "--spent", "1", "--for-person")["spent_unit"] == "person"
         told(hub, "its budget is 1.05")
@@ -75,7 +75,7 @@ def test_a_machine_that_has_spent_before_the_old_one_was_revoked_waits_too():
                 site.start().wait_ready(120)
                 wait_for(lambda site=site: old.json(*BY_PATIENT)["sites"] == [site.name], 120, "it answers", [site])
             old.cli("site", "revoke", "first", "--yes")
-            told(old, "second: the ledger of data set 'visits' may be out of date")
+            told(old, "second: the ledger of dataset 'visits' may be out of date")
             assert "site first has spent epsilon 1.00" in second.cli("audit", "report").stdout
             assert "NOT CONFIRMED" not in old.cli("audit", "report").stdout
             assert "first has spent epsilon, and nobody" in old.cli("doctor", ok=False).stdout

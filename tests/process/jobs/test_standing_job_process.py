@@ -82,7 +82,7 @@ def job(sites):
 
 def test_appended_rows_start_a_cycle_whose_version_passes_the_rollout(sites, job):
     berlin = sites[0]
-    wait_until_shown(sites, job, "at 3: the data set has no rows yet")
+    wait_until_shown(sites, job, "at 3: the dataset has no rows yet")
     append(sites, "a", 200)
     wait_until_served(sites, f"{job}.1")
     (path := berlin.folder / "fleet.toml").write_text(
@@ -151,7 +151,7 @@ def test_trees_grow_again_on_the_original_rows_and_the_samples(sites):
     berlin = sites[0]
     append(sites, "c", 100)
     (masked := berlin.folder / "masked.toml").write_text(TREES + "[privacy]\nsecure_sum = true\n")
-    assert "does not go with secure sums of trees" in berlin.cli("job", "submit", str(masked), ok=False).stderr
+    assert "does not go with secure aggregation of trees" in berlin.cli("job", "submit", str(masked), ok=False).stderr
     job = submit_file(berlin, TREES + "learning_rate = 1.0\nsites_min = 3\n")
     wait_until_served(sites, f"{job}.1", "risk")
     berlin.cli("job", "pause", job)

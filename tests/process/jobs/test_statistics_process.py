@@ -153,8 +153,8 @@ def test_statistics_are_off_by_default_and_an_error_tells_no_cell(sites: list[Da
     done = sites[0].cli("dataset", "describe", "private", ok=False)
     assert (done.returncode, done.stdout) == (1, "")
     assert 'hub: its operator can allow it with statistics = ["*"]' in done.stderr
-    assert "berlin: the site's data set cannot be read" in done.stderr
-    assert "paris: the file or folder of its data set is missing" in done.stderr
+    assert "berlin: the site's dataset cannot be read" in done.stderr
+    assert "paris: the file or directory of its dataset is missing" in done.stderr
     assert "Secret" not in done.stderr + sites[1].log()
 
 
@@ -254,7 +254,7 @@ def test_all_sites_and_the_exported_model_standardize_alike(sites: list[Daemon])
     (hub.folder / "model.statistics.json").unlink()
     job_file.write_text(JOB.replace('"bmi"]', '"bmi", "hiv"]'))
     done = hub.cli("job", "submit", str(job_file), ok=False)
-    assert re.search("left out: berlin: it (is offline|does not answer)", done.stderr)
+    assert re.search("left out: berlin: it (is offline|does not respond)", done.stderr)
     assert "there are no statistics of the columns hiv" in done.stderr
 
 

@@ -181,7 +181,7 @@ async def test_what_cannot_be_done_is_told_and_the_trainer_stays_warm(
         if monotonic_s() - begun > 4.0:
             os.kill(trainer.pid, signal.SIGSTOP)
 
-    with pytest.raises(AttemptFailed, match="no answer within 3 s"):
+    with pytest.raises(AttemptFailed, match="no response within 3 s"):
         await trainers.train(endless, local(folder), 2, base, 1, None, stop_it)
     assert trainer_of(trainers) is None
 

@@ -140,7 +140,7 @@ def worker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Worker]:
     golden = json.dumps({"inputs": [request], "outputs": [request | {"name": "response"}]})
     refused = found.load(model, golden)
     assert isinstance(refused, ModelRefused)
-    assert "answers its golden question wrongly" in refused.reason
+    assert "fails its smoke test (golden question)" in refused.reason
     loaded = found.load(model)
     assert isinstance(loaded, ModelLoaded), loaded
     assert (loaded.providers == (CUDA,)) != bool(loaded.passed_over), loaded

@@ -234,7 +234,7 @@ def test_forget_names_the_data_sets_that_it_has_not_searched(site):
         settings.write(table("datasets.scans", collect="scan", person="patient_id"))
     site.cli("reload")
     said = site.cli("dataset", "forget", "visits", "--person", "Victor").stdout
-    assert ("archive.csv" in said, "person in data set scans" in said, "data set desk" in said) == (True, True, False)
+    assert ("archive.csv" in said, "person in dataset scans" in said, "dataset desk" in said) == (True, True, False)
     assert "these do: visits" in site.cli("dataset", "forget", "vists", "--person", "Victor", ok=False).stderr
     said = site.cli("dataset", "forget", "archive", "--person", "A", ok=False).stdout
     assert "Emptied the logs" in said

@@ -87,7 +87,7 @@ def test_the_status_says_that_no_label_fits_an_upstream_model(site):
 
 def test_the_status_says_that_no_label_fits_a_generator(site):
     post(site, "talk/ask", content="hello")
-    wait_for_reason(site, "model 'talk' answers in pieces")
+    wait_for_reason(site, "model 'talk' responds in pieces")
 
 
 async def test_a_request_is_replayed_in_each_form(site):

@@ -126,7 +126,7 @@ def test_requests_of_another_site_are_never_kept_even_through_nested_calls(sites
     assert (status, "collect" in text) == (404, True)
     assert "learning worker" not in str(other.get("/1/status")["processes"])
     assert not (other.state_dir / "samples").exists()
-    assert "no data set 'texts' collects at this site" in other.cli("label", "texts", ok=False).stderr
+    assert "no dataset 'texts' collects at this site" in other.cli("label", "texts", ok=False).stderr
 
 
 def test_feedback_labels_only_the_applications_own_request_also_after_a_kill(shop):

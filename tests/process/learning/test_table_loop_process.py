@@ -211,7 +211,7 @@ async def test_the_web_ui_shows_each_sites_versions_comparisons_and_drift(sites,
             await browser.show(1280, 900)
             await browser.go(sites[0].json("ui")["url"])
             await browser.click("nav [href='#/learning']")
-            for text in (f"{job}.2", "not better", "drifting", "privacy floor"):
+            for text in (f"{job}.2", "not better", "drifting", "minimum privacy level"):
                 await shows(browser, text)
             await browser.run(f"{AXE['OUT'].read_text()}; 0")
             await check_layout(browser, tmp_path / "all.png")

@@ -103,9 +103,9 @@ def test_all_train_together_and_the_hub_aggregates(sites):
 def test_idle_shops_outlast_their_routers_mappings(sites):
     if PROVES:  # beside other tests, a site may get no CPU for seconds
         assert false_alarms(list(sites.values()), 600) == []
-    before = sites["ordinary"].log().count("home hub has ended")
+    before = sites["ordinary"].log().count("home relay hub has ended")
     time.sleep(MAPPING_S + 5)
-    assert sites["ordinary"].log().count("home hub has ended") == before
+    assert sites["ordinary"].log().count("home relay hub has ended") == before
     for name in SHOPS:
         answers(sites["hub"], sites[name])
 

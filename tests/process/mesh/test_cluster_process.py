@@ -166,7 +166,7 @@ def test_a_job_for_unknown_data_says_so(cluster: Cluster) -> None:
     def told() -> bool:
         rows = [site.get(f"/1/jobs/{job}")["participants"] for site in cluster.all]
         reasons = [part["reason"] for part in max(rows, key=len)]  # the aggregator knows all
-        return sum("no data set 'unknown' here" in reason for reason in reasons) == len(ALL)
+        return sum("no dataset 'unknown' here" in reason for reason in reasons) == len(ALL)
 
     wait_for(told, 30, "every site says why", cluster.all)
     name = wait_for(lambda: cluster.berlin.get(f"/1/jobs/{job}")["aggregator"], 30, "an aggregator")
@@ -183,7 +183,7 @@ def test_a_job_for_unknown_data_says_so(cluster: Cluster) -> None:
 
     wait_for(has_asked, 10, "others ask the aggregator", cluster.all)
     for site in cluster.all:
-        assert "no data set 'unknown' here" in site.cli("job", "show", job).stdout
+        assert "no dataset 'unknown' here" in site.cli("job", "show", job).stdout
 
 
 def check_history(site: Daemon, job: str, rounds: int) -> None:

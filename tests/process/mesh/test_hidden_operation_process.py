@@ -199,7 +199,7 @@ def test_the_loss_of_a_shop_is_alerted(sites, name):
     hub = sites["hub"]
     alerts.clear()
     is_declared_dead(sites[name], [hub])
-    wait_for(lambda: f"site {name} does not answer" in str(alerts), 90, "the alert", [hub])
+    wait_for(lambda: f"site {name} does not respond" in str(alerts), 90, "the alert", [hub])
     sites[name].regain_power()
     all_meet(list(sites.values()))
 

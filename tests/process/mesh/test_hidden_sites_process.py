@@ -84,7 +84,7 @@ def test_the_hub_and_a_shop_exchange_models_and_requests_without_a_relay(sites):
         }
         assert report["relayed"] == []
     assert (members(hub)["lyon"]["connection"], members(lyon)["hub"]["connection"]) == ("reversed", "direct")
-    assert "network   home of 2 sites" in hub.cli("status").stdout
+    assert "network   home relay of 2 sites" in hub.cli("status").stdout
     assert "accepts no calls; reached through hub" in lyon.cli("status").stdout
 
 

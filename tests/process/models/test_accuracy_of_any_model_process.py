@@ -157,7 +157,7 @@ def test_a_python_model_gets_the_rows_only_where_code_may_see_them(sites: list[D
     python_model(site, "taster", PYTHON.replace("MODEL", "wine"))
     assert verdict(site, "taster", holdout="closed", target="wine") == ""
     assert "SAW" not in site.cli("model", "logs", "taster").stdout
-    assert "the setting code of data set 'closed' does not allow its code" in site.log()
+    assert "the setting code of dataset 'closed' does not allow its code" in site.log()
     assert_accuracy(verdict(site, "taster", holdout="wines", target="wine"), wines)
 
 
@@ -168,7 +168,7 @@ def test_no_model_gets_the_target_or_a_table_that_its_operator_has_not_opened(
     site, terms = sites[0], {"target": "wine", "classes": WINES}
     push(site, site.folder / "bad.onnx", "nosy")
     assert verdict(site, "nosy", holdout="default", inputs=INPUTS, **terms) == ""
-    assert "the setting models of data set 'default' does not list it" in site.log()
+    assert "the setting models of dataset 'default' does not list it" in site.log()
     with pytest.raises(AssertionError, match="gives the model its target"):
         set_terms(site, "nosy", accuracy_min=1.0, holdout="wines", inputs=["hue", "Wine"], **terms)
 
@@ -177,7 +177,7 @@ def test_no_row_reaches_a_model_at_another_site(sites: list[Daemon], wines: np.n
     here, there = sites
     push(here, here.folder / "wine.onnx", "away", to="there")
     python_model(here, "sender", PYTHON.replace("MODEL", "away"))
-    assert "it answers the rows with errors" in verdict(here, "sender", holdout="wines", target="wine")
+    assert "it responds to the rows with errors" in verdict(here, "sender", holdout="wines", target="wine")
     assert "may not be called while accuracy is measured" in here.cli("model", "logs", "sender").stdout
     counted = httpx.get(f"http://{there.http}/v2/models/away/stats", trust_env=False).json()
     assert not any(one["inference_count"] for one in counted["model_stats"])

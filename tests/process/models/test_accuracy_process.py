@@ -95,7 +95,7 @@ def test_a_version_waits_until_a_site_can_measure_it_or_an_admin_lets_it_pass(si
         assert "no site can measure the accuracy of digits" in berlin.cli("apply", str(file)).stderr
         model = linear(tmp_path / "next.onnx", is_trained=True)
         pushed = berlin.cli("model", "push", str(model), "--name", "digits", "--version", version)
-        assert f"berlin, paris: no data set '{holdout}'" in pushed.stderr
+        assert f"berlin, paris: no dataset '{holdout}'" in pushed.stderr
         wait_for(lambda: rollout()["is_held"], 30, "it waits", sites)
         assert answering(berlin) == answering(paris) == served
 

@@ -57,14 +57,14 @@ def test_a_model_that_fits_nowhere_is_refused_with_the_reason(sites, tmp_path):
     file = str(write_model(tmp_path / "m.onnx", 5, 9))
     pushed = berlin.cli("model", "push", file, "--name", "huge", *ON_REQUEST, "--sites", "bonn")
     assert "at bonn, it needs" in pushed.stderr
-    wait_for(lambda: "a copy of model huge" in paris.cli("doctor", ok=False).stdout, 20, "paris hears of it")
+    wait_for(lambda: "a replica of model huge" in paris.cli("doctor", ok=False).stdout, 20, "paris hears of it")
     assert call(paris, "/v2/models/huge/ready").status != 200
     assert "at bonn, it needs" in call(paris, "/v2/models/huge/available").text, "even the first check asks the sites"
     answer = ask(berlin, "huge")
     assert answer.status == 503
     assert "at bonn, it needs 9.6 MiB" in answer.text
     assert call(berlin, "/v2/models/huge/available").status == 503
-    assert "no site takes a copy of model huge" in berlin.cli("doctor", ok=False).stdout
+    assert "no site takes a replica of model huge" in berlin.cli("doctor", ok=False).stdout
 
 
 def test_a_site_without_requests_fails_the_check_while_the_model_fails_elsewhere(sites, tmp_path):
@@ -133,9 +133,9 @@ def test_status_says_that_an_older_site_is_why_a_copy_is_kept(tmp_path):
     with that_met({"berlin": "DE", "old": "DE"}, configure) as (berlin, _):
         push([berlin], write_model(tmp_path / "m.onnx", 1), "rare", *ON_REQUEST)
         status = berlin.cli("model", "status", "rare").stdout
-        assert "with 0 to 2 copies" in status
+        assert "with 0 to 2 replicas" in status
         assert "sites of an older release cannot wait for a load: old" in status
-        assert "a copy of rare is kept" in berlin.cli("model", "status").stdout
+        assert "a replica of rare is kept" in berlin.cli("model", "status").stdout
 
 
 def test_every_site_refuses_an_idempotency_key_for_a_streaming_model_in_the_same_words(sites, tmp_path):
@@ -215,7 +215,7 @@ async def test_the_web_ui_shows_demand_copies_and_what_the_sites_lack(sites, tmp
                 await browser.until("document.querySelector('.shortages')?.innerText.includes('at bonn, it needs')")
                 await browser.picture(tmp_path / "models.png")
                 await browser.run("location.hash = '#/models/m0'")
-                for text in ("no other copy may answer its requests", "berlin is not among its sites"):
+                for text in ("no other replica may serve its requests", "berlin is not among its sites"):
                     await browser.until(f"document.querySelector('.placement')?.innerText.includes('{text}')")
                 await browser.picture(tmp_path / "model.png")
             await browser.run("location.hash = '#/models/m1'")
@@ -395,7 +395,7 @@ def test_a_drained_site_answers_the_requests_that_may_not_go_to_its_successor_an
         drained.cli("drain")
         wait_for(lambda: ask(other, "moved").site == other.name, 30, "the successor answers", sites)
         assert ask(other, "moved", {"Atoll-Residency": place})[:2] == (200, drained.name)
-        wait_for(lambda: f"only copy of moved in {place}" in drained.cli("status").stdout, 20, "it says so", sites)
+        wait_for(lambda: f"only replica of moved in {place}" in drained.cli("status").stdout, 20, "it says so", sites)
         berlin = sites[0]
         berlin.cli("model", "push", write_model(tmp_path / "m.onnx", 4), "--name", "moved", "--yes")
         wait_for(lambda: ask(other, "moved").text == "[4.0]", 30, "the next version answers", sites)

@@ -112,7 +112,7 @@ def test_the_client_refuses_a_push_that_forgets_the_name_of_the_answer(sites):
 
 def test_a_push_without_rows_warns_of_new_codes_and_its_tensors_are_answered(sites, capfd):
     push_rents(sites, RENTS | {"Bonn": 600}, rows=None, reset_options=True)
-    assert "get wrong answers until they are adapted" in capfd.readouterr().err
+    assert "get wrong predictions until they are adapted" in capfd.readouterr().err
     assert [*map(infer_rent, sites)] == [600, 600]
 
 

@@ -179,7 +179,7 @@ def test_a_version_that_answers_its_golden_question_wrongly_serves_nobody(sites:
     push(berlin, times_model(berlin.folder, 4), "3", "--everywhere", "--golden", str(file), "--no-check")
     wait_for(lambda: stages(sites, "3") == ["failed", "stopped", "stopped"], 10, "all know", sites)
     reasons = " ".join(row(site)["here"]["reason"] for site in sites)
-    assert "answers its golden question wrongly: output 'y' differs by 2" in reasons
+    assert "fails its smoke test (golden question): output 'y' differs by 2" in reasons
     # It may have stopped on the word of the third site, which does not name the gate.
     wait_for(lambda: "refused" in str(row(berlin)["waves"]), 10, "berlin knows why", sites)
     told = berlin.cli("rollout", "status", "m").stdout

@@ -75,7 +75,7 @@ def test_revocations_and_charges_outlive_the_disk() -> None:
         assert [ask(shop, token)[0] for token in tokens] == [503] * 3
         assert "atoll witnesses skip" in ask(shop, tokens[0])[1]
         assert "waits for its witnesses (hub" in shop.cli("status", ok=False).stdout
-        assert "hub has not answered" in shop.cli("witnesses", "list").stdout
+        assert "hub has not responded" in shop.cli("witnesses", "list").stdout
         assert ask(shop, create_token(shop, "new"))[0] == 200
 
         hub.start()

@@ -154,8 +154,8 @@ async def test_a_devices_page_has_its_curves_alarms_and_reported_failures(sites,
 
 async def test_events_are_sentences_and_a_devices_name_stays_text(sites, browser, tmp_path):
     await browser.go(sites[0].json("ui")["url"] + "/streams/condition:plant:rooms")
-    await shows(browser, "The answer for room-1 changed from “ok” to “failing”.")
-    await shows(browser, f"The answer for {MARKUP} is now “ok”.")
+    await shows(browser, "The prediction for room-1 changed from “ok” to “failing”.")
+    await shows(browser, f"The prediction for {MARKUP} is now “ok”.")
     assert await texts(browser, ".devices strong") == ["room-1", "room-2", MARKUP, "room-3"]
     await browser.until("document.querySelector('.item + span').textContent === 'sensor fault'")
     await check_layout(browser, tmp_path / "stream.png")
@@ -173,7 +173,7 @@ async def test_events_are_sentences_and_a_devices_name_stays_text(sites, browser
 BOX = {"class": "person", "score": 0.9, "box": [0, 0, 1, 1]}
 SENTENCES = {
     "In A person went in across the line door.": {"event": "crossed", "line": "door", "way": "in", **BOX},
-    "Entered An owl entered the picture.": {"event": "entered", "class": "owl"},
+    "Entered An owl entered the image.": {"event": "entered", "class": "owl"},
     "Left Something left the zone till after 2 min.": {"event": "left", "zone": "till", "seconds": 120},
     "Stayed too long An object of class 7 has been in the zone till for 90 s.": {
         "event": "overstayed",
@@ -181,26 +181,26 @@ SENTENCES = {
         "zone": "till",
         "seconds": 90,
     },
-    "The answer was 2 × person.": {"event": "answer", "answer": [BOX, BOX]},  # noqa: RUF001 - a product
-    "The answer for the zone till changed from nothing to person 2.": {
+    "The prediction was 2 × person.": {"event": "answer", "answer": [BOX, BOX]},  # noqa: RUF001 - a product
+    "The prediction for the zone till changed from nothing to person 2.": {
         "event": "changed",
         "zone": "till",
         "previous": {},
         "answer": {"person": 2},
     },
-    "The answer for a was “ok” (97 % sure).": {
+    "The prediction for a was “ok” (97 % sure).": {
         "event": "answer",
         "topic": "a",
         "answer": {"class": "ok", "probabilities": {"ok": 0.97}},
         "class": "ok",
         "score": 0.97,
     },
-    "The answer was worn yes, hours 1.23 and parts (“a” and 2 values).": {
+    "The prediction was worn yes, hours 1.23 and parts (“a” and 2 values).": {
         "event": "answer",
         "answer": {"worn": True, "hours": 1.2345, "parts": ["a", [1, 2]]},
     },
-    "The answer was 0, 1, 2, 3, 4 and 95 more.": {"event": "answer", "answer": [*range(100)]},
-    "The answer changed.": {"event": "changed"},
+    "The prediction was 0, 1, 2, 3, 4 and 95 more.": {"event": "answer", "answer": [*range(100)]},
+    "The prediction changed.": {"event": "changed"},
     "The stream reported “new”.": {"event": "new"},
 }
 
@@ -214,7 +214,7 @@ async def test_each_kind_of_event_and_answer_has_a_sentence(sites, browser):
         f"import('./static/event_sentences.js').then((module) => {json.dumps(events + of_older_site)}"
         ".map((event) => module.eventWords(event).map((part) => part.textContent ?? part).join('')))"
     )
-    assert found == [*SENTENCES, "The answer was bar 4.", "The answer was a long one."]
+    assert found == [*SENTENCES, "The prediction was bar 4.", "The prediction was a long one."]
 
 
 async def test_a_viewer_gets_the_numbers_but_no_name_or_reading(sites, browser, tmp_path):
@@ -265,7 +265,7 @@ def test_a_privacy_floor_keeps_all_readings_at_the_plant(sites, broker):
     plant.cli("reload")
     page = hub.admin.post("/1/sources/rooms@plant/device", ROOM)
     assert (page["curves"], page["failures"]) == ([], [])
-    assert "privacy floor" in page["dataset_problem"]
+    assert "minimum privacy level" in page["dataset_problem"]
     assert plant.admin.post("/1/sources/rooms/device", ROOM)["curves"]
 
 

@@ -261,7 +261,7 @@ async def test_drawings_survive_a_restart_and_a_metered_shop_sends_pictures_on_r
     wait_for(lambda: hub.admin.post("/1/sources/door@shop/frame")["boxes"], 120, "frames", [shop])
     await browser.go(hub.json("ui")["url"] + "/streams/visitors:shop:door")
     await shows(browser, "renewed only on request")
-    await shows(browser, "renewed every 5 minutes")
+    await shows(browser, "refreshed every 5 minutes")
     await browser.click("#events-earlier")
     await shows(browser, "Newest")
     await browser.click("main [href='#/label/@shop']")

@@ -261,7 +261,7 @@ def test_the_limit_holds_for_each_side_of_a_partition(sites, machines):
     paris.stop()
     berlin.start().wait_ready()
     machines[1].cli("join", key)
-    assert "the issuer paris does not answer" in berlin.cli("enrol", "key", "list").stderr
+    assert "the issuer paris does not respond" in berlin.cli("enrol", "key", "list").stderr
     paris.start().wait_ready()
     wait_for(lambda: len(issuers(berlin)) == len(issuers(paris)) == 2, 60, "they meet", sites)
     berlin.cli("enrol", "key", "change", "auto", "--limit", "2")

@@ -150,7 +150,7 @@ def test_an_invitation_works_once_and_a_repeated_login_keeps_the_key(fleet, tmp_
 def test_a_login_works_if_the_site_ends_the_invitation_before_it_answers(fleet, tmp_path, monkeypatch):
     def lose_answer(*arguments):
         submit_bodies(*arguments)
-        raise OutcomeUnknown("the agent went away before it answered")
+        raise OutcomeUnknown("the agent went away before it responded")
 
     monkeypatch.setenv("ATOLL_CONTEXTS", str(tmp_path / "logins"))
     monkeypatch.setattr(login, "submit_bodies", lose_answer)
@@ -196,7 +196,7 @@ def test_pushed_code_does_not_run_before_the_operator_approves_it(fleet, dana, t
     hub = fleet[0]
     (code := tmp_path / "model.py").write_text("def answer(text: str) -> str:\n    return text.upper()\n")
     pushed = dana.cli("model", "push", code, "--name", "dana-code", "--sites", "hub", "--json")
-    assert "published without a trial: its code is not approved at hub" in pushed.stderr
+    assert "published without a test load: its code is not approved at hub" in pushed.stderr
     assert hub.model("dana-code", "1")["state"] == "refused"
     hub.cli("code", "approve", json.loads(pushed.stdout)["digest"])
     wait_for(lambda: hub.model("dana-code", "1")["state"] == "ready")
@@ -281,7 +281,7 @@ def test_a_read_leaves_a_silent_site_before_its_own_time_limit(connected, link, 
     link.is_silent, began_at = True, time.monotonic()
     assert connected.status()["name"] == "spare"
     assert time.monotonic() - began_at < 120
-    assert "no answer in time; using spare" in capsys.readouterr().err
+    assert "no response in time; using spare" in capsys.readouterr().err
 
 
 def test_a_question_to_a_silent_site_is_sent_again_with_a_warning(connected, link, monkeypatch, capsys):
@@ -389,7 +389,7 @@ def test_a_job_with_a_residency_is_read_at_a_site_within_it_also_with_a_new_key(
 
     job.write_text('name = "own"\ncode = "train.py"\ndataset = "digits"\nrounds = 1\n')
     submitted = erin.cli("job", "submit", job, "--json")
-    assert "site hub has no data set 'digits'" in submitted.stderr
+    assert "site hub has no dataset 'digits'" in submitted.stderr
     code = json.loads(submitted.stdout)["code"]
     assert "this site" not in erin.cli("job", "list").stdout
     with_new_key = Laptop(tmp_path / "new-laptop")
@@ -479,6 +479,6 @@ def test_a_push_moves_to_the_next_site_when_its_own_dies_during_the_upload(fleet
     assert "using spare" in pushed.stderr
     assert shop.model("dana-moved", "1")["state"] == "ready"
     assert dana.json("status")["name"] == "spare"
-    assert "using spare, because hub has lately not answered" in dana.cli("status").stderr
+    assert "using spare, because hub has lately not responded" in dana.cli("status").stderr
     (file := tmp_path / "moved.toml").write_text('[deployment.dana-moved]\nversion = "1"\nsites = ["shop"]\n')
     wait_for(lambda: "site spare does not hear hub" in dana.cli("apply", file).stderr, what="it misses the hub")

@@ -116,7 +116,7 @@ def test_files_rollbacks_and_removals_work_for_its_own_models(sites, team):
     berlin.cli("diff", str(berlin.folder / "fraud.toml"))
     assert "fallback fraud-card is pruned" in apply(berlin, FILE, "--prune", *team).stdout
     refused = apply(berlin, FILE + '[policy.fraud-eu]\nanswer_in = ["DE"]\n', *team, ok=False)
-    assert "may not sign a document of the kind policy" in refused.stderr
+    assert "may not sign a resource of the kind policy" in refused.stderr
     berlin.cli("model", "remove", "fraud-loan:1", "--yes", *team)
     wait_for(lambda: not serves(paris, "fraud-loan"), 30, "the removal", sites)
 

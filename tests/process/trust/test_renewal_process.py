@@ -166,7 +166,7 @@ def ended_and_healed(hub: Daemon, paris: Daemon) -> None:
     assert not checks["renewal"]["ok"]
     told = paris.cli("renew", ok=False)
     assert told.returncode == 1
-    assert f"{hub.host}:7411: it does not answer" in told.stderr, told.stderr
+    assert f"{hub.host}:7411: it does not respond" in told.stderr, told.stderr
     hub.start().wait_ready()
     wait_for(lambda: not certificate(paris)["problem"], 70, "renewed by itself", [paris, hub])
     wait_for(lambda: hub.alive() == paris.alive() == both, 40, "back", [hub, paris])
@@ -258,7 +258,7 @@ def back_as_a_new_site(hub: Daemon, paris: Daemon) -> None:
     paris.stop()
     hub.cli("site", "revoke", "paris", "--yes")
     token = token_for(hub, "paris", "FR")
-    for days, reason in ((370, "away for more than 365 days"), (100, "was revoked or replaced")):
+    for days, reason in ((370, "unreachable for more than 365 days"), (100, "was revoked or replaced")):
         let_end(hub, paris, days=days)
         refusal = paris.cli("join", token, ok=False).stderr
         assert reason in refusal

@@ -110,7 +110,7 @@ def test_a_shop_is_renamed_and_then_leaves_its_country_without_what_must_stay():
         assert "no running site would serve shop" in hub.cli("site", *abroad, ok=False).stderr
         refused = hub.cli("site", *abroad, "--force", ok=False)
         assert "--yes" in refused.stderr
-        for words in ("deletes  model shop:", "samples of data set former", "[datasets.sales] must stay in DE"):
+        for words in ("deletes  model shop:", "samples of dataset former", "[datasets.sales] must stay in DE"):
             assert words in refused.stdout
         assert hub.get("/1/moves")["moves"] == []
         assert "has not consented" in waiting(hub, *abroad, "--force", "--yes")
@@ -191,7 +191,7 @@ def test_a_site_that_is_off_follows_later_and_its_replacement_keeps_its_models()
         token_for(hub, "promised")
         assert "join token" in waiting(hub, "rename", "shop", "promised", "--timeout", "10s")
         shop.stop()
-        assert "does not answer" in waiting(hub, "rename", "shop", "kehl")
+        assert "does not respond" in waiting(hub, "rename", "shop", "kehl")
         assert "is being renamed" in hub.cli("site", "rename", "hub", "kehl", ok=False).stderr
         shop.start()
         arrives(hub, shop, name="kehl")

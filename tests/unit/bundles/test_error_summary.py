@@ -13,7 +13,7 @@ def test_other_sites_hear_the_type_and_the_line_and_never_the_text(tmp_path: Pat
     with pytest.raises(ConfigError) as raised:
         read_local_data(LocalData(str(tmp_path / "patients")), {})
     assert "patients" in str(raised.value)
-    assert summary_of(raised.value) == "the site's data set cannot be read"
+    assert summary_of(raised.value) == "the site's dataset cannot be read"
     with pytest.raises(Malformed) as unnamed:
         parse_tensor_file(b"patient 7, who is ill")
     assert summary_of(unnamed.value).startswith("Malformed at safetensors_header.py:")

@@ -224,7 +224,7 @@ def test_too_few_requests_in_a_wave_keep_the_next_one_waiting() -> None:
     others = peers(SECOND)
     others[FIRST] = replace(others[FIRST], trial=RolloutProgress(ID, Stage.PASSED, 64))
     one.step(terms, others, READY, 0.0)
-    assert one.why_waiting == "wave 1 has answered 64 requests of 100"
+    assert one.why_waiting == "wave 1 has served 64 requests of 100"
     others[FIRST] = replace(others[FIRST], trial=RolloutProgress(ID, Stage.PASSED, 128))
     one.step(terms, others, READY, 1.0)
     assert stage_of(one) is Stage.TRYING

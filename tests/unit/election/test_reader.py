@@ -61,7 +61,7 @@ def test_an_unreachable_majority_ends_the_read_at_once() -> None:
     machine = reader()
     machine.start()
     machine.step(Replied(A, None), 0.1)
-    assert machine.step(Replied(B, None), 0.1) == [NoQuorum("0 of 3 members answered")]
+    assert machine.step(Replied(B, None), 0.1) == [NoQuorum("0 of 3 members responded")]
 
 
 def test_a_silent_majority_ends_the_read_in_time() -> None:
@@ -69,7 +69,7 @@ def test_a_silent_majority_ends_the_read_in_time() -> None:
     machine.start()
     machine.step(Replied(A, ReadReply(LOW, b"v")), 0.1)
     assert machine.step(Woke(), machine.wake_at() - 0.1) == []
-    assert machine.step(Woke(), machine.wake_at()) == [NoQuorum("1 of 3 members answered")]
+    assert machine.step(Woke(), machine.wake_at()) == [NoQuorum("1 of 3 members responded")]
 
 
 def settle(machine: Reader, effects: list[RegisterEffect]) -> list[RegisterEffect]:

@@ -175,7 +175,7 @@ def test_a_recovery_waits_for_every_survivor() -> None:
     bench.committee_change.recover((ME, ANNA), (ME, ANNA, DORA), value(), 0.0)
     bench.settle()
     assert bench.adopted == []
-    assert "does not answer" in bench.committee_change.trouble
+    assert "does not respond" in bench.committee_change.trouble
 
 
 def test_a_recovery_needs_the_parameters_here_and_on_a_majority_of_the_new_committee() -> None:

@@ -72,5 +72,5 @@ def test_types_are_checked():
     assert [one.partition(": ")[2] for one in problems(text)] == [
         "types.id is 'long'; it must be one of float32, float64, int64, text, date, excel_date, grey, rgb",
         "types.Diagnosis is also in classes, which makes it int64; remove one of them",
-        "types.scan is 'rgb', which is only for the column image of a folder",
+        "types.scan is 'rgb', which is only for the column image of a directory",
     ]

@@ -65,7 +65,7 @@ def test_the_file_of_a_job_with_regions_evaluates_in_a_sum_that_is_no_smaller(
 @pytest.mark.parametrize(
     ("keys", "said"),
     [
-        ({**SECURE, "sites_min": 2}, "sites_min is 2, but a secure sum must hold two sites besides"),
+        ({**SECURE, "sites_min": 2}, "sites_min is 2, but secure aggregation needs two sites besides"),
         (
             {"privacy": {"epsilon": 3}, "regions": ["*"], "staleness_max": 2, "local_rounds_max": 1},
             "local_rounds_max does not go with epsilon",

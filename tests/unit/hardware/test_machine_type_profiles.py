@@ -52,7 +52,7 @@ def test_one_name_twice_in_a_folder_is_refused_with_both_files(tmp_path: Path) -
 
 
 def test_a_missing_folder_and_an_unreadable_file_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="is not a folder"):
+    with pytest.raises(ConfigError, match="is not a directory"):
         load_profiles([tmp_path / "none"])
     (tmp_path / "a.toml").write_bytes(b"\xff")
     with pytest.raises(ConfigError, match="cannot be read"):

@@ -259,7 +259,7 @@ def test_the_joiner_accepts_the_issuer_of_its_token_and_nobody_else() -> None:
 def test_the_joiner_refuses_an_answer_for_another_cluster_key_or_name() -> None:
     token, request, reply = joined()
     foreign = Cluster(2)
-    with pytest.raises(Refused, match="answered for another cluster"):
+    with pytest.raises(Refused, match="responded for another cluster"):
         accept_reply(token, request, replace(reply, root=foreign.root.certificate), NOW)
     with pytest.raises(Refused, match="certified another site"):
         accept_reply(token, request, replace(reply, chain=HUB.passport.chain), NOW)

@@ -39,12 +39,12 @@ def trained(prediction, columns=("x_0", "x_1")):
         ({"price": 3}, {"price": 3.5}, ""),
         ({"class": "a"}, {"class": "new", "score": 0.5}, ""),
         ({"class": "a", "reason": "late"}, {"class": "b"}, ""),
-        ({"class": "a", "score": 0.5}, {"class": "a"}, "its answer lacks the key 'score'"),
-        ({"ill": "yes"}, {"class": "no"}, "its answer lacks the key 'ill'"),
-        ({"ill": "yes"}, {"ill": True}, "'ill' in its answer is true or false instead of a text"),
+        ({"class": "a", "score": 0.5}, {"class": "a"}, "its response lacks the key 'score'"),
+        ({"ill": "yes"}, {"class": "no"}, "its response lacks the key 'ill'"),
+        ({"ill": "yes"}, {"ill": True}, "'ill' in its response is true or false instead of a text"),
         ({"ill": "yes"}, {"ill": "Yes"}, "it writes a class in another letter case"),
-        (3.0, [3.0], "its answer is a list instead of a number"),
-        ({"Ada": 1}, {"count": 1}, "its answer lacks the key '...'"),
+        (3.0, [3.0], "its response is a list instead of a number"),
+        ({"Ada": 1}, {"count": 1}, "its response lacks the key '...'"),
     ],
 )
 def test_answers_of_code(old, new, told):
@@ -59,7 +59,7 @@ def test_the_number_of_boxes_is_free_but_not_their_form():
 
     signature = read_signature(answer, "m", "1").signature
     served, *others = (result(signature, b"file", one) for one in ([BOX], [], [BOX, BOX], {"boxes": [BOX["box"]]}))
-    assert [difference(served, other) for other in others] == ["", "", "its answer is an object instead of a list"]
+    assert [difference(served, other) for other in others] == ["", "", "its response is an object instead of a list"]
 
 
 @pytest.mark.parametrize(

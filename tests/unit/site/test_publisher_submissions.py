@@ -136,7 +136,7 @@ def test_one_key_cannot_fill_the_catalog(cluster, monkeypatch):
     assert "too many versions" in cluster.sign(first, second, third)
     assert cluster.sign(first, second) == ""
     assert cluster.sign(third, replace(first, is_retired=True)) == ""
-    assert "too many documents" in cluster.sign(fourth, replace(second, is_retired=True))
+    assert "too many resources" in cluster.sign(fourth, replace(second, is_retired=True))
     assert cluster.sign(replace(second, is_retired=True)) == ""
 
 

@@ -41,7 +41,7 @@ ELSEWHERE = (Region("elsewhere", (SiteId(bytes(32)),)),)
     ("changes", "said"),
     [
         ({}, ""),
-        ({"dataset": "other"}, "no data set 'other' here"),
+        ({"dataset": "other"}, "no dataset 'other' here"),
         ({"residency": ("FR",)}, "restricted to FR"),
         ({"regions": ELSEWHERE}, ""),
         ({"regions": ELSEWHERE, "privacy": Privacy(secure_sum=True)}, "none of the job's regions"),
@@ -57,7 +57,7 @@ def test_a_site_says_why_it_does_not_train(changes: dict[str, object], said: str
 
 def test_a_data_set_that_the_site_lacks_is_told_with_similar_names() -> None:
     said = without_data("wein", {"weine": 1, "patients": 1})
-    assert said.startswith("this site has no data set 'wein', but 'weine'; the job waits")
+    assert said.startswith("this site has no dataset 'wein', but 'weine'; the job waits")
     assert without_data("weine", ["weine"]) == ""
     assert "but" not in without_data("wein", ["patients"])
 
@@ -310,7 +310,7 @@ def test_a_site_keeps_a_job_s_first_terms_also_across_a_restart() -> None:
     first = replace(a_job("j-1", node.site.me), privacy=Privacy(epsilon=1.0))
     other = replace(first, privacy=Privacy(epsilon=1.0, clip=0.001), is_paused=True)
     world.submit(node, first)
-    assert "with other terms" in world.submit(node, other)[0]
+    assert "with another job spec" in world.submit(node, other)[0]
     assert world.submit(node, replace(first, is_paused=True), first) == ("", "")
     node.persisted.clear()
     signed_elsewhere = world.keys.document(other)

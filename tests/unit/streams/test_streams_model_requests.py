@@ -94,7 +94,7 @@ def test_boxes_of_a_resized_frame_are_in_the_frames_own_pixels():
 
 
 @pytest.mark.parametrize(
-    ("model", "why"), [(onnx("FP32", 1, 3, 8, 8), "how pixels are scaled"), (onnx("FP32", -1, 4), "not a picture")]
+    ("model", "why"), [(onnx("FP32", 1, 3, 8, 8), "how pixels are scaled"), (onnx("FP32", -1, 4), "not an image")]
 )
 def test_frames_are_refused_where_the_metadata_does_not_say_enough(model, why):
     with pytest.raises(UsageError, match=why):

@@ -23,7 +23,10 @@ OTHER = Neighbour("paris", "alive", is_before=False, away_s=0.0, serves=A)
         ([replace(OTHER, state="restarting")], "paris restarts"),
         ([replace(OTHER, state="restarting", serves=frozenset())], "paris restarts"),
         ([replace(OTHER, state="restarting", serves=B)], ""),
-        ([replace(OTHER, state="away", is_before=True)], "paris is away, and no other site serves the same models"),
+        (
+            [replace(OTHER, state="away", is_before=True)],
+            "paris is unreachable, and no other site serves the same models",
+        ),
         ([replace(OTHER, state="away"), replace(OTHER, name="rome")], ""),
         ([replace(OTHER, state="away", away_s=AWAY_S_MAX)], ""),
         ([replace(OTHER, state="restarting"), *[OTHER] * 19], ""),

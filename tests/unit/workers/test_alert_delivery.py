@@ -94,7 +94,7 @@ def test_a_rejected_message_is_told_from_a_receiver_that_takes_none(hook) -> Non
 def test_secrets_come_from_the_environment_and_stay_out_of_errors(hook, monkeypatch) -> None:
     assert "no environment variable URL" in received(format="slack", url_variable="URL").problem
     for url, expected in (
-        (f"{hook}/429/private-part", "answers 429 Too Many Requests: no such hook [hidden]"),
+        (f"{hook}/429/private-part", "responds with 429 Too Many Requests: no such hook [hidden]"),
         (f"{hook}/200/private-part x", "the text in URL must be an address"),
     ):
         monkeypatch.setenv("URL", url)
@@ -133,7 +133,7 @@ def test_a_webhook_that_fails_is_explained_and_no_redirect_followed(hook: str, t
     assert not moved.is_delivered
     assert "redirects to 127.0.0.9:1, which is not followed" in moved.problem
     gone = posted(f"{hook}/404")
-    assert gone.problem == "the webhook answers 404 Not Found: no such hook"
+    assert gone.problem == "the webhook responds with 404 Not Found: no such hook"
     assert "new webhook" in gone.mend
     assert len(Hook.got) == 2
     assert "cannot be read" in posted(hook, str(tmp_path / "none")).problem

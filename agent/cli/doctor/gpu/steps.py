@@ -82,7 +82,10 @@ def images(gpu: TrialSite, cpu: TrialSite) -> Results:
     yield "device", device_finding(model := gpu.model("images"))
     sandboxes = sorted({one["sandbox"] for one in _workers(gpu)})
     is_confined = not any("none" in one for one in sandboxes)
-    yield "sandbox", fine_if(is_confined, "; ".join(sandboxes), "see the findings of `atoll doctor` on the sandbox")
+    yield (
+        "sandbox",
+        fine_if(is_confined, "; ".join(sandboxes), "see the check results of `atoll doctor` on the sandbox"),
+    )
     random = Random(1)  # noqa: S311 - test data
     given = [[round(random.gauss(), 3) for _ in range(3 * IMAGE_SIZE**2)] for _ in range(IMAGES)]
     (found, gpu_s), (expected, cpu_s) = (_all(partial(_classify, site), given) for site in (gpu, cpu))
@@ -112,7 +115,7 @@ def memory_limit(gpu: TrialSite) -> Finding:
     if [one["pid"] for one in _workers(gpu)] != before:
         return problem(f"{what} ends the worker", SEND)
     if not refusal:
-        return fine(f"{what} is answered", "do not rely on serving.gpu_memory_bytes with this execution provider")
+        return fine(f"{what} is served", "do not rely on serving.gpu_memory_bytes with this execution provider")
     is_recognized = "status 503" in refusal and find_shortage(refusal) is not None
     return fine_if(is_recognized, f"{what} fails, and the worker goes on: {refusal}", SEND)
 

@@ -94,7 +94,7 @@ class TrialSite(DemoSite):
                 response = connection.getresponse()
                 answer = read_body(response, ANSWER_BYTES_MAX)
         except (OSError, HTTPException) as error:
-            raise AtollError("a request gets no answer", why=str(error)) from None
+            raise AtollError("a request gets no response", why=str(error)) from None
         if response.status != 200:  # noqa: PLR2004 - OK
             raise AtollError(f"a request fails with status {response.status}", why=answer.decode(errors="replace"))
         return json.loads(answer)

@@ -162,5 +162,5 @@ def _explained(reference: str) -> Iterator[None]:
         raise AtollError(
             f"{reference} cannot be downloaded",
             why=clean(f"{kind}: {' '.join(str(error).split()):.{REASON_CHARS_MAX}}"),
-            mend="try again, which keeps the finished files; or download it elsewhere, and push the folder",
+            mend="try again, which keeps the finished files; or download it elsewhere, and push the directory",
         ) from None

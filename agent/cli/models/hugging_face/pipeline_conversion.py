@@ -56,7 +56,7 @@ def check_task(path: Path, task: str) -> None:
     """Raise ``UsageError`` unless the model in a folder can do the task that ``--task`` names."""
     config = config_if_any(path)
     if task not in TASKS:  # the site that tries the model finds out
-        why = "" if config else "a folder with config.json"
+        why = "" if config else "a directory with config.json"
     elif not TASKS[task].label and task in fitting_torch_tasks(architecture_of(config), config):
         why = ""
     else:
@@ -70,7 +70,7 @@ def _lacking(config: dict[str, Any], name: str) -> str:
     """Return what a task needs and the model with this ``config.json`` lacks; empty if it fits."""
     task, found = TASKS[name], architecture_of(config)
     if not found.endswith(task.architectures):
-        has = f"the model's is {clean(found)}" if found else "this is no folder whose config.json names one"
+        has = f"the model's is {clean(found)}" if found else "this is no directory whose config.json names one"
         return f"an architecture like ...{task.architectures[0]}, and {has}"
     labels = [*map(str, given.values())] if isinstance(given := config.get("id2label"), dict) else []
     if task.label and not any(one.lower().startswith(task.label) for one in labels):

@@ -21,8 +21,8 @@ def trial_photos(path: Path) -> list[Path]:
     if not photos:
         raise UsageError(
             f"there is no JPEG file at {path}",
-            why="--reduced-decoding is tried on your photos, to tell you which answers it changes",
-            mend="give a folder with photos like those that the model will get",
+            why="--reduced-decoding is tried on your photos, to tell you which predictions it changes",
+            mend="give a directory with photos like those that the model will get",
         )
     count = min(len(photos), PHOTOS_MAX)
     return [photos[at * len(photos) // count] for at in range(count)]

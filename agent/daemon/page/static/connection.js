@@ -15,7 +15,7 @@ export class SiteError extends Error {
   }
 }
 
-const silent = () => new SiteError(0, { what: "The site does not answer", why: "", mend: "" });
+const silent = () => new SiteError(0, { what: "The site does not respond", why: "", mend: "" });
 
 /** A proxy may show the page under a sub-path. */
 const relative = (path) => path.replace(/^\//, "");
@@ -52,7 +52,7 @@ export const upload = (path, file, sent) =>
     const sending = new XMLHttpRequest();
     sending.upload.onprogress = (event) => sent(event.loaded);
     sending.onload = () => resolve(answerOf(new Response(sending.responseText, { status: sending.status })));
-    sending.onerror = () => reject(new SiteError(0, { what: `${file.name} was not sent`, why: "The site does not answer, or the file cannot be read", mend: "" }));
+    sending.onerror = () => reject(new SiteError(0, { what: `${file.name} was not sent`, why: "The site does not respond, or the file cannot be read", mend: "" }));
     sending.open("PUT", relative(path));
     sending.send(file);
   });

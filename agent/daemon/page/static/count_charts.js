@@ -6,7 +6,7 @@ const LABELS_MAX = 12; // so many fit below the bars on a phone
 const GAPS_NAMED = 4;
 
 export const HOURS = Array.from({ length: 24 }, (_, hour) => String(hour).padStart(2, "0"));
-export const METERED = "Over a metered link, figures are renewed every 5 minutes";
+export const METERED = "Over a metered link, metrics are refreshed every 5 minutes";
 
 /** The day or the hour of a row, by the clock of its own site. */
 export const periodOf = (row, by) => (by === "hour" ? row.start.slice(11, 13) : row.start.slice(0, 10));

@@ -52,7 +52,7 @@ export function mount(root, site) {
   const warnings = element("div", { class: "count-warnings", role: "alert" });
   const summary = element("section", { class: "panel stack" });
   const grid = element("div", { class: "scrolling", tabindex: "0", role: "region", "aria-label": "Totals of each site" });
-  const figures = choice("Figure", Object.entries(FIGURES), figure, (chosen) => ((figure = chosen), draw()));
+  const figures = choice("Metric", Object.entries(FIGURES), figure, (chosen) => ((figure = chosen), draw()));
   const key = element("p", { class: "hint" }, "Each site has its own local time. * and hatching: some of the time could not be counted.");
   const details = element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h2", {}, "By site"), figures), grid, key);
   root.append(element("div", { class: "stack" }, element("div", { class: "bar" }, steps, dates, sites, shapes, join, save), warnings, summary, details, status));

@@ -19,7 +19,7 @@ export function mount(root, site) {
   const name = element("input", { type: "text", id: "dataset", value: site.item, required: true, autocomplete: "off" });
   const columns = element("input", { type: "text", id: "dataset-columns", placeholder: "all", autocomplete: "off" });
   const button = element("button", { type: "submit", class: "primary" }, "Describe");
-  const state = element("p", { class: "hint", role: "status" }, "The statistics of a data set, over all sites whose operators allow them.");
+  const state = element("p", { class: "hint", role: "status" }, "The statistics of a dataset, over all sites whose operators allow them.");
   const problem = element("p", { class: "problem", role: "alert" });
   const result = element("div", { class: "stack" });
   let listed = { dataset: "", classes: new Map() };
@@ -53,7 +53,7 @@ export function mount(root, site) {
   const form = element(
     "form",
     { class: "bar", onsubmit: (event) => (event.preventDefault(), describe()) },
-    element("span", { class: "choose" }, element("label", { for: name.id }, "Data set"), name),
+    element("span", { class: "choose" }, element("label", { for: name.id }, "Dataset"), name),
     element("span", { class: "choose" }, element("label", { for: columns.id }, "Columns"), columns),
     button,
   );
@@ -66,13 +66,13 @@ export function mount(root, site) {
 
 /** The sites' data sets by name. No site reads its data for this. */
 function namesPanel(site, open) {
-  const note = element("p", { class: "hint", role: "status" }, "Asking the sites for their data sets …");
+  const note = element("p", { class: "hint", role: "status" }, "Asking the sites for their datasets …");
   const list = table({
-    caption: "Data sets",
+    caption: "Datasets",
     key: ([name]) => name,
     open: ([name]) => open(name),
     columns: [
-      { title: "Data set", value: ([name]) => name },
+      { title: "Dataset", value: ([name]) => name },
       { title: "At", value: ([, sites]) => some(sites.toSorted()) },
     ],
   });
@@ -88,8 +88,8 @@ function namesPanel(site, open) {
       }
       list.update([...found], true);
     }
-    if (unheard.size) return `The data sets of ${some([...unheard])} are not listed. You can enter their names above.`;
-    return found.size ? "" : "No site has a data set. A site's operator adds one with [datasets.NAME].";
+    if (unheard.size) return `The datasets of ${some([...unheard])} are not listed. You can enter their names above.`;
+    return found.size ? "" : "No site has a dataset. A site's operator adds one with [datasets.NAME].";
   }
   read().catch(explanation).then((text) => setText(note, text));
   return panel;
@@ -107,9 +107,9 @@ function value(given, kind) {
 }
 
 function summary({ dataset, rows, sites, left_out: leftOut, labels }) {
-  if (!sites.length) return `No site ${leftOut.length ? "gives statistics of" : "has"} the data set ${dataset}.`;
+  if (!sites.length) return `No site ${leftOut.length ? "gives statistics of" : "has"} the dataset ${dataset}.`;
   const within = labels.map((label) => ` Keep these numbers within ${label.join(", ")}.`).join("");
-  return `${plural(rows, "row")} at ${plural(sites.length, "site")} (${some(sites)}). What would tell of fewer than 10 rows is hidden.${within}`;
+  return `${plural(rows, "row")} at ${plural(sites.length, "site")} (${some(sites)}). Values based on fewer than 10 rows are hidden.${within}`;
 }
 
 function panels(found, describe) {
@@ -178,7 +178,7 @@ function histogram({ name, kind, histogram: bars, quantiles }) {
   const picture = bars.length
     ? svg("svg", { class: "histogram", role: "img", "aria-label": `Histogram of ${name}`, viewBox: `0 0 ${WIDTH} ${HEIGHT}` }, marks, axis)
     : element("p", { class: "empty" }, "No histogram: too few rows differ, or too many columns were asked for.");
-  return element("figure", { class: "panel plot" }, element("figcaption", {}, name), picture, element("details", {}, element("summary", {}, "Figures"), facts));
+  return element("figure", { class: "panel plot" }, element("figcaption", {}, name), picture, element("details", {}, element("summary", {}, "Values"), facts));
 }
 
 /** Sites tell no texts, so a person lists those to count. */

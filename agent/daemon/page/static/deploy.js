@@ -11,7 +11,7 @@ const STATES = {
   done: ["good", "deployed"],
   failed: ["bad", "failed"],
 };
-const SOURCES = [["files", "Files"], ["folder", "Folder"], ["hub", "Hugging Face"]];
+const SOURCES = [["files", "Files"], ["folder", "Directory"], ["hub", "Hugging Face"]];
 const PLACES = [["before", "As before"], ["everywhere", "All sites"], ["sites", "Chosen sites"]];
 const MAY_REMOVE = "Stop serving it at the other sites";
 const RESET_OPTIONS = "Drop the options of the deployed version";
@@ -28,7 +28,7 @@ export function deployment(place, site) {
   };
   const sources = {
     files: field(inputs.files, "Files", "An ONNX file, perhaps with its weights; a ZIP archive with one; a GGUF file; or a file of XGBoost, LightGBM, CatBoost or skops."),
-    folder: field(inputs.folder, "Folder", "A model's folder from Hugging Face or MLflow. The site converts it."),
+    folder: field(inputs.folder, "Directory", "A model's directory from Hugging Face or MLflow. The site converts it."),
     hub: field(inputs.hub, "Name at Hugging Face", `${site.name} downloads it from huggingface.co, and converts it.`),
   };
   const name = text("deploy-name", { required: true });
@@ -39,16 +39,16 @@ export function deployment(place, site) {
   const tableOptions = element(
     "details",
     {},
-    element("summary", {}, "For a model of tables"),
+    element("summary", {}, "For a tabular model"),
     element(
       "div",
       { class: "stack" },
       field(tableFiles.rows, "Rows", "Some rows as its predict takes them, in CSV or Parquet. They give the types, and are not published."),
-      field(tableFiles.answers, "Answers", "What predict or predict_proba gives for these rows."),
+      field(tableFiles.answers, "Predictions", "What predict or predict_proba gives for these rows."),
       field(tableTexts.types, "Types", "What CSV does not keep, such as float32, sparse or zip=str,visits=Int64."),
       field(tableTexts.classes, "Classes", "In the model's order, with commas, if its file only numbers them."),
       field(tableTexts.columns, "Columns", "Likewise, if neither the model nor the rows have names."),
-      field(tableTexts.target, "Target", "What a regressor's value is called in the answer."),
+      field(tableTexts.target, "Target", "What a regressor's value is called in the response."),
       field(tableTexts.missing, "Missing", "The number that XGBoost was told to take for a missing value."),
     ),
   );

@@ -36,8 +36,8 @@ function periodPanel(title, name) {
 
 function whyNoFailures({ dataset, takes_logs: takesLogs, dataset_problem: problem, normal }) {
   if (problem) return `They cannot be shown: ${problem}.`;
-  if (!takesLogs) return "This site keeps no readings for a maintenance log. A data set with collect, feedback_days and silence does.";
-  if (!normal.length) return `They cannot be told from normal times, because data set ${dataset} has no silence.`;
+  if (!takesLogs) return "This site keeps no readings for a maintenance log. A dataset with collect, feedback_days and silence does.";
+  if (!normal.length) return `They cannot be told from normal times, because dataset ${dataset} has no silence.`;
   return "None was reported for this time.";
 }
 
@@ -99,7 +99,7 @@ export function showDevice(place, site, { stream, at, source, device }) {
     drawCurves(found);
     const notes = [
       !found.curves.length && "There are no values to show for this time.",
-      found.dataset_problem ? `The readings in data set ${found.dataset} are left out: ${found.dataset_problem}.` : !found.takes_logs && "No data set keeps all readings, so the curves have little more than the latest ones.",
+      found.dataset_problem ? `The readings in dataset ${found.dataset} are left out: ${found.dataset_problem}.` : !found.takes_logs && "No dataset keeps all readings, so the curves have little more than the latest ones.",
       found.is_cut && "Older readings are left out, because there are too many.",
       "Times are those of your browser.",
     ];
@@ -127,6 +127,6 @@ export function showDevice(place, site, { stream, at, source, device }) {
   }
 
   if (site.isAdmin()) look();
-  else setText(problem, "A device's readings and the model's answers are for admins.");
+  else setText(problem, "A device's readings and the model's predictions are for admins.");
   return () => ((latest = null), clearTimeout(timer));
 }

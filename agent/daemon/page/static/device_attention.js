@@ -73,7 +73,7 @@ export function deviceAttention(site) {
     const notes = [
       entries.length === LISTED_MAX && unlisted > 0 && `${number(unlisted)} more are on the pages of their streams.`,
       troubled.length && unknown && `${plural(unknown, "other device")} ${unknown === 1 ? "is" : "are"} not judged.`,
-      !troubled.length && unknown && "The model has not answered for them yet, or their source lists no normal_answers.",
+      !troubled.length && unknown && "The model has made no prediction for them yet, or their source lists no normal_answers.",
       troubled.length && !site.isAdmin() && "Admins see their names.",
       withheld && `${plural(withheld, "stream")} with a residency cannot be seen from here.`,
       fleet.asked < fleet.site_count && `Only ${fleet.asked} of ${fleet.site_count} sites were asked.`,

@@ -12,7 +12,7 @@ const BADGES = {
   unknown: ["off", "Not judged"],
   normal: ["good", "Normal"],
 };
-export const NO_NORMAL_ANSWERS = "No answer is shown as an alarm until you list the source's normal_answers in the settings.";
+export const NO_NORMAL_ANSWERS = "No prediction is shown as an alarm until you list the source's normal_answers in the settings.";
 
 export const stateBadge = (state) => badge(...(BADGES[state] ?? BADGES.unknown));
 export const stateKind = (state) => (BADGES[state] ?? BADGES.unknown)[0];
@@ -42,7 +42,7 @@ function sentence(state, row, now) {
   const says = answer ? `${quoted(answer)} since ${minute(since)}` : "";
   switch (state) {
     case "alarm":
-      return alive ? `The model has said ${says}. Check the machine.` : `The model's last answer was ${quoted(answer)}. Check the machine.`;
+      return alive ? `The model has said ${says}. Check the machine.` : `The model's last prediction was ${quoted(answer)}. Check the machine.`;
     case "silent":
       return `It has sent nothing${silentS ? ` since ${minute(now - silentS)}` : ""}. Check its power and its connection.`;
     case "sensor_fault":
@@ -50,7 +50,7 @@ function sentence(state, row, now) {
     case "normal":
       return says && `The model has said ${says}.`;
     default:
-      return answer ? `The model's last answer was ${quoted(answer)}.` : "The model has given no class for it.";
+      return answer ? `The model's last prediction was ${quoted(answer)}.` : "The model has given no class for it.";
   }
 }
 

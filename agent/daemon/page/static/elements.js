@@ -92,7 +92,7 @@ const NAMED_MAX = 8;
 export const someNames = (names) => names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "");
 
 /** Names the sites that an answer about the fleet lacks, and says why; empty if it lacks none. */
-export const unansweredText = ({ unanswered = [] }) => unanswered.map((group) => `No answer from ${someNames(group.sites)}: ${unansweredWhy(group)}.`).join(" ");
+export const unansweredText = ({ unanswered = [] }) => unanswered.map((group) => `No response from ${someNames(group.sites)}: ${unansweredWhy(group)}.`).join(" ");
 export const unansweredWhy = ({ sites, why }) => (sites.length > 1 ? why.replace(/^it /, "each ") : why);
 
 /** A state with its symbol: colour alone would not tell it to everyone. `kind`: good, warning, bad, off or unknown. */

@@ -147,7 +147,7 @@ function tokenForm(site, issuers) {
 
   /** A token of an issuer that cannot be called works only in its own network, so the others are asked too. */
   async function tokenFor(wanted) {
-    let [best, failure] = [null, new Error("No issuer answers")];
+    let [best, failure] = [null, new Error("No issuer responds")];
     for (const issuer of issuers() ?? []) {
       try {
         const made = await site.ask(issuer, "token", wanted);

@@ -54,18 +54,18 @@ function unpacked(event) {
 function answerSentence({ event, answer, previous, class: name, score, zone, device, topic, isLong }) {
   const about = device || topic ? ` for ${device || topic}` : zone ? ` for the zone ${zone}` : "";
   const isChange = event === "changed";
-  if (answer === undefined) return isChange ? `The answer${about} changed.` : `The model gave an answer${about}.`;
+  if (answer === undefined) return isChange ? `The prediction${about} changed.` : `The model made a prediction${about}.`;
   const said = name !== undefined ? quoted(name) : isLong ? "a long one" : inWords(answer);
   const sure = score === undefined ? "" : ` (${percent(score)} sure)`;
-  if (!isChange) return `The answer${about} was ${said}${sure}.`;
-  return previous === undefined || previous === null ? `The answer${about} is now ${said}${sure}.` : `The answer${about} changed from ${inWords(previous)} to ${said}${sure}.`;
+  if (!isChange) return `The prediction${about} was ${said}${sure}.`;
+  return previous === undefined || previous === null ? `The prediction${about} is now ${said}${sure}.` : `The prediction${about} changed from ${inWords(previous)} to ${said}${sure}.`;
 }
 
 /** The tone and the title of the badge, and the sentence. */
 function told(event) {
   const { way, line, zone, seconds, class: name } = event;
   const subject = name === undefined ? "Something" : /^\p{L}/u.test(name) ? `${/^[aeiou]/i.test(name) ? "An" : "A"} ${name}` : `An object of class ${name}`;
-  const place = zone === undefined ? "the picture" : `the zone ${zone}`;
+  const place = zone === undefined ? "the image" : `the zone ${zone}`;
   switch (event.event) {
     case "crossed":
       if (!way) return ["off", "Crossed", `${subject} crossed the line ${line}.`];

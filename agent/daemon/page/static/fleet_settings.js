@@ -39,12 +39,12 @@ const lines = (values, path = "") => Object.entries(values).flatMap(([key, value
 function showAll(place, site) {
   const problem = element("p", { class: "problem", role: "alert" });
   const list = table({
-    caption: "Settings documents",
+    caption: "Settings resources",
     key: (row) => row.name,
     open: (row) => site.show(row.name),
     empty: "The catalog has no settings.",
     columns: [
-      { title: "Document", value: (row) => row.name },
+      { title: "Resource", value: (row) => row.name },
       { title: "State", value: (row) => stateOf(row)[1], show: (row) => badge(...stateOf(row)) },
       { title: "Sites done", value: done },
       { title: "For", value: selection },
@@ -52,7 +52,7 @@ function showAll(place, site) {
     ],
   });
   const how = element("p", { class: "hint" }, element("code", {}, "atoll apply FILE"), " publishes settings for many sites. They take them in waves, and go back by themselves if a change harms them.");
-  place.append(element("section", { class: "panel stack" }, element("h2", {}, "Fleet settings"), how, problem, list.element));
+  place.append(element("section", { class: "panel stack" }, element("h2", {}, "Cluster settings"), how, problem, list.element));
   return site.follow(PATH, (answer, error) => (setText(problem, explanation(error)), answer && list.update(answer.documents)));
 }
 
@@ -76,7 +76,7 @@ function showOne(place, site, name) {
       { title: "Site", value: (row) => row.name },
       { title: "Wave", value: (row) => row.wave, numeric: true },
       { title: "State", value: (row) => row.stage, show: (row) => stageBadge(row.stage) },
-      { title: "Why", value: (row) => row.reason || (row.presence === "away" ? "it is away" : "") },
+      { title: "Why", value: (row) => row.reason || (row.presence === "away" ? "it is unreachable" : "") },
     ],
   });
   const content = element(
@@ -86,7 +86,7 @@ function showOne(place, site, name) {
     element("section", { class: "panel stack" }, element("h3", {}, "Settings"), values, facts),
     element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h3", {}, "Sites"), searchField("Find sites", "Name", follow), listed), sites.element),
   );
-  place.append(element("p", {}, element("a", { href: "#/settings" }, "All fleet settings")), element("h2", { class: "item" }, name), problem, content);
+  place.append(element("p", {}, element("a", { href: "#/settings" }, "All cluster settings")), element("h2", { class: "item" }, name), problem, content);
 
   function show(answer, error) {
     const one = answer?.documents[0];
@@ -97,7 +97,7 @@ function showOne(place, site, name) {
     bars.update(one);
     buttons.allow(one.is_signed ? [one.is_stopped ? "again" : one.is_paused ? "resume" : "pause", "back"] : []);
     setText(values, lines(one.values).join("\n"));
-    setFacts(facts, [["For", selection(one)], ["Priority", one.priority], ["Trial at each site", duration(one.observe_s)], ["Signed by", one.author]]);
+    setFacts(facts, [["For", selection(one)], ["Priority", one.priority], ["Bake time at each site", duration(one.observe_s)], ["Signed by", one.author]]);
     const rows = one.waves.flatMap((wave, index) => wave.map((row) => ({ ...row, wave: index + 1 })));
     sites.update(rows);
     const share = rows.length < count(one) ? `${rows.length} of ${plural(count(one), "site")}` : "";

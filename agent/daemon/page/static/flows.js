@@ -46,10 +46,10 @@ export function mount(root, site) {
     ],
   });
   const refused = reasons("What labels and policies refused", "Asked by");
-  const failed = reasons("Sent without an answer", "Sent to");
+  const failed = reasons("Sent without a response", "Sent to");
   const relayed = relays();
   const count = (title) => [title, element("strong", {}, "–")];
-  const tabs = [count("What left"), count("Refused"), count("Unanswered"), count("Relayed")];
+  const tabs = [count("What left"), count("Refused"), count("No response"), count("Relayed")];
   const field = (control, title) => element("span", { class: "choose" }, element("label", { for: control.id }, title), control);
   const save = element("button", { type: "button", onclick: () => told && (relayed.element.hidden ? saveFlows : saveRelayed)(told, whose || "all-sites") }, "Table as CSV");
   const saveLog = element("a", { class: "button for-admins", href: "data/flows/export", download: "" }, "Whole log");

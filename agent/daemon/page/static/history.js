@@ -23,7 +23,7 @@ const CHARTS = [
   { title: "Memory", unit: "% in use", high: 100, ofAll: "fullest site", lines: [["memory_percent", "peak of the machine"]] },
   { title: "Temperature", unit: "°C", ofAll: "hottest site", empty: "Not measured", lines: [["temperature_c", "peak of the hottest sensor"]] },
   { title: "Traffic between sites", unit: "KiB/s", factor: 1 / 1024, lines: [["sent_bytes_per_s", "sent"], ["received_bytes_per_s", "received"]] },
-  { title: "Sites with figures", unit: "number", isOnlyOfAll: true, lines: [["sites", "running, and answering now"]] },
+  { title: "Sites with metrics", unit: "number", isOnlyOfAll: true, lines: [["sites", "running, and responding now"]] },
 ];
 
 export function mount(root, site) {
@@ -35,7 +35,7 @@ export function mount(root, site) {
   const summary = element("p", { class: "hint", role: "status" });
   const problem = element("p", { class: "problem", role: "alert" });
   const unheard = element("ul", { class: "unheard" });
-  const charts = CHARTS.map((one) => ({ ...one, plot: lineChart({ title: `${one.title}, ${one.unit}`, x: "Time", y: one.unit, low: 0, high: one.high, height: 150, isTime: true, empty: one.empty ?? "No figures" }) }));
+  const charts = CHARTS.map((one) => ({ ...one, plot: lineChart({ title: `${one.title}, ${one.unit}`, x: "Time", y: one.unit, low: 0, high: one.high, height: 150, isTime: true, empty: one.empty ?? "No metrics" }) }));
   for (const { plot } of charts) plot.element.classList.add("panel");
   const grid = element("div", { class: "curves" }, charts.map(({ plot }) => plot.element));
   const share = (title, key) => ({ title, numeric: true, value: (row) => row[key] / (row.requests || 1), show: (row) => percent(row[key] / row.requests) });
@@ -66,7 +66,7 @@ export function mount(root, site) {
     stop = site.follow(withQuery("/data/history", { period, site: name, model }), (answer, error) => {
       setText(problem, explanation(error));
       if (answer?.curves) show(answer, name, model);
-      else setText(summary, answer && `Asking: ${answer.answered} of ${plural(answer.asked, "site")} have answered …`);
+      else setText(summary, answer && `Asking: ${answer.answered} of ${plural(answer.asked, "site")} have responded …`);
     });
   }
 
@@ -104,7 +104,7 @@ function inWords({ total, by_site, first_at, step_s, asked, site_count }, begin,
   return [
     by_site.some((row) => row.requests !== null) && `${plural(total.requests, "request")} from applications, ${number(total.failed + total.rejected)} with errors${latency}.`,
     `One point for ${duration(step_s)}${begin ? `; none before ${day(at)}, ${clock(at)}` : ""}.`,
-    asked < site_count && `These are the figures of a sample of ${asked} of ${plural(site_count, "site")}.`,
+    asked < site_count && `These are the metrics of a sample of ${asked} of ${plural(site_count, "site")}.`,
     model && "Load, memory, temperature and traffic are those of whole machines.",
   ].filter(Boolean).join(" ");
 }
@@ -112,9 +112,9 @@ function inWords({ total, by_site, first_at, step_s, asked, site_count }, begin,
 /** The sites that are missing from the curves, by reason, and those with wrong clocks. */
 function notesOf({ missing, by_site }) {
   const named = (rows) => rows.slice(0, NAMED_MAX).map((one) => one.name).join(", ") + (rows.length > NAMED_MAX ? ` and ${rows.length - NAMED_MAX} more` : "");
-  const notes = [...Map.groupBy(missing, (one) => one.why)].map(([why, rows]) => `No figures from ${named(rows)} (${why}).`);
+  const notes = [...Map.groupBy(missing, (one) => one.why)].map(([why, rows]) => `No metrics from ${named(rows)} (${why}).`);
   const closed = by_site.filter((row) => row.requests === null);
-  if (closed.length) notes.push(`The requests of ${named(closed)} are withheld because of a residency or a privacy floor.`);
+  if (closed.length) notes.push(`The requests of ${named(closed)} are withheld because of a residency or a minimum privacy level.`);
   const wrong = by_site.filter((one) => one.clock_ahead_s);
   return wrong.length ? [...notes, `The clock differs from this site's at ${named(wrong)}; the curves follow this site's.`] : notes;
 }

@@ -27,9 +27,9 @@ function repeat(other, look) {
 function showAll(place, site, other = "") {
   const count = (title, value) => ({ title, value, numeric: true });
   const list = table({
-    caption: `Data sets that collect at ${other || site.name}`,
+    caption: `Datasets that collect at ${other || site.name}`,
     columns: [
-      { title: "Data set", value: (row) => row.name },
+      { title: "Dataset", value: (row) => row.name },
       { title: "Model", value: (row) => row.model },
       count("No label", (row) => row.samples - row.labelled),
       count("Labelled", (row) => row.labelled),
@@ -37,7 +37,7 @@ function showAll(place, site, other = "") {
     ],
     key: (row) => row.name,
     open: (row) => site.show(row.name),
-    empty: other ? `${other} lets this site label no data set. Its [remote_access] must name one whose residency allows that.` : "No data set collects at this site.",
+    empty: other ? `${other} lets this site label no dataset. Its [remote_access] must name one whose residency allows that.` : "No dataset collects at this site.",
   });
   const problem = element("p", { class: "problem", role: "alert" });
   const name = element("input", { type: "text", id: "label-site", value: other || site.name, required: true, autocapitalize: "none" });
@@ -124,7 +124,7 @@ function showOne(place, site, name) {
   const step = (by) => act(() => go(at + by));
   const forget = () =>
     act(async () => {
-      if (!samples[at] || other || !site.isAdmin() || !(await site.confirm("Delete this sample for good?", "Forget"))) return;
+      if (!samples[at] || other || !site.isAdmin() || !(await site.confirm("Delete this sample permanently?", "Forget"))) return;
       await site.post(`${path}/forget`, { id: samples[at].id });
       samples.splice(at, 1);
       await go(at);
@@ -151,7 +151,7 @@ function showOne(place, site, name) {
   function describe(sample) {
     const origin = sample.labeller === "model" ? `Model-labelled (teacher: ${sample.teacher})` : (LABELLERS[sample.labeller] ?? `Suggested by version ${sample.version}`);
     return [
-      ...(sample.held_for ? [badge("warning", `Disputed by ${sample.held_for}`)] : []),
+      ...(sample.held_for ? [badge("warning", `Disagreement with ${sample.held_for}`)] : []),
       element("strong", {}, editor ? origin : `${origin}: ${suggestion() ?? "nothing"}`),
       element("span", { class: "hint" }, [sample.source || sample.application, instant(sample.at), REASONS[sample.reason]].join(" · ")),
     ];

@@ -9,7 +9,7 @@ const READ_EVERY_MS = 10_000; // each reading asks the sites
 const LINES_MAX = 8; // a chart has so many colours
 const CLASSES_MAX = 20; // as many as other sites send
 const VERDICTS = { better: "good", comparing: "warning" };
-const WITHHELD = "Figures are withheld under a privacy floor, and outside the residency of the samples. Admins see them in that site's own web UI.";
+const WITHHELD = "Metrics are withheld under a minimum privacy level, and outside the residency of the samples. Admins see them in that site's own web UI.";
 
 export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 
@@ -38,7 +38,7 @@ function latestQuality({ quality, model, serving }) {
 function qualityBadge({ quality, bias, problems }) {
   if (!quality) return "–";
   if (quality.alerts.some((alert) => alert.kind !== "share")) return badge("bad", "worse");
-  if (quality.alerts.length) return badge("warning", "answers moved");
+  if (quality.alerts.length) return badge("warning", "predictions shifted");
   if (problems?.length) return badge("warning", "needs attention");
   if (bias) return badge("warning", "one-sided labels");
   return quality.versions.length ? badge("good", "no alert") : badge("off", "no labels");
@@ -62,7 +62,7 @@ function qualityPanel() {
   const chart = (title, y, more) => lineChart({ title, x: "Time", y, low: 0, isTime: true, ...more });
   const metric = chart("The metric, by the time of the request", "Value");
   const recall = chart("Recall of each class, %", "Recall", { high: 100 });
-  const shares = chart("Shares of the answers, %", "Share", { empty: "No whole day yet" });
+  const shares = chart("Shares of the predictions, %", "Share", { empty: "No whole day yet" });
   const note = element("p", { class: "hint" });
   const list = table({
     caption: "Quality by version",
@@ -99,7 +99,7 @@ function qualityPanel() {
     const notes = [
       quality.classes > LINES_MAX && `The weakest of ${number(quality.classes)} classes are shown. At that site, atoll learning status --json has all.`,
       history.some((figures) => figures.value === null) && `A period whose labels have no failure has no ${metricName(quality.metric)}.`,
-      quality.share_days_lacking && `The shares are watched after ${plural(quality.share_days_lacking, "more day")} with answers.`,
+      quality.share_days_lacking && `The shares are watched after ${plural(quality.share_days_lacking, "more day")} with predictions.`,
     ];
     setText(note, notes.filter(Boolean).join(" "));
   }
@@ -143,7 +143,7 @@ function showAll(place, site) {
     caption: "Models that learn",
     key,
     open: (row) => site.show(key(row)),
-    empty: "No data set collects samples. A site's operator allows it with the setting collect.",
+    empty: "No dataset collects samples. A site's operator allows it with the setting collect.",
     sortBy: 1,
     columns: [
       { title: "Site", value: (row) => row.site },
@@ -211,14 +211,14 @@ function showOne(place, site, item) {
   );
   const reading = reader(site, { site: name, history: dataset }, note, (rows) => {
     const row = rows.find((one) => one.dataset === dataset);
-    if (!row) return setText(note, `${name} does not answer, or has no such data set.`);
+    if (!row) return setText(note, `${name} does not respond, or has no such dataset.`);
     setText(note, row.samples === null ? WITHHELD : "");
     say(alerts, [...(row.problems ?? []), row.bias && `${dataset}: ${row.bias}`, ...(row.quality?.alerts ?? []).map((alert) => alertText(alert, row.quality.metric))]);
     const isComparing = row.comparisons.some((comparison) => comparison.verdict === "comparing" && !comparison.is_previous);
     say(reasons, [
       ...(row.comparisons[0]?.failures?.summary ?? []).map(sentence),
       ...row.comparisons.map(({ model, version, reason, obstacle }) => (reason || obstacle) && `${model}:${version}: ${reason || obstacle}`),
-      isComparing && !mayDecide && `An admin can see the disputed cases, and decide, in the web UI of ${name}.`,
+      isComparing && !mayDecide && `An admin can see the disagreements, and decide, in the web UI of ${name}.`,
     ]);
     if (mayDecide && isComparing) review.read();
     else review.element.hidden = true;

@@ -18,7 +18,7 @@ export function parsed(text) {
 
 /** The failure that a gateway's answer tells. */
 export function problemOf(text, status) {
-  const error = parsed(text)?.error ?? `The site answered with status ${status}`;
+  const error = parsed(text)?.error ?? `The site responded with status ${status}`;
   return new Error(typeof error === "string" ? error : explanation({ message: error.what, ...error }));
 }
 
@@ -36,8 +36,8 @@ export async function showAnswer(place, response, metadata, tell) {
   const file = await response.blob();
   tell();
   const url = URL.createObjectURL(file);
-  if (type.startsWith("image/")) place.append(element("img", { src: url, alt: "The model's answer" }));
-  place.append(element("p", {}, element("a", { href: url, download: `${metadata.name}.${type.split("/").at(-1)}` }, "Save the answer")));
+  if (type.startsWith("image/")) place.append(element("img", { src: url, alt: "The model's response" }));
+  place.append(element("p", {}, element("a", { href: url, download: `${metadata.name}.${type.split("/").at(-1)}` }, "Save the response")));
   return undefined;
 }
 
@@ -118,7 +118,7 @@ function records(values) {
   const names = [...new Set(values.flatMap(Object.keys))];
   const isNumeric = (name) => values.every((one) => typeof one[name] === "number");
   const made = table({
-    caption: "The model's answer",
+    caption: "The model's response",
     key: (row) => row.index,
     sortBy: names.length, // as the model wrote them
     columns: [...names.map((name) => ({ title: name, numeric: isNumeric(name), value: (row) => row.one[name], show: (row) => inWords(row.one[name] ?? "") })), { title: "Row", numeric: true, value: (row) => row.index }],

@@ -17,7 +17,7 @@ export function trial(site, name) {
   const missing = element("span", { class: "hint" });
   const told = element("p", { class: "hint", role: "status" });
   const answer = element("div", { class: "answer", "aria-live": "polite" });
-  const bar = element("div", { class: "bar", hidden: true }, send, stop, element("span", { class: "choose" }, element("label", { for: "trial-label" }, "May be answered in"), label), missing);
+  const bar = element("div", { class: "bar", hidden: true }, send, stop, element("span", { class: "choose" }, element("label", { for: "trial-label" }, "May be served in"), label), missing);
   const form = element(
     "form",
     { class: "trial" },
@@ -87,11 +87,11 @@ export function trial(site, name) {
         redirect: "error", // a proxy's sign-in page is no answer of the model
       });
       const by = response.headers.get("Atoll-Served-By");
-      const who = () => `Answered ${by ? `by ${by} ` : ""}in ${took()}`;
+      const who = () => `Served ${by ? `by ${by} ` : ""}in ${took()}`;
       if (!response.ok) throw problemOf(await response.text(), response.status);
       await showAnswer(answer, response, metadata, (more) => setText(told, [who(), more].filter(Boolean).join(", ")));
     } catch (error) {
-      const why = error.name === "AbortError" ? `Stopped after ${took()}` : error instanceof TypeError ? "The site does not answer. Try again later" : explanation(error);
+      const why = error.name === "AbortError" ? `Stopped after ${took()}` : error instanceof TypeError ? "The site does not respond. Try again later" : explanation(error);
       setText(told, "");
       answer.prepend(element("p", { class: "problem" }, why));
     }
@@ -280,7 +280,7 @@ function pictureInput(shape, id, title, spec) {
       element(
         "div",
         {},
-        field(id, title, file, `Scaled here to ${shape.width} × ${shape.height}${shape.channels === 1 ? ", grey" : ""}${isDrawn ? "; or draw on the picture" : ""}`),
+        field(id, title, file, `Scaled here to ${shape.width} × ${shape.height}${shape.channels === 1 ? ", grey" : ""}${isDrawn ? "; or draw on the image" : ""}`),
         field(`${id}-pixels`, "Pixels", pixels),
         isDrawn && clear,
       ),

@@ -168,7 +168,7 @@ function tellConnection(isConnected, refusal) {
     state.replaceChildren();
   } else if (!state.firstChild) {
     const time = clock(Date.now() / 1000);
-    state.replaceChildren(element("p", { class: "message warning" }, `${session.name} has not answered since ${time}. This is its last known state; the page updates when it answers again.`));
+    state.replaceChildren(element("p", { class: "message warning" }, `${session.name} has not responded since ${time}. This is its last known state; the page updates when it responds again.`));
   }
 }
 

@@ -211,7 +211,7 @@ function enrolmentKeys(site) {
 }
 
 function applicationKeys(site) {
-  const where = (row) => (row.is_fleet ? "the fleet" : site.name);
+  const where = (row) => (row.is_fleet ? "the cluster" : site.name);
   const hasOneId = (row) => row.id && !row.id.includes(",");
   const revoke = (row) => ({
     title: `Revoke the key of ${row.name}?`,
@@ -222,7 +222,7 @@ function applicationKeys(site) {
   });
   return {
     title: "Application keys",
-    about: `The tokens of the fleet and of ${site.name}. Other sites may have tokens of their own.`,
+    about: `The tokens of the cluster and of ${site.name}. Other sites may have tokens of their own.`,
     add: {
       title: "Create an application key",
       consequence: "Whoever has it can do what its scopes allow.",

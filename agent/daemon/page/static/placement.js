@@ -7,30 +7,30 @@ const ROWS_MAX = 100; // the copies and the busiest sites come first
 
 const rateColumn = (title, key) => ({ title, numeric: true, value: (row) => row[key], show: (row) => (row[key] ? number(row[key]) : "–") });
 const withReason = (shown, why) => element("div", {}, shown, element("span", { class: "why" }, why));
-const unplacedText = (model) => (model.unplaced ? `No site takes a copy that is needed: ${model.unplaced}` : "");
+const unplacedText = (model) => (model.unplaced ? `No site takes a replica that is needed: ${model.unplaced}` : "");
 const partialText = ({ partial = [] }) => (partial.length ? `Requests whose residency excludes this site are left out at ${partial.slice(0, ROWS_MAX).join(", ")}.` : "");
 const unknownText = (answer) => `${unansweredText(answer)} ${partialText(answer)}`.trim();
 
 /** A panel for one model, which is hidden unless that follows demand: `{element, stop()}`. */
 export function placementPanel(site, name) {
   const regions = table({
-    caption: "Demand and copies of each region",
+    caption: "Demand and replicas of each region",
     key: (row) => row.region,
     columns: [
       { title: "Region", value: (row) => row.region },
       rateColumn("Requests/s", "requests_per_s"),
-      { title: "Copies", numeric: true, value: (row) => row.copies },
+      { title: "Replicas", numeric: true, value: (row) => row.copies },
       { title: "Capacity", value: (row) => row.shortage, show: (row) => (row.shortage ? withReason(badge("warning", "lacking"), row.shortage) : "–") },
     ],
   });
   const sites = table({
-    caption: "Demand and copy of each site",
+    caption: "Demand and replica of each site",
     key: (row) => row.site,
     columns: [
       { title: "Site", value: (row) => row.site },
       rateColumn("Requests/s", "requests_per_s"),
       rateColumn("From others", "received_per_s"),
-      { title: "Copy", value: (row) => `${row.copy} ${row.why}`, show: (row) => withReason(row.copy ? badge(COPIES[row.copy] ?? "warning", row.copy) : "none", row.why) },
+      { title: "Replica", value: (row) => `${row.copy} ${row.why}`, show: (row) => withReason(row.copy ? badge(COPIES[row.copy] ?? "warning", row.copy) : "none", row.why) },
     ],
   });
   const summary = element("p", { class: "hint" });
@@ -45,8 +45,8 @@ export function placementPanel(site, name) {
     panel.hidden = !model;
     if (!model) return;
     const listed = model.sites.length > ROWS_MAX ? ` ${ROWS_MAX} of ${model.sites.length} sites are listed.` : "";
-    const kept = model.why_kept ? ` A copy is kept, because ${model.why_kept}.` : "";
-    setText(summary, `It follows demand with ${model.replicas_min} to ${model.replicas_max} copies, and has ${model.holders.length}.${kept}${listed}`);
+    const kept = model.why_kept ? ` A replica is kept, because ${model.why_kept}.` : "";
+    setText(summary, `It autoscales with ${model.replicas_min} to ${model.replicas_max} replicas, and has ${model.holders.length}.${kept}${listed}`);
     setText(problem, unplacedText(model));
     tables.hidden = !model.regions.length;
     regions.update(model.regions);

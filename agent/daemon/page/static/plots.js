@@ -54,7 +54,7 @@ const hatchingPattern = (id) =>
  * isExact (six digits instead of three), empty (shown without figures).
  * A second argument of `update` may fix the `range` of x as [left, right], and give `bands`.
  */
-export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = false, isExact = false, empty = "No figures yet" }) {
+export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = false, isExact = false, empty = "No data yet" }) {
   const showX = isTime ? (at) => `${day(at).slice(0, -5)} ${clock(at)}` : number;
   const showY = (value) => (isExact && Number.isFinite(value) ? TICK.format(value) : number(value));
   let series = [];
@@ -64,7 +64,7 @@ export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = fa
   const picture = svg("svg", { role: "img", "aria-label": title, height });
   const legend = element("ul", { class: "legend" });
   const note = element("p", { class: "reading", "aria-hidden": "true" });
-  const figures = element("details", {}, element("summary", {}, "Figures"));
+  const figures = element("details", {}, element("summary", {}, "Values"));
   const figure = element(
     "figure",
     { class: "plot" },

@@ -28,7 +28,7 @@ export function accountsPanel() {
   const sites = table({
     caption: "What left each site",
     key: (row) => row.name,
-    empty: "No site with the data set has told of its ledger.",
+    empty: "No site with the dataset has reported its ledger.",
     columns: [
       { title: "Site", value: (row) => row.name },
       ...COUNTS,
@@ -56,18 +56,18 @@ export function ledgerPanel(name) {
     caption: "Privacy budgets",
     key: (row) => row.dataset,
     columns: [
-      { title: "Data set", value: (row) => row.dataset },
+      { title: "Dataset", value: (row) => row.dataset },
       ...BUDGET,
       { title: "Left without noise", value: (row) => Number(row.has_exact), show: (row) => (row.has_exact ? badge(row.epsilon_total ? "warning" : "off", "yes") : "no") },
     ],
   });
   const accounts = table({
-    caption: "What left the data sets",
+    caption: "What left the datasets",
     key: (row) => `${row.dataset} ${row.name}`,
     empty: "Nothing has left them.",
     columns: [
       { title: "Last at", value: (row) => -row.last_at, show: (row) => instant(row.last_at) },
-      { title: "Data set", value: (row) => row.dataset },
+      { title: "Dataset", value: (row) => row.dataset },
       { title: "Job", value: (row) => row.name },
       { title: "Protection", value: (row) => row.protection },
       ...COUNTS,

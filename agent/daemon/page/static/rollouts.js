@@ -4,7 +4,7 @@ import { badge, duration, element, number, percent, plural, setChildren, setText
 
 const KINDS = {
   waiting: ["off", "waiting"],
-  trying: ["warning", "on trial"],
+  trying: ["warning", "baking"],
   passed: ["good", "passed"],
   ended: ["good", "done"],
   failed: ["bad", "failed"],
@@ -18,11 +18,11 @@ const KINDS = {
   unchanged: ["good", "unchanged"],
   refuses: ["warning", "refused"],
   older: ["warning", "too old"],
-  silent: ["off", "without a report"],
+  silent: ["off", "unknown"],
   outside: ["off", "not meant"],
 };
 const FAILURES = {
-  refused: "it was not ready, or answered wrongly",
+  refused: "it was not ready, or gave wrong results",
   crash: "it crashed",
   errors: "too many requests failed",
   latency: "it is too slow",

@@ -96,7 +96,7 @@ export function remove(site, row) {
     isDangerous: true,
     fields: [
       { name: "reason", title: "Reason", isOptional: true, hint: "Optional. It is shown to the site, and kept in the trust log." },
-      { name: "at_once", title: "At once, without draining", value: row.kind === "bad" || row.state === "left", hint: "For a machine that is stolen or off. Its running requests fail." },
+      { name: "at_once", title: "Immediately, without draining", value: row.kind === "bad" || row.state === "left", hint: "For a machine that is stolen or off. Its running requests fail." },
       { name: "confirm", title: `Type ${row.name} to confirm`, mustBe: row.name },
     ],
     async run({ reason, at_once: isUrgent }, progress) {

@@ -14,6 +14,9 @@ const WAYS = { reversed: ": it connects to this site when asked", relayed: ", wh
 /** How the page's own site reaches the site of a row. */
 export const connectionOf = (row) => (row.is_here ? "this site" : row.via ? `relayed by ${row.via}` : row.connection || "none");
 
+/** The label of a row's state. The API's value stays `away`. */
+export const stateName = (row) => (row.state === "away" ? "unreachable" : row.state);
+
 export const heardOf = (row) => (row.silent_min === null ? "" : `${row.silent_min ? duration(60 * row.silent_min) : "< 1 min"} ago`);
 
 /** Fills `aside`; `near()` returns the nearest sites. What can be pressed stands above all that changes its length. */
@@ -82,7 +85,7 @@ export function siteDetails(aside, name, site, near) {
     isDraining = row.state === "draining";
     latest = row;
     upgrade.disabled = removal.disabled = false;
-    setChildren(state, [badge(row.kind, row.state)]);
+    setChildren(state, [badge(row.kind, stateName(row))]);
     setText(drain, isDraining ? "Undrain" : "Drain");
     for (const one of asking) one.disabled = row.kind === "bad" || row.state === "left";
     setChildren(causes, row.causes.map((one) => element("li", {}, one)));
@@ -122,7 +125,7 @@ function factsOf(row, report, problem, near) {
     ["Round trip", row.is_here || row.rtt_ms === null ? null : number(row.rtt_ms, "ms")],
     ["Connection", !row.is_here && connectionOf(row) + (WAYS[row.connection] ?? "")],
     ["Address", row.address && row.address + (row.hidden ? " (accepts no calls)" : "")],
-    ["Homes", row.homes.join(", ") || (row.hidden && "none")],
+    ["Home relays", row.homes.join(", ") || (row.hidden && "none")],
     ["Last heard", row.last_heard_at ? `${heardOf(row)}, ${instant(row.last_heard_at)}` : heardOf(row)],
     ["Nearest", near.map(([ms, other]) => `${other.name} (${number(ms, "ms")})`).join(", ")],
     ["Disk", disk && `${bytes(disk.free_bytes)} of ${bytes(disk.total_bytes)} free`],

@@ -7,16 +7,16 @@ import { badge, choice, element, explanation, number, percent, plural, searchFie
 import { fleetActivity } from "./fleet_activity.js";
 import { drawRings, farthestOf, neighbours, placeByLatency } from "./latency.js";
 import { plane } from "./plane.js";
-import { connectionOf, heardOf, siteDetails } from "./site_details.js";
+import { connectionOf, heardOf, siteDetails, stateName } from "./site_details.js";
 import { MAP_SCALE, drawScale, placeSites, readWorld } from "./world_map.js";
 
 const FILTERS = [
-  ["good", "Well"],
+  ["good", "Healthy"],
   ["warning", "Attention"],
-  ["bad", "Away"],
+  ["bad", "Unreachable"],
   ["off", "Drained or stopped"],
 ];
-const STATES = [...FILTERS, ["unknown", "Without report"]];
+const STATES = [...FILTERS, ["unknown", "Unknown"]];
 const TROUBLE = ["bad", "warning", "off", "unknown", "good"]; // what a table begins with
 const PICTURES = [
   ["map", "Map"],
@@ -38,7 +38,7 @@ function asRow(one) {
   const kind = 2 * away >= one.sites ? "bad" : 10 * troubled >= one.sites ? "warning" : "good";
   return { site: REGION + one.region, name: `${one.region} (${one.sites})`, region: one.region, jurisdiction: one.jurisdictions[0], kind, state: inWords(one), causes: [] };
 }
-const reason = (row) => row.causes[0] ?? row.state;
+const reason = (row) => row.causes[0] ?? stateName(row);
 
 /** Failing streams have a line of their own: the site's report may be older, or begin with another cause. */
 function withTrouble(row, failingRuns) {
@@ -92,9 +92,9 @@ export function mount(root, site) {
   const trouble = element("aside", { class: "panel in-trouble", "aria-label": "Sites that need attention" }, inTrouble.element);
   const aside = element("aside", { class: "panel site-details", "aria-label": "Site", hidden: true });
   const parts = element("div", { class: "with-details" }, element("div", { class: "site-stage" }, place, note), trouble, aside);
-  const pictures = choice("Picture", PICTURES, picture, showPicture);
+  const pictures = choice("View", PICTURES, picture, showPicture);
   const fleetText = element("span");
-  const fleet = element("div", { class: "bar fleet-problems", role: "status", hidden: true }, badge("warning", "Fleet"), fleetText, element("a", { href: "#/models" }, "See the models"));
+  const fleet = element("div", { class: "bar fleet-problems", role: "status", hidden: true }, badge("warning", "Cluster"), fleetText, element("a", { href: "#/models" }, "See the models"));
   const attention = deviceAttention(site);
   root.append(attention.element, fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts, fleetActivity(site, showFailing));
 
@@ -161,7 +161,7 @@ export function mount(root, site) {
   const marks = (rows, places) =>
     rows.map((row) => {
       const [x, y, isExact] = places.get(row.site);
-      return { key: row.site, x, y, isExact, kind: row.kind, name: row.name, group: row.kind === "bad" ? null : row.region, about: [row.state, ...row.causes].join(". "), isHere: row.is_here };
+      return { key: row.site, x, y, isExact, kind: row.kind, name: row.name, group: row.kind === "bad" ? null : row.region, about: [stateName(row), ...row.causes].join(". "), isHere: row.is_here };
     });
   const keyOf = (name) => answer.sites.find((one) => one.name === name)?.site ?? null;
 
@@ -242,7 +242,7 @@ export function mount(root, site) {
       empty: NONE,
       columns: [
         { title: "Site", value: (row) => row.name },
-        { title: "State", value: (row) => TROUBLE.indexOf(row.kind), show: (row) => badge(row.kind, row.state) },
+        { title: "State", value: (row) => TROUBLE.indexOf(row.kind), show: (row) => badge(row.kind, stateName(row)) },
         { title: "Cause", value: (row) => row.causes[0] ?? "" },
         { title: "Region", value: (row) => row.region },
         { title: "Country", value: (row) => row.jurisdiction },
@@ -266,13 +266,13 @@ export function mount(root, site) {
       empty: NONE,
       columns: [
         { title: "Site", value: (row) => row.name },
-        { title: "State", value: (row) => TROUBLE.indexOf(row.kind), show: (row) => badge(row.kind, row.state) },
+        { title: "State", value: (row) => TROUBLE.indexOf(row.kind), show: (row) => badge(row.kind, stateName(row)) },
         { title: "Connection", value: connectionOf },
         { title: "Address", value: (row) => row.address },
         { title: "Round trip", value: (row) => row.rtt_ms, show: (row) => number(row.rtt_ms, "ms"), numeric: true },
         { title: "Last heard", value: (row) => row.silent_min, show: (row) => heardOf(row) || "–", numeric: true },
         { title: "Accepts calls", value: (row) => (row.hidden ? "no" : "yes") },
-        { title: "Homes", value: (row) => row.homes.join(", ") },
+        { title: "Home relays", value: (row) => row.homes.join(", ") },
       ],
     });
     return { ...made, select: () => null, close: () => null };

@@ -22,7 +22,7 @@ export function livePanels(site, stream, at, source) {
 
   const list = element("ul", { class: "stream-events" });
   const [state, kept] = [element("span", { class: "hint" }), element("p", { class: "hint" })];
-  const refusal = element("p", { class: "empty" }, "Asking for the picture …");
+  const refusal = element("p", { class: "empty" }, "Asking for the image …");
   const editor = shapeEditor(site, source, (shapes) => ask("shapes", shapes));
   const renew = () => ((looksLeft = LOOKS_MAX), (isBrowsing = false), look());
   const again = button("Refresh", renew, { id: "picture-refresh" });
@@ -71,7 +71,7 @@ export function livePanels(site, stream, at, source) {
       if (!answer?.latest) return;
       const found = answer.latest[0]?.events;
       offsetS = answer.latest[0]?.utc_offset_s ?? 0;
-      showEvents(found ?? [], found ? undefined : found === null ? "Withheld by the source's residency." : `${at} does not answer, or is too old.`);
+      showEvents(found ?? [], found ? undefined : found === null ? "Withheld by the source's residency." : `${at} does not respond, or is too old.`);
     }));
 
   async function look() {
@@ -83,7 +83,7 @@ export function livePanels(site, stream, at, source) {
     [label.hidden, devices.hidden] = [Boolean(found.devices), !found.devices];
     setText(heading, found.devices ? "Devices" : "Camera");
     showDevices(found);
-    setText(refusal, explanation(found.error) || "No picture: this source is a sensor, or sends no frames now.");
+    setText(refusal, explanation(found.error) || "No image: this source is a sensor, or sends no frames now.");
     if (found.error) return void (setText(state, ""), followFigures());
     stopFigures?.();
     [stopFigures, offsetS] = [null, found.utc_offset_s];

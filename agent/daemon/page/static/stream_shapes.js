@@ -56,7 +56,7 @@ export function shapeEditor(site, source, store) {
 
   let picture = element("img", { alt: "" });
   const overlay = svg("svg", { "aria-hidden": "true" });
-  const label = "Picture. Arrow keys move, and Enter sets a point";
+  const label = "Image. Arrow keys move, and Enter sets a point";
   const frame = element("div", { class: "source-picture", tabindex: "0", role: "application", "aria-label": label, onclick: clicked, onkeydown: pressed }, picture, overlay);
   const name = element("input", { type: "text", id: "shape-name", required: true, placeholder: "Name", "aria-label": "Name", autocomplete: "off", autocapitalize: "none" });
   const add = element("button", { type: "submit", class: "primary" }, "Save");
@@ -142,7 +142,7 @@ export function shapeEditor(site, source, store) {
 
   async function show(found) {
     shapes = found.shapes;
-    const next = jpegImage(found.jpeg, `The picture of ${source}`);
+    const next = jpegImage(found.jpeg, `The image of ${source}`);
     await next.decode().catch(() => null); // so that picture and boxes change together
     picture.replaceWith(next);
     [picture, boxes] = [next, found.boxes];

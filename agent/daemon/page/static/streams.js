@@ -20,7 +20,7 @@ export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 export const key = (row) => [row.stream, row.site, row.source].join(":");
 const problemOf = (row) => [row.problem, row.delivery?.problem && `sink ${row.sink}: ${row.delivery.problem}`].filter(Boolean).join(". ");
 const isWithheld = (row) => row.state === "withheld";
-const WITHHELD = "A source with a residency shows its state and figures only at sites within it.";
+const WITHHELD = "A source with a residency shows its state and metrics only at sites within it.";
 const recent = (row) => row.history.reduce((sum, point) => sum + point[3], 0);
 
 function state(row) {
@@ -117,11 +117,11 @@ function showOne(place, site, item) {
   const stop = site.follow(withQuery(FLEET, { site: at }), (answer, error) => {
     if (!answer?.streams) return setText(problem, explanation(error));
     const row = answer.streams.find((one) => key(one) === item);
-    setText(problem, row ? problemOf(row) : `${at} ${answer.missing.length ? "does not answer" : "does not run this stream"}.`);
+    setText(problem, row ? problemOf(row) : `${at} ${answer.missing.length ? "does not respond" : "does not run this stream"}.`);
     setChildren(condition, row ? [state(row)] : []);
     if (!row) return setFacts(facts, []);
     for (const plot of plots) plot.element.hidden = isWithheld(row);
-    if (isWithheld(row)) return setFacts(facts, [["Model", row.model], ["Figures", WITHHELD]]);
+    if (isWithheld(row)) return setFacts(facts, [["Model", row.model], ["Metrics", WITHHELD]]);
     setFacts(facts, [
       ["Model", row.version ? `${row.model.split(":")[0]}:${row.version}` : row.model],
       ["Analysed", `${number(row.analysed)}, and ${number(row.skipped)} skipped`],

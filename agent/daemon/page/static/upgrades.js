@@ -51,7 +51,7 @@ export function mount(root, site) {
     rows.update(
       sites.map(({ name, version, kind, causes }) => {
         const { stage, wave, gate, is_up: isUp, window_at: windowAt } = places.get(name) ?? {};
-        const now = stage === "trying" ? (isUp ? "it is observed" : "it restarts") : windowAt && `it waits for its maintenance window, until ${instant(windowAt)}`;
+        const now = stage === "trying" ? (isUp ? "it is in its bake time" : "it restarts") : windowAt && `it waits for its maintenance window, until ${instant(windowAt)}`;
         return { name, version, stage, wave, why: [failure(gate) || now, kind === "good" ? "" : causes[0]].filter(Boolean).join("; ") };
       }),
     );

@@ -115,7 +115,7 @@ function notesText({ rows, copied_until }) {
   return [
     "Tokens and compute time are those of completed requests, and of those that the client has stopped or a model's code has rejected.",
     estimated && `Estimated tokens (~): ${number(estimated)}.`,
-    unmeasured && `Requests whose figures are missing, wholly or in part (~): ${number(unmeasured)}.`,
+    unmeasured && `Requests whose metrics are missing, wholly or in part (~): ${number(unmeasured)}.`,
     copies.length && `From copies: ${someNames(copies)}.`,
   ].filter(Boolean).join(" ");
 }
@@ -165,7 +165,7 @@ function listParts({ by: [group], targets }, parts, site) {
       ...["Completed", "Stopped", "Rejected", "Failed", "Refused", "Limited", "Invalid"].map((title) => column(title, (rows) => count(rows, title.toLowerCase()))),
       ...["Fallbacks", "Calls"].filter((title) => parts.some((part) => sum(part.rows, title.toLowerCase()))).map((title) => column(title, (rows) => sum(rows, title.toLowerCase()))),
       column("Prompt tokens", (rows) => used(rows, "prompt_tokens"), marked),
-      column("Answer tokens", (rows) => used(rows, "answer_tokens"), marked),
+      column("Response tokens", (rows) => used(rows, "answer_tokens"), marked),
       column("Compute, s", (rows) => used(rows, "compute_s")),
       { title: "Target met", value: ({ rows }) => percentMet(rows), show: verdict },
     ],

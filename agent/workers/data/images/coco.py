@@ -48,7 +48,7 @@ def read_coco(folder: Path, files: Sequence[Path], images: Sequence[Path]) -> Li
                 raise DatasetUnreadable(
                     f"cannot read {folder / file}",
                     why=f"{sample.file} is in {sources[sample.file]} already",
-                    mend="keep one description of each image in the folder",
+                    mend="keep one description of each image in the directory",
                 )
             sources[sample.file] = file
         found.samples += samples
@@ -113,6 +113,6 @@ def _image(written: str, file: Path, split: str, named: Mapping[str, Sequence[Pa
         raise DatasetUnreadable(
             f"cannot read {file}",
             why=f"its image {written!r} may be {found[0]} or {found[1]}",
-            mend="write the path from the data set's folder as file_name, or remove one of them",
+            mend="write the path from the dataset's directory as file_name, or remove one of them",
         )
     return found[0] if found else None

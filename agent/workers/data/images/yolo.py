@@ -74,7 +74,7 @@ def _rows(text: str, classes: int, *, has_keypoints: bool) -> NDArray[np.float64
         if not all(-SLACK <= one <= 1 + SLACK for one in row[1:]):
             raise ValueError(f"line {number} has coordinates that are not from 0 to 1")
         if not (row[0].is_integer() and 0 <= row[0] < (classes or np.inf)):
-            raise ValueError(f"line {number} has a class that the data set does not name")
+            raise ValueError(f"line {number} has a class that the dataset does not name")
         if min(row[3:]) > 0:
             rows[row] = None
     return np.array([*rows], np.float64).reshape(-1, BOX_NUMBERS)
@@ -103,7 +103,7 @@ def _settings(folder: Path, files: Sequence[Path]) -> tuple[Path | None, Mapping
                 found[file] = content
     if len(found) > 1:
         names = " and ".join(map(str, found))
-        raise _bad(folder, f"both {names} describe it", "keep one of them in the folder")
+        raise _bad(folder, f"both {names} describe it", "keep one of them in the directory")
     return next(iter(found.items()), (None, {}))
 
 
@@ -144,8 +144,8 @@ def _splits(
                 for image in next((below[one] for one in _places(line) if one in below), ()):
                     splits.setdefault(image, split)
         if not splits:
-            why = f"the folder has no images at {settings[TRAIN]}"
-            raise _bad(folder / described, why, "correct train, as a path from this folder")
+            why = f"the directory has no images at {settings[TRAIN]}"
+            raise _bad(folder / described, why, "correct train, as a path from this directory")
     return splits
 
 

@@ -189,7 +189,7 @@ def original_scores(order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
         attn_implementation="eager",  # the others ignore Gemma 2's bound
     )
     if missing := [name for name in loaded["missing_keys"] if not name.endswith("_proj.bias")]:
-        raise Wrong(f"the folder has no {min(missing)}")
+        raise Wrong(f"the directory has no {min(missing)}")
     if loaded["mismatched_keys"]:
         name = min(name for name, *_ in loaded["mismatched_keys"])
         raise NotCompared(f"by its config.json, transformers expects another shape of {name}")

@@ -48,7 +48,7 @@ def compare_encoder(order: Order) -> str:
     folder, settings = Path(order.source, order.transformer), read_settings(notes)
     files = weight_files(folder)
     if json.loads((folder / "config.json").read_bytes()).get("auto_map"):
-        raise NotCompared("that would run code from its folder")
+        raise NotCompared("that would run code from its directory")
     graph = Path(order.graph)
     # The original as float32, and the converted model with a copy while it loads.
     require_memory(4 * sum(file.stat().st_size for file in files))
@@ -73,7 +73,7 @@ def compare_encoder(order: Order) -> str:
         if list(one.ids) != other:
             raise Wrong(f"{text!r:.40} has the tokens {one.ids[:12]}, and {name} gives {other[:12]}")
     if found.shape != expected.shape:
-        raise Wrong(f"its answers have {found.shape[1]} numbers, and those of {name} {expected.shape[1]}")
+        raise Wrong(f"its responses have {found.shape[1]} numbers, and those of {name} {expected.shape[1]}")
     if not is_embedding:  # all scores as one vector
         found, expected = (_logits(one, settings).T for one in (found, expected))
     lengths = np.maximum(np.linalg.norm(expected, axis=1), 1e-3)

@@ -99,7 +99,7 @@ def read_settings(notes: Mapping[str, str]) -> EncoderSettings:
             return found
     except (AttributeError, TypeError, ValueError):
         pass
-    raise LoadRefused("the encoder's settings cannot be read", mend="push the folder that it was made from")
+    raise LoadRefused("the encoder's settings cannot be read", mend="push the directory that it was made from")
 
 
 class Encoder:

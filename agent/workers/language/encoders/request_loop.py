@@ -115,9 +115,10 @@ class EncoderRequests:
         most = int(bytes_max / ((parsed.dimensions or self._encoder.width) * number_bytes + ITEM_BYTES))
         if count > most:
             raise TooLarge(
-                f"the answer for {count} texts would be too large",
+                f"the response for {count} texts would be too large",
                 why=f"the limit is {bytes_max} bytes",
-                mend=f"send at most {most} at once" + ("" if parsed.is_base64 else ', or "encoding_format": "base64"'),
+                mend=f"send at most {most} per request"
+                + ("" if parsed.is_base64 else ', or "encoding_format": "base64"'),
             )
 
     def _tokenize(self, content: Any) -> tuple[EmbeddingRequest | RerankRequest, list[Tokens]]:
@@ -184,7 +185,8 @@ class EncoderRequests:
         work.mark_running(False)
         if isinstance(error, Terminated) and not work.is_cancelled:
             error = DeadlineExceeded(
-                f"the deadline passed after {len(one.found)} of {len(one.texts)} texts", mend="send fewer texts at once"
+                f"the deadline passed after {len(one.found)} of {len(one.texts)} texts",
+                mend="send fewer texts per request",
             )
         if error is not None:
             work.fail(error)

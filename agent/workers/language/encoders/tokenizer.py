@@ -97,7 +97,7 @@ class EncoderTokenizer:
         if len(query) * len(documents) > QUERY_CHARS_MAX:
             raise UsageError(
                 f"a query of {len(query)} characters is too long for {len(documents)} documents",
-                mend="send fewer documents at once",
+                mend="send fewer documents per request",
             )
         return [
             self._encoded(f"documents[{index}] with the query", cut, prompt, query, one)

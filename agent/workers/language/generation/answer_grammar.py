@@ -130,5 +130,5 @@ def _mask(matcher: llguidance.LLMatcher) -> bytes:
     found = b"" if matcher.is_stopped() else matcher.compute_bitmask()
     if matcher.is_error():
         why = _POSITION.sub("", matcher.get_error().partition("\n")[0])
-        raise UsageError("no answer can follow this JSON schema", why=why[:300])
+        raise UsageError("no response can follow this JSON schema", why=why[:300])
     return found

@@ -125,7 +125,7 @@ class Decoder:
         """Most tokens of prompt and answer together."""
         if self.context < CONTEXT_MIN:
             raise LoadRefused(
-                f"only {self.context} tokens of prompt and answer could be served",
+                f"only {self.context} tokens of prompt and response could be served",
                 why=f"the model takes {context_max}, its attention reaches {window or context_max} back, and the memory"
                 f" for texts suffices for {self.tokens_max}",
                 mend="raise serving.text_memory_bytes" if self.tokens_max < CONTEXT_MIN else "",
@@ -275,7 +275,7 @@ def _attention_window(model: bytes) -> int:
         raise LoadRefused(
             f"the decoder has no {ATTENTION}",
             why="other attention would copy the whole cache for each token",
-            mend="convert it with atoll model push FOLDER",
+            mend="convert it with atoll model push DIR",
         )
     return window if window and BEYOND_WINDOW not in read_notes(model) else 0
 

@@ -102,7 +102,7 @@ def _reading() -> Iterator[None]:
         raise LoadRefused(
             f"the file lacks {error} in its metadata",
             why="it is not a language model",
-            mend="push the folder that it was converted from",
+            mend="push the directory that it was converted from",
         ) from None
     except Exception as error:  # noqa: BLE001 - tokenizers raises no other
         raise LoadRefused(f"the model's tokenizer or template cannot be read: {error!s:.300}") from None
@@ -293,7 +293,7 @@ class Language:
 def _too_long(length: str, context: int) -> PromptTooLong:
     return PromptTooLong(
         "the prompt is too long",  # LangChain and LiteLLM know the error by these words
-        why=f"it has {length}, and the model takes {context} tokens with the answer",
+        why=f"it has {length}, and the model takes {context} tokens with the response",
         mend="shorten it, or leave out former messages",
     )
 

@@ -126,7 +126,7 @@ def compare_rounded(original: Original, pipeline: Pipeline) -> str:
         error = np.sqrt(np.mean((found - wanted) ** 2))
         if what == "boxes" and not error <= ROUNDED_BOX_ERROR_MAX:
             raise Unsupported(
-                f"with int8, its boxes differ by {error:.1%} of the picture, and the limit is"
+                f"with int8, its boxes differ by {error:.1%} of the image, and the limit is"
                 f" {ROUNDED_BOX_ERROR_MAX:.0%}; leave out --precision"
             )
         errors.append(error / max(1, wanted.std()))

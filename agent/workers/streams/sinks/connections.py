@@ -195,7 +195,7 @@ class WebhookSink:
             wait = response.headers.get("Retry-After", "")
             mends = {3: "redirects are not followed: give the final address", 4: "check url, secret_file and login"}
             raise Busy(
-                f"the webhook answers with status {response.status}",
+                f"the webhook responds with status {response.status}",
                 mend=mends.get(response.status // 100, "look at its log"),
                 retry_after_s=min(float(wait), RETRY_AFTER_S_MAX) if wait.isdecimal() else 0.0,
             )

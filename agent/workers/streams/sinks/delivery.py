@@ -164,7 +164,7 @@ class Delivery:
         if len(fitting) < len(bodies):
             self._unstored += len(bodies) - len(fitting)
             evidence = f"events of the stream {stream} were dropped: they have more than {EVENT_BYTES_MAX >> 10} KiB"
-            self._lose("event-size", evidence, "let its model give shorter answers")
+            self._lose("event-size", evidence, "let its model give shorter responses")
         if not fitting:
             return
         try:

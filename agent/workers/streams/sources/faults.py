@@ -10,7 +10,7 @@ SILENT: Final = Fault(
     "silent", "the camera sends no video", "check its power and network, and that it has a free connection"
 )
 NO_NEW_FILES: Final = Fault(
-    "silent", "the folder gets no new files", "check the camera and its uploads, or raise silent_after_s"
+    "silent", "the directory gets no new files", "check the camera and its uploads, or raise silent_after_s"
 )
 CLOSED: Final = Fault("unreachable", "the camera has closed the connection", "check its power and network")
 NO_HOST: Final = Fault("not-found", "the camera's host name is unknown", "check url, or give the IP address")
@@ -23,7 +23,7 @@ CERTIFICATE: Final = Fault(
 )
 NO_VIDEO: Final = Fault(
     "unreadable",
-    "the camera does not answer with video in a known format",
+    "the camera does not respond with video in a known format",
     "check url, and set the camera to H.264 or H.265 for RTSP, or to MJPEG, FLV or JPEG snapshots for HTTP",
 )
 UNDECODABLE: Final = Fault(
@@ -35,7 +35,7 @@ TOO_SLOW: Final = Fault("unreadable", "this machine decodes the video too slowly
 BAD_FILE: Final = Fault(
     "unreadable",
     "the file is incomplete, damaged, or in an unknown format",
-    "give a picture, or a video (MP4, MKV, AVI, MPEG-TS) of at most 4096 x 2304 pixels",
+    "give an image, or a video (MP4, MKV, AVI, MPEG-TS) of at most 4096 x 2304 pixels",
 )
 
 

@@ -170,7 +170,7 @@ class _Finished:
         except (sqlite3.Error, UnicodeDecodeError) as error:
             if not FORMAT.is_damage(error):
                 raise
-            log.warning("the list of a folder's finished files is damaged; all its files are read again")
+            log.warning("the list of a directory's finished files is damaged; all its files are read again")
             with contextlib.suppress(OSError):  # the next statement tries again
                 set_aside(self._path, FORMAT)
             raise DamagedContent("it is damaged") from error
@@ -198,7 +198,7 @@ async def read_folder(source: Source, folder: Path) -> None:
                 await asyncio.sleep(max(POLL_S, 20 * (now - began_at)))  # polling takes at most 5 % of a core
     except sqlite3.Error as error:
         evidence = f"the list of finished files cannot be kept: {error}"
-        raise SourceError(Fault("unreadable", evidence, "check the disk of the site's state folder")) from None
+        raise SourceError(Fault("unreadable", evidence, "check the disk of the site's state directory")) from None
 
 
 async def _retry(
@@ -232,7 +232,7 @@ async def _read(
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
         descriptor = await asyncio.to_thread(os.open, folder / os.fsdecode(file.name), flags)
     except OSError as error:
-        return None if isinstance(error, FileNotFoundError) else faults.cannot_open("a file in the folder", error)
+        return None if isinstance(error, FileNotFoundError) else faults.cannot_open("a file in the directory", error)
     try:
         status = os.fstat(descriptor)
         if (status.st_mtime_ns, status.st_size) != (file.changed_ns, file.size):
@@ -333,7 +333,7 @@ def _listing(folder: Path) -> tuple[list[_File], Fault | None]:
                     if stat.S_ISREG(status.st_mode) and status.st_size:
                         files.append(_File(status.st_mtime_ns, path.removeprefix(top), status.st_size))
             if len(files) > FILES_MAX:
-                evidence = f"the folder has more than {FILES_MAX:,} pictures and videos"
+                evidence = f"the directory has more than {FILES_MAX:,} images and videos"
                 raise SourceError(Fault("unreadable", evidence, "move or delete old ones"))
-    unread = (faults.cannot_open("a subfolder", one) for one in errors if not isinstance(one, FileNotFoundError))
+    unread = (faults.cannot_open("a subdirectory", one) for one in errors if not isinstance(one, FileNotFoundError))
     return files, next(unread, None)

@@ -78,7 +78,7 @@ class HttpCamera:
             if (has_logged_in and not login.fall_back()) or not login.challenge(challenges):
                 break
             has_logged_in = True
-        other = Fault("unreachable", f"the camera answers with HTTP status {status}", "check url and its log")
+        other = Fault("unreachable", f"the camera responds with HTTP status {status}", "check url and its log")
         raise SourceError(_FAULTS.get(status, other))
 
     def snapshots(self, body: Body, wait_until_due: Callable[[], None]) -> Iterator[Format | AccessUnit]:

@@ -39,7 +39,7 @@ async def _stream_rows(spec: SourceSpec, readings: Sequence[Reading], stream: di
         with closing(GatewayClient(Path(stream["socket"]))) as client:
             answer = await asyncio.wait_for(client.metadata(stream["model"], caller), METADATA_S_MAX)
     except (AtollError, TimeoutError) as error:
-        return found | {"problem": str(error) or "the model does not answer"}
+        return found | {"problem": str(error) or "the model does not respond"}
     signature = signature_of_metadata(answer.body)
     gaps = GapFiller(stream["fields"], spec.mapping, stream["window"])
     return found | {"rows": [_about(reading) | _model_values(signature, gaps, reading) for reading in readings]}

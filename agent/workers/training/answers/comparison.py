@@ -70,7 +70,7 @@ def predicted_difference(
     The text is for the job's log.
     """
     if len(served) != table.count:
-        return "the data set has changed"
+        return "the dataset has changed"
     rounding = _Rounding(model)
     for rows in predictor.batches(table, batch):
         for row, wanted in zip(rows, _flat(predictor, rounding.watching, names, table, rows), strict=True):
@@ -81,9 +81,9 @@ def predicted_difference(
             # A threshold or an exp can turn a rounding error into a large difference.
             near = [_flat(predictor, call, names, table, [row])[0] for call in rounding.nudging()]
             if not _is_among(wanted, near):
-                return f"predict answers row {row + 1} differently alone than among others, or each time"
+                return f"predict handles row {row + 1} differently alone than among others, or each time"
             if not _is_among(found, near) and not (found is None and _lacks_cell(names, table, row)):
-                return f"row {row + 1} gets {f'no answer: {one.refusal}' if one.refusal else 'another answer'}"
+                return f"row {row + 1} gets {f'no prediction: {one.refusal}' if one.refusal else 'another prediction'}"
     return ""
 
 

@@ -30,7 +30,7 @@ ANSWERS = "answers"
 """The optional parameter of ``evaluate`` in which the site passes what ``predict`` returns for all held-out rows."""
 FIRST_ROWS = 2
 """The rows on which ``predict`` is tried, to learn the names of its answers and the columns that it reads."""
-WITHHELD = "predict does not get the columns that it answers, because a request has none of them"
+WITHHELD = "predict does not get the columns that it predicts, because a request has none of them"
 
 Block = tuple[Tensor, Tensor]
 """Logits of shape (rows, classes) or values of shape (rows,), and their targets."""

@@ -78,7 +78,7 @@ def reply(
         where = f"row {number}" if len(rows) > 1 else "this input"
         found = run(partial(step, _table(names, row, image)))
         if found is None:
-            raise UsageError(f"the model has no answer for {where}", why="load leaves it out")
+            raise UsageError(f"the model has no prediction for {where}", why="load leaves it out")
         if isinstance(found, Mapping):
             calls.append(_fitted(found, wanted, where))
         else:

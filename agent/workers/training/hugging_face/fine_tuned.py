@@ -76,14 +76,14 @@ class FineTuned:
         """
         if self.is_detector and kind == "pipeline":
             return  # its base was checked when the job was submitted
-        why, mend = "", "leave out publish; `atoll job result` gives a folder that you can push"
+        why, mend = "", "leave out publish; `atoll job result` gives a directory that you can push"
         if published_kind(self.model) != kind:
             why = f"publish_as is {kind!r}, and the model is a {type(self.inner or self.model).__name__}"
             mend = "leave out publish_as"
         elif obstacle := self._obstacle():
             why, mend = obstacle, "use get_peft_model with LoRA"
         elif self.tokenizer() is None:
-            why, mend = "it has no tokenizer", "put its files into the folder of the base"
+            why, mend = "it has no tokenizer", "put its files into the directory of the base"
         elif kind == "language":
             try:
                 read_shape({**self.inner.config.to_dict(), "architectures": [type(self.inner).__name__]})

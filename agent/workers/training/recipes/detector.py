@@ -76,7 +76,7 @@ def model() -> Any:
 def load(table: Any) -> Frames:
     """Return the frames of a data set."""
     if "boxes" not in table:
-        raise ValueError("the data set has no boxes; collect a detector's frames, or bind a COCO or YOLO folder")
+        raise ValueError("the dataset has no boxes; collect a detector's frames, or bind a COCO or YOLO directory")
     return Frames(table.dataset())
 
 

@@ -72,6 +72,6 @@ def _side(table: ColumnTable) -> int:
     images = table["image"]
     if not isinstance(images, torch.Tensor) or images.ndim != IDX_DIMENSIONS:
         raise ImagesUnsuitable(
-            "the recipes take square grey images", why="the data set has others", mend="bind a folder of IDX files"
+            "the recipes take square grey images", why="the dataset has others", mend="bind a directory of IDX files"
         )
     return int(images.shape[-1])

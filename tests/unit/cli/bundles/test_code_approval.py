@@ -63,7 +63,7 @@ def test_the_source_is_shown_as_python_reads_it(agent, atoll):
 def test_the_files_are_written_as_they_are(atoll, tmp_path):
     assert "wrote 1 files" in atoll("code", "show", DIGEST, "--out", tmp_path / "new").out
     assert (tmp_path / "new" / "net" / "a.py").read_bytes() == SOURCE
-    assert "name a folder that does not exist yet" in atoll("code", "show", DIGEST, "--out", tmp_path / "new").err
+    assert "name a directory that does not exist yet" in atoll("code", "show", DIGEST, "--out", tmp_path / "new").err
 
 
 def test_code_is_listed_and_approved(agent, atoll):

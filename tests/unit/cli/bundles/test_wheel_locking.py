@@ -48,8 +48,8 @@ def test_a_folder_gives_the_packages_with_what_they_require(tmp_path):
     assert found == ["brought-1.0", f"helper-2.0-{OTHER_TAG}.whl", "helper-2.0"]
     make_wheel(tmp_path, "old", requires="numpy<2")
     assert "has no wheel of numpy<2 (sites have 2." in refused(["old"], tmp_path)
-    assert "there is no folder" in refused(["brought"], tmp_path / "missing")
-    assert "there is no folder" in refused([], tmp_path / "missing")
+    assert "there is no directory" in refused(["brought"], tmp_path / "missing")
+    assert "there is no directory" in refused([], tmp_path / "missing")
 
 
 @pytest.mark.parametrize("has_folder", [True, False])

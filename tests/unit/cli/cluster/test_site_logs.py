@@ -45,17 +45,17 @@ def test_records_are_printed_without_control_characters(site, atoll):
 
 
 def test_following_goes_on_after_the_last_mark_and_over_a_broken_link(site, atoll):
-    site.answers += [*[Busy("paris does not answer")] * 2, {"records": [RECORD], "after": "m2"}]
+    site.answers += [*[Busy("paris does not respond")] * 2, {"records": [RECORD], "after": "m2"}]
     done = atoll("logs", "--follow", "--json")
     assert [json.loads(line) for line in done.out.splitlines()] == [RECORD, RECORD]
-    assert done.err.count("paris does not answer; trying again") == 1
+    assert done.err.count("paris does not respond; trying again") == 1
     assert [one[1].get("after") for one in site.asked[1:]] == [None, "m1", "m1", "m1", "m2"]
 
 
 def test_the_log_of_a_stopped_agent_is_read_from_its_file(tmp_path, bare):
     config = tmp_path / "atoll.toml"
     config.write_text(f'[site]\nstate_dir = "{tmp_path}"\n')
-    assert "no agent answers" in bare("logs", "--config", str(config)).err
+    assert "no agent responds" in bare("logs", "--config", str(config)).err
     end = keep_recent(tmp_path / "recent.log", "control")
     logging.getLogger("atoll").warning("the last word")
     end()

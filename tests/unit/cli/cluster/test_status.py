@@ -44,8 +44,8 @@ def test_however_much_there_is_it_fits_a_screen(canned: "CannedSite", atoll: "At
     ("network", "expected"),
     [
         ({"hidden": True, "homes": ["a", "b"]}, ["accepts no calls; reached through a and b"]),
-        ({"hidden": True, "homes": []}, ["accepts no calls; no home is connected (see atoll doctor)"]),
-        ({"hidden": False, "guests": 2}, ["home of 2 sites"]),
+        ({"hidden": True, "homes": []}, ["accepts no calls; no home relay is connected (see atoll doctor)"]),
+        ({"hidden": False, "guests": 2}, ["home relay of 2 sites"]),
         ({"hidden": False, "guests": 0}, []),
     ],
 )

@@ -42,7 +42,7 @@ def hidden(canned, monkeypatch):
 @pytest.mark.usefixtures("hidden")
 def test_members_show_how_each_is_reached(atoll: "Atoll") -> None:
     here, hub, paris = (re.split(" {2,}", line) for line in atoll("members").out.splitlines()[-3:])
-    assert here[8:11] == ["homes: hub", "192.168.1.2", "-"]
+    assert here[8:11] == ["home relays: hub", "192.168.1.2", "-"]
     assert hub[8:11] == ["direct", "hub.example.org:443", "10 min ago"]
     assert paris[6:11] == ["21.0", "0.25", "relayed by hub", "198.51.100.7", "10 min ago"]
 

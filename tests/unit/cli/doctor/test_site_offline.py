@@ -165,7 +165,7 @@ def test_datasets_are_looked_for(settings: SiteSettings, look: Look, tmp_path: P
     found = look(bound)
     assert found["dataset mnist"].ok
     assert not found["dataset gone"].ok
-    assert "the folder holds digits.csv" in found["dataset other"].evidence
+    assert "the directory holds digits.csv" in found["dataset other"].evidence
 
 
 def test_an_unknown_hardware_profile_is_a_problem(settings: SiteSettings, look: Look) -> None:

@@ -67,7 +67,7 @@ def test_a_stopped_site_has_a_bundle_without_secrets(site, tmp_path, bare):
         for piece in secret.splitlines():
             for word in (piece, piece.split("=")[-1], piece.split(": ")[-1], piece.rpartition("/")[2]):
                 assert word in HARMLESS or word not in text, kind
-    assert "no agent answers" in parts["status.json"]
+    assert "no agent responds" in parts["status.json"]
     assert json.loads(parts["settings.json"])["listen"]["http_port"] == 8000
     assert json.loads(parts["sizes.json"])["recent.log"]["bytes"] > 100
     assert "aiohttp" in json.loads(parts["versions.json"])["packages"]

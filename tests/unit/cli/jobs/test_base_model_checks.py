@@ -45,7 +45,7 @@ def test_the_base_is_found_beside_the_job_file(tmp_path):
     assert prepared(tmp_path, base="") == (CODE, None)
     with pytest.raises(UsageError, match="base but no share"):
         prepared(tmp_path, share=())
-    with pytest.raises(UsageError, match="publish_as is for jobs whose base is a folder"):
+    with pytest.raises(UsageError, match="publish_as is for jobs whose base is a directory"):
         prepared(tmp_path, publish_as="language")
 
 

@@ -43,4 +43,4 @@ def test_submit_says_what_it_needs_to_foresee_an_inheritance(tmp_path) -> None:
     spec = parse_job_spec({"name": "a", "code": "a.py", "dataset": "d", "publish": "a"})
     served = Mock(contract="{}", columns=lambda _: (), warnings=lambda _: [])
     (warning,) = foreseen_differences(spec, make_bundle(spec, tmp_path / "job.toml"), None, served, "")
-    assert "submit reads no data set; define example" in warning
+    assert "submit reads no dataset; define example" in warning

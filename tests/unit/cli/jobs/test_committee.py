@@ -28,7 +28,7 @@ def test_a_job_is_taken_over_at_the_sites_that_are_named(canned: "CannedSite", a
 
 
 def test_a_change_that_waits_and_a_take_over_are_shown_with_the_job(canned: "CannedSite", atoll: "Atoll") -> None:
-    canned.job_troubles = {"committee_trouble": "no majority has answered", "recoveries": 1}
+    canned.job_troubles = {"committee_trouble": "no majority has responded", "recoveries": 1}
     found = atoll("job", "show", ID).out
-    assert "pending: no majority has answered" in found
+    assert "pending: no majority has responded" in found
     assert "TAKEN OVER" in found

@@ -48,7 +48,7 @@ def test_keys_that_the_recipe_cannot_follow_are_refused(keys, told):
         parse_job_spec(JOB | keys)
 
 
-@pytest.mark.parametrize(("base", "told"), [("absent", "there is no folder"), (".", "ForObjectDetection")])
+@pytest.mark.parametrize(("base", "told"), [("absent", "there is no directory"), (".", "ForObjectDetection")])
 def test_a_base_that_is_no_detector_is_refused(tmp_path, base, told):
     (tmp_path / "config.json").write_text('{"architectures": ["ViTForImageClassification"]}')
     spec = parse_job_spec(JOB | {"base": base})

@@ -149,7 +149,7 @@ def test_an_agent_that_stays_away_is_told(
     found = atoll("job", "watch", ID)
     moved.rename(socket_path)
     assert found.code == 1
-    assert "no agent answers" in found.err
+    assert "no agent responds" in found.err
 
 
 def test_an_unknown_job_is_told_at_once(atoll: "Atoll") -> None:

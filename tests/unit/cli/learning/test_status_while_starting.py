@@ -13,7 +13,7 @@ def test_a_data_set_that_has_not_reported_is_named(monkeypatch, capsys):
     answer = {"site": "shop", "datasets": [], "unreported": ["door"]}
     monkeypatch.setattr(status, "admin_client", lambda _: Mock(get=Mock(return_value=answer)))
     status.status(Mock(model="", json=False, fleet=False))
-    assert "No figures of door yet" in capsys.readouterr().out
+    assert "No metrics of door yet" in capsys.readouterr().out
 
 
 def test_a_data_set_with_labels_but_no_quality_is_named(monkeypatch, capsys):
@@ -30,7 +30,7 @@ def test_another_site_whose_samples_are_not_open_is_named(monkeypatch, capsys):
     client = Mock(get=Mock(return_value=own), ask_fleet=Mock(return_value=found))
     monkeypatch.setattr(status, "admin_client", lambda _: client)
     status.status(Mock(model="", json=False, fleet=True))
-    assert "shop: data set door is not open" in capsys.readouterr().out
+    assert "shop: dataset door is not open" in capsys.readouterr().out
     status.status(Mock(model="", json=True, fleet=True))
     assert json.loads(capsys.readouterr().out)["unanswered"][0]["sites"] == ["shop"]
 

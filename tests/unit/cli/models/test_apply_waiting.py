@@ -59,7 +59,7 @@ def test_a_failed_rollout_fails_even_if_it_is_paused(monkeypatch):
 
 
 def test_waiting_outlasts_a_restart_of_the_site_and_a_timeout_says_that_the_file_was_applied(monkeypatch):
-    down = Unreachable("no site of this login answers")
+    down = Unreachable("no site of this login responds")
     monkeypatch.setattr(apply_waiting, "POLL_S", 0.0)
     monkeypatch.setattr(apply_waiting, "_wait_for_model", Mock(side_effect=[down, False, True, down]))
     caller = Caller(Mock(), Mock(), CommandReporter(is_json=False))

@@ -104,7 +104,7 @@ def test_a_conversation_is_remembered_until_it_begins_again(
     typed += ["One?", "", KeyboardInterrupt(), "Two?", "/new", "Three?", "/exit", "never asked"]
     found = atoll("chat", "smol", "--system", "S")
     assert (found.code, found.err) == (0, "")
-    assert found.out.count("[answered by paris]") == 3
+    assert found.out.count("[served by paris]") == 3
     said = [[one["content"] for one in content["messages"]] for content, _ in gateway.seen]
     assert said == [["S", "One?"], ["S", "One?", "Bonjour\x1b !", "Two?"], ["S", "Three?"]]
     assert atoll("chat", "smol", "--json").code == 1

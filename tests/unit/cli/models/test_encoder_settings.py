@@ -39,7 +39,7 @@ DENSE = {"modules.json": modules("Transformer", "Pooling", "Dense")}
         ({"1_Pooling/config.json": {"pooling_mode": "attention"}}, "its pooling is attention"),
         ({"1_Pooling/config.json": {"pooling_mode_new_tokens": True}}, "its pooling is pooling_mode_new_tokens"),
         ({"modules.json": "{}"}, "holds no JSON list"),
-        ({"modules.json": [{"path": "../other", "type": "Pooling"}]}, "outside the folder"),
+        ({"modules.json": [{"path": "../other", "type": "Pooling"}]}, "outside the directory"),
         ({"modules.json": modules("Transformer")}, "no module after its encoder"),
         ({"modules.json": modules("Transformer", "Dense")}, "a module Dense after its encoder, where Pooling"),
         ({"modules.json": modules("Transformer", "own.Pooling")}, r"own\.Pooling is code"),

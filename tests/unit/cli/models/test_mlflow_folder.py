@@ -117,7 +117,7 @@ def test_the_folder_gives_the_versions_that_the_file_lacks(save):
     ("options", "reason"),
     [
         ({"serialization_format": "cloudpickle"}, r'pickle.*mlflow.sklearn.save_model.*="skops"'),
-        ({"pyfunc_predict_fn": "score"}, "MLflow answers with 'score'"),
+        ({"pyfunc_predict_fn": "score"}, "MLflow responds with 'score'"),
     ],
 )
 def test_what_cannot_be_served_is_refused(options, reason, save):

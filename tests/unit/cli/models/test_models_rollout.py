@@ -231,7 +231,7 @@ def test_a_rollback_signs_nothing_but_the_document_that_it_names(
         return [present, {**present, "body": base64.b64encode(BODIES.pack(release)).decode()}]
 
     monkeypatch.setattr(canned, "history", history)
-    assert "a document other than" in run("rollback", "deployment", "m").err
+    assert "a resource other than" in run("rollback", "deployment", "m").err
     assert canned.bodies == []
 
 
@@ -252,7 +252,7 @@ def test_a_push_keeps_the_waves_of_the_deployment_and_carries_its_golden_questio
     assert deployment.rollout is not None
     assert (deployment.rollout.previous, deployment.rollout.waves) == ("1", (50.0,))
     golden.write_text('{"inputs": []}')
-    assert "is not a golden question" in run(*words, "--golden", golden).err
+    assert "is not a smoke test" in run(*words, "--golden", golden).err
 
 
 def test_an_accuracy_without_a_hold_out_is_refused(run: Run, file: Callable[[str], Path]) -> None:
@@ -270,7 +270,7 @@ def test_an_accuracy_without_a_hold_out_is_refused(run: Run, file: Callable[[str
         ('metric = "f1"', "add better_on"),
         (f'better_on = "{"d" * 59}"\nmetric = "f1"', "at most 58 characters"),
         (f'better_on = "{"d" * 58}"\nmetric = "f1"', ""),
-        ('better_on = "door"\nanswer_field = "risk"', "in the data set instead"),
+        ('better_on = "door"\nanswer_field = "risk"', "in the dataset instead"),
     ],
 )
 def test_a_metric_or_answer_field_that_cannot_work_is_refused(run, file, lines, refusal):

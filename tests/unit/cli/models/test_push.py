@@ -185,8 +185,8 @@ def test_nothing_is_downloaded_or_converted_for_a_push_that_must_fail(
         return found.err
 
     assert "there is no admin key" in error("--admin-key", "missing.key")
-    assert "no agent answers" in error("--socket", "missing.sock")
-    assert "not a golden question" in error("--golden", "serve.py")
+    assert "no agent responds" in error("--socket", "missing.sock")
+    assert "not a smoke test" in error("--golden", "serve.py")
     canned.losing = ["paris"]
     assert "paris would lose m" in error("--sites", "berlin")
     canned.admin_keys.clear()
@@ -245,7 +245,7 @@ def test_a_golden_question_of_the_version_before_is_dropped_where_it_is_answered
 ) -> None:
     known(canned, golden='{"inputs": [], "outputs": []}')
     canned.known.append(Deployment("magika", "1", ("berlin",)))
-    canned.trial_error = UsageError("no", why="it answers its golden question wrongly")
+    canned.trial_error = UsageError("no", why="it fails its smoke test (golden question)")
     canned.refused_golden = '{"inputs": [], "outputs": []}'
     found = push("--version", "2")
     assert found.code == 0, found.err
@@ -261,7 +261,7 @@ def test_a_language_model_keeps_the_golden_question_that_older_sites_cannot_answ
     monkeypatch.setattr(push_preparation, "is_language_model", lambda _: True)
     monkeypatch.setattr(push_preparation, "converted", lambda path, *_: push_preparation.opened(path))
     known(canned, golden='{"inputs": [], "outputs": []}')
-    canned.trial_error = UsageError("no", why="it answers its golden question wrongly")
+    canned.trial_error = UsageError("no", why="it fails its smoke test (golden question)")
     canned.refused_golden = '{"inputs": [], "outputs": []}'
     assert push("--version", "2", "--no-wait").code == 0
     version = canned.bodies[0]
@@ -323,8 +323,8 @@ def too_large(path: Path) -> None:
         (too_large, f"it has {BLOB_BYTES_MAX + 1:,} bytes"),
         (a_link, "target.onnx"),
         (lambda path: path.symlink_to("nowhere"), "it is a symbolic link"),
-        (Path.mkdir, "it is a folder, and a model is a file"),
-        (Path.mkdir, "a folder needs an .onnx file, a serve.py"),
+        (Path.mkdir, "it is a directory, and a model is a file"),
+        (Path.mkdir, "a directory needs an .onnx file, a serve.py"),
         (os.mkfifo, "it is a FIFO, and a model is a file"),
         (a_socket, "it is a socket"),
         (lambda path: path.symlink_to(path), "it is a symbolic link"),
@@ -447,7 +447,7 @@ def test_a_precision_for_a_model_that_is_not_converted_is_refused(push: Push) ->
     [
         ("hf:owner/name", ["--task", "translation"], "give one of text-classification, "),
         ("llama", ["--task", "text-classification", "--upstream", "ollama"], "does nothing with --upstream"),
-        ("m.onnx", ["--task", "text-classification"], "this is no folder whose config.json names one"),
+        ("m.onnx", ["--task", "text-classification"], "this is no directory whose config.json names one"),
         (".", ["--task", "text-classification"], "like ...ForSequenceClassification, and the model's is BertForToken"),
         (".", ["--task", "object-detection"], "leave it out, or give --task token-classification"),
     ],

@@ -46,7 +46,7 @@ def test_the_numbers_of_copies_stay_until_a_push_changes_them(former, options, w
     [
         ("--replicas-min 0", "add --replicas-max"),
         ("--replicas 2 --replicas-max 3", "a fixed number"),
-        ("--replicas-min 4 --replicas-max 3", "at least 4 copies and at most 3"),
+        ("--replicas-min 4 --replicas-max 3", "at least 4 replicas and at most 3"),
         ("--replicas-max 3 --idle 1s", "between 10s and 7d"),
     ],
 )

@@ -27,7 +27,7 @@ def test_the_deployment_goes_back_to_the_version_before_as_it_was(remove, canned
     found = remove()
     assert found.code == 0, found.err
     assert canned.bodies == [former, replace(NEW, is_retired=True)]
-    assert "version 1 now answers for m" in found.out
+    assert "version 1 now serves requests for m" in found.out
 
 
 def test_without_a_version_before_the_deployment_is_withdrawn(remove, canned):

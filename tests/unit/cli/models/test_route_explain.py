@@ -13,7 +13,7 @@ def test_a_route_names_every_candidate_and_what_removed_it(atoll: "Atoll") -> No
     found = atoll("route", "explain", "magika", "--residency", "DE,FR").out
     assert found.splitlines()[:3] == [
         "magika:1",
-        "the request may be answered: DE, FR; the model may run: anywhere",
+        "the request may be served: DE, FR; the model may run: anywhere",
         "goes to: berlin",
     ]
     boston = next(line for line in found.splitlines() if "boston" in line)
@@ -33,7 +33,7 @@ def test_for_a_text_the_lengths_and_who_knows_its_beginning_are_shown(
     told["candidates"] = [one | {"known_tokens": 0} for one in told["candidates"]]
     told["candidates"][0] |= {"known_tokens": 900}
     monkeypatch.setattr(canned, "explain", lambda *_: told)
-    expected = "for an answer of 20 tokens to a prompt of 1000; berlin has read 900 of them before"
+    expected = "for a response of 20 tokens to a prompt of 1000; berlin has read 900 of them before"
     assert atoll("route", "explain", "smol").out.splitlines()[3] == expected
 
 

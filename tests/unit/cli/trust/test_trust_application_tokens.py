@@ -91,7 +91,7 @@ def test_what_the_gateway_has_not_confirmed_is_said(app: Any, tokens: Tokens) ->
 def test_a_revocation_names_the_token_that_still_works(app, tokens):
     assert not app("revoke", "shop").err
     tokens.rows = [ROW | {"is_fleet": True}]
-    assert "shop still has a valid token for the fleet" in app("revoke", "shop").err
+    assert "shop still has a valid token for the cluster" in app("revoke", "shop").err
 
 
 def test_tokens_are_listed_without_their_secrets(app: Any, tokens: Tokens) -> None:

@@ -24,12 +24,12 @@ def test_a_wrong_address_is_refused_without_being_repeated(section, url):
 @pytest.mark.parametrize(
     ("keys", "told"),
     [
-        ("lines.a = [[400, 0], [400, 360]]", "shares of the picture"),
-        ("lines.a = [0.5, 0.5]", "shares of the picture"),
-        ("lines.a = [[nan, 0], [1, 1]]", "shares of the picture"),
+        ("lines.a = [[400, 0], [400, 360]]", "shares of the image"),
+        ("lines.a = [0.5, 0.5]", "shares of the image"),
+        ("lines.a = [[nan, 0], [1, 1]]", "shares of the image"),
         ("lines.a = [[1, 1], [1, 1]]", "two different ends"),
         ("zones.a = [[0, 0], [1, 1]]", "corners"),
-        ("crop = [0, 0, 640, 360]", "shares of the picture"),
+        ("crop = [0, 0, 640, 360]", "shares of the image"),
         ("crop = [0.5, 0, 0.5, 1]", "left, top, right, bottom"),
         ("rotate = 45", "0, 90, 180 or 270"),
         ('aspect_ratio = "16:0"', '"16:9"'),

@@ -116,11 +116,11 @@ async def test_one_site_tells_that_another_is_gone_and_the_next_takes_over(tmp_p
     mesh.away = {"paris"}
     for site in (sites["oslo"], sites["berlin"], sites["oslo"]):
         await site.look()
-    assert waiting(sites["berlin"]) == ["berlin: site paris does not answer"]
+    assert waiting(sites["berlin"]) == ["berlin: site paris does not respond"]
     assert waiting(sites["oslo"]) == []
     mesh.away = {"paris", "berlin"}
     await sites["oslo"].look()
-    assert waiting(sites["oslo"]) == ["oslo: site berlin does not answer"]
+    assert waiting(sites["oslo"]) == ["oslo: site berlin does not respond"]
     wrong.append(Cause("members", "none is heard", ""))
     await sites["oslo"].look()
     assert len(waiting(sites["oslo"])) == 1, "that is no news"

@@ -72,7 +72,7 @@ async def test_each_site_has_its_answer_or_its_failure(served):
     assert len(found.answers["long"]["text"]) == 1 << 20
     assert type(found.failures["older"]) is TooOld
     assert (found.failures["older"].why, found.failures["older"].mend) == ("its version", "upgrade")
-    assert "cannot read its answer" in found.failures["deep"].what
+    assert "cannot read its response" in found.failures["deep"].what
     assert await asyncio.to_thread(served.client.ask_fleet, [], REPORT, {}) == FleetAnswers()
 
 
@@ -98,7 +98,7 @@ async def test_answers_that_a_stop_cuts_off_are_an_error(served):
     asking = asyncio.create_task(asyncio.to_thread(served.client.ask_fleet, ["paris", "hangs"], REPORT, {}))
     await served.hangs.wait()
     closing = asyncio.create_task(served.server.close())
-    with pytest.raises(Unreachable, match="no agent answers"):
+    with pytest.raises(Unreachable, match="no agent responds"):
         await asking
     await closing
 

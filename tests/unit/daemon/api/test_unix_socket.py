@@ -49,7 +49,7 @@ def test_a_second_agent_does_not_take_the_socket_of_a_running_one(tmp_path: Path
     path = tmp_path / "agent.sock"
     first, inode = unix_socket.bind(path)
     with first:
-        with pytest.raises(ConfigError, match="another Atoll agent answers"):
+        with pytest.raises(ConfigError, match="another Atoll agent responds"):
             unix_socket.bind(path)
         assert path.lstat().st_ino == inode
 

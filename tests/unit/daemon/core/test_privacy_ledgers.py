@@ -297,7 +297,7 @@ async def test_another_name_for_the_same_file_does_not_renew_a_budget(store):
     renamed = played_ledgers({"e": DATASETS["d"], "other": replace(DATASETS["d"], path=Path("/other"))}, store)
     await renamed.load()
     assert renamed.unconfirmed() == ["e"]
-    assert renamed.predecessors("e") == [("data set d", spent(renamed))]
+    assert renamed.predecessors("e") == [("dataset d", spent(renamed))]
 
 
 async def test_an_open_question_and_an_inheritance_survive_a_restart(store):

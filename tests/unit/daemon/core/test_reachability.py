@@ -47,7 +47,7 @@ def test_a_site_that_can_be_called_has_none(site: Any) -> None:
 
 def test_what_requests_met_comes_first(site: Any) -> None:
     site.reachability.record_call(ROME, 99.0, UnreachableReason.TIMED_OUT, "no answer")
-    assert obstacles(site, TRAFFIC, 100.0) == {ROME: "TCP port 7411 does not answer"}
+    assert obstacles(site, TRAFFIC, 100.0) == {ROME: "TCP port 7411 does not respond"}
     met = replace(TRAFFIC, peers=(PeerKnown(ROME, "open", 1.0, "certificate expired"),))
     assert obstacles(site, met, 100.0) == {ROME: "certificate expired"}
 

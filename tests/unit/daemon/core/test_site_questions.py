@@ -105,12 +105,12 @@ async def test_the_operator_needs_no_proof_at_the_own_site():
 async def test_sites_that_cannot_answer_are_told_apart():
     with pytest.raises(NotFound, match="no site is called"):
         await made().relay("bonn", "report")
-    with pytest.raises(Unreachable, match="oslo does not answer; its certificate has expired"):
+    with pytest.raises(Unreachable, match="oslo does not respond; its certificate has expired"):
         await made().relay("oslo", "report")
-    with pytest.raises(Unreachable, match="paris does not answer; the other sites do not"):
+    with pytest.raises(Unreachable, match="paris does not respond; the other sites do not"):
         await made(state="dead").relay("paris", "report")
-    gone = AsyncMock(side_effect=Unreachable("70707070 does not answer", why="no answer in time"))
-    with pytest.raises(Unreachable, match="paris does not answer; no answer in time"):
+    gone = AsyncMock(side_effect=Unreachable("70707070 does not respond", why="no response in time"))
+    with pytest.raises(Unreachable, match="paris does not respond; no response in time"):
         await made(call=gone).relay("paris", "report")
     older = AsyncMock(side_effect=NotUnderstood("70707070 refused the call"))
     with pytest.raises(TooOld, match="paris cannot answer that; it runs an older version"):

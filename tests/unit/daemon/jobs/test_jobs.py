@@ -56,7 +56,7 @@ async def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypa
     [
         (CohortReport((), "5 new rows"), "", "waiting for 5 new rows"),
         (CohortReport((), "5 new rows"), "outside the residency", ""),
-        (None, "", "its aggregator does not answer"),
+        (None, "", "its aggregator does not respond"),
     ],
 )
 async def test_the_list_asks_the_aggregator_why_a_job_rests(reply, withheld, reason):

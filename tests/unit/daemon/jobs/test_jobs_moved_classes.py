@@ -44,7 +44,7 @@ def test_an_evaluation_always_keeps_the_guard(found):
 
 
 def test_the_warning_names_the_upgraded_site_and_what_it_lacks():
-    assert "when new can answer" in decide(UNKNOWN).warning
+    assert "when new can respond" in decide(UNKNOWN).warning
     assert "allow the code" not in decide(UNKNOWN).warning
     assert "end a drain at new" in decide(UNAPPROVED).warning
 

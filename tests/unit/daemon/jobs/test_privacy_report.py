@@ -104,7 +104,7 @@ async def test_an_author_is_warned_of_unknown_budgets_only_if_there_are_some(fle
 async def test_an_author_is_warned_by_what_the_job_costs_a_record(fleet: Fleet) -> None:
     assert "may lack" not in await fleet.privacy.warning(job("a", 5.0))
     told = await fleet.privacy.warning(job("a", 3.0, "site"))
-    assert "epsilon 6.66, and data set 'd' may lack the budget at here (room for about 5.00)" in told
+    assert "epsilon 6.66, and dataset 'd' may lack the budget at here (room for about 5.00)" in told
 
 
 async def test_a_budget_that_was_set_later_is_told_not_to_cover_plain_updates(

@@ -19,7 +19,7 @@ from tests.unit.training.data_statistics.played_signer import PlayedSigner
 
 SITES = 72
 FAULTS = {
-    1: Unreachable("no", why="no answer in time"),
+    1: Unreachable("no", why="no response in time"),
     2: Declined("not allowed"),
     3: Done(),
     5: NoSumsYet(has_data=False),
@@ -95,10 +95,10 @@ async def test_a_few_sites_are_asked_at_a_time_and_those_that_fail_are_named(mon
     assert found["sites"] == sorted(f"site-{one}" for one in counted)
     assert found["columns"]["x"]["mean"] == sum(counted) / len(counted)
     assert found["left_out"] == {
-        "site-1": "it does not answer; no answer in time",
+        "site-1": "it does not respond; no response in time",
         "site-2": "not allowed",
-        "site-3": "its answer is of another kind",
-        "site-4": "its answer contradicts itself",
+        "site-3": "its response is of another kind",
+        "site-4": "its response contradicts itself",
         f"site-{SITES}": "it is offline",
     }
 
@@ -109,7 +109,7 @@ async def test_sites_and_columns_that_would_be_in_too_small_a_sum_are_named() ->
     found = await collected(5, dict(enumerate(own)))
     assert (found["sites"], [*found["columns"]]) == (["site-0", "site-1", "site-2"], ["x"])
     assert found["left_out"]["site-0"].startswith("only its column 'y': too few sites")
-    assert found["left_out"]["site-3"] == "its data set allows only sums of 5 sites or more"
+    assert found["left_out"]["site-3"] == "its dataset allows only sums of 5 sites or more"
 
 
 @pytest.mark.parametrize("level", range(3))
@@ -117,7 +117,7 @@ async def test_a_site_that_drops_out_of_a_sum_ends_the_request(level: int) -> No
     def first(number: int, wanted: object) -> object:
         return FAULTS[1] if (number, getattr(wanted, "level", None)) == (2, level) else None
 
-    with pytest.raises(Busy, match="site-2: it does not answer"):
+    with pytest.raises(Busy, match="site-2: it does not respond"):
         await collected(4, {at: own_sums(at) for at in range(4)}, first)
 
 

@@ -161,7 +161,7 @@ async def test_a_budget_allows_only_statistics_with_noise_and_only_until_it_is_s
     ("change", "told"),
     [
         (lambda site: setattr(site, "is_full", True), "the disk is full"),
-        (lambda site: site.datasets.clear(), "has changed the data set's settings"),
+        (lambda site: site.datasets.clear(), "has changed the dataset's settings"),
         (lambda site: site.submitters.clear(), "not signed"),
     ],
 )
@@ -199,7 +199,7 @@ async def test_a_signature_opens_one_total_also_after_a_restart(site: PlayedSite
     total = CohortTotal(signed.request, [offer])
     while total.wanted is not None:
         total.open((await site.answer(ME, total.wanted)).row)
-    assert "answered this signed request already" in (await site.answer(ME, signed)).reason
+    assert "served this signed request already" in (await site.answer(ME, signed)).reason
     assert "started after the request" in (await PlayedSite().answer(ME, signed)).reason
     assert site.reads == 1
 

@@ -243,7 +243,7 @@ def test_blocked_udp_is_advice_where_homes_carry_gossip(monkeypatch):
 def test_a_hub_does_not_claim_udp_for_guests_that_have_none():
     view = at_hub()
     view.paths.heard(key("lyon"), Hop(key("lyon"), None), None, NOW)
-    assert view.finding("gossip") == "ok: 1 of 2 members are heard through homes, not by UDP | "
+    assert view.finding("gossip") == "ok: 1 of 2 members are heard through home relays, not by UDP | "
 
 
 @pytest.mark.parametrize(("blocked", "word"), [(["hub-2"], "ok"), (["hub-2", "hub-33"], "PROBLEM")])
@@ -264,7 +264,9 @@ def test_the_proxy_is_named():
 def test_a_full_relay_names_its_setting():
     view = at_hub()
     view.network.places.in_use[key("lyon")] = 4
-    assert view.finding("relay") == "ok: this site is a home of 2 of at most 3 sites; connections relayed now: 4 | "
+    assert (
+        view.finding("relay") == "ok: this site is a home relay of 2 of at most 3 sites; connections relayed now: 4 | "
+    )
     view.homes.guests_max = 2
     assert "raise [relay] sites_max" in view.finding("relay")
 

@@ -120,5 +120,5 @@ async def test_a_gateway_that_is_gone_is_named(unused_tcp_port: int, tmp_path: P
         browser.post("/data/model/ask?name=m", data=b"{}") as response,
     ):
         assert response.status == 503
-        assert "gateway does not answer" in (await response.json())["error"]["what"]
+        assert "gateway does not respond" in (await response.json())["error"]["what"]
     await runner.cleanup()

@@ -49,9 +49,9 @@ async def test_sites_without_figures_are_named_with_the_reason(monkeypatch: pyte
     found = await get(page)
     assert found["total"]["requests"] == 3
     assert {one["name"]: one["why"] for one in found["missing"]} == {
-        **dict.fromkeys(("empty", "number", "text"), "its answer cannot be read"),
+        **dict.fromkeys(("empty", "number", "text"), "its response cannot be read"),
         "away": "it is offline: it was stopped",
-        "silent": "it is offline: no answer within 0.01 s",
+        "silent": "it is offline: no response within 0.01 s",
         "old": OLDER,
     }
     with pytest.raises(NotFound):

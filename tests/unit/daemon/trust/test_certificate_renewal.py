@@ -54,7 +54,7 @@ class World:
     async def ask(self, endpoint: Endpoint, _move=None) -> RenewalReply:
         self.asked.append(endpoint)
         if self.reply is None:
-            raise Unreachable("it does not answer", why="connection refused")
+            raise Unreachable("it does not respond", why="connection refused")
         return self.reply(endpoint)
 
     def start(self, monkeypatch: pytest.MonkeyPatch, hints: tuple[Endpoint, ...] = ()) -> None:
@@ -143,7 +143,7 @@ async def test_when_nobody_renews_each_is_named_with_its_reason(
     hub = founded(tmp_path / "hub")
     one = world(joined(hub, tmp_path / "edge"), (introduction(hub, HUB_AT),))
     one.start(monkeypatch, (Endpoint("10.0.0.9", 7411, 7412),))
-    with pytest.raises(Unreachable, match=r"10\.0\.0\.1:7411: it does not answer; connection refused"):
+    with pytest.raises(Unreachable, match=r"10\.0\.0\.1:7411: it does not respond; connection refused"):
         await one.renewing.renew()
     assert len(one.asked) == 2
     assert one.shown == []

@@ -82,7 +82,7 @@ async def test_the_loss_of_usage_that_could_have_no_copy_is_reported(paris, rest
     await paris.usage.use(lambda store: store.keep_only(lambda _: False))
     report = await paris.fleet.report("ohio", retired)
     assert summary(report) == (1, False)
-    assert "no answering site has a copy" in report["problems"]["paris"]
+    assert "no responding site has a copy" in report["problems"]["paris"]
     assert summary(await paris.fleet.report("ohio", retired, application="shop")) == (1, False), "it may be the shop's"
     assert summary(await paris.fleet.report("ohio", retired, month="2026-09")) == (0, True)
 

@@ -258,4 +258,4 @@ async def test_a_receipt_names_no_application_or_model_and_still_shows_a_loss(ab
     await abroad.usage["ohio"].use(UsageStore.close)
     assert not any(name in (tmp_path / "ohio").read_bytes() for name in (b"clinic", b"chat"))
     assert (await abroad.report("ohio", application="shop"))["is_complete"]
-    assert "no answering site has a copy" in (await abroad.report("ohio", retired="berlin"))["problems"]["berlin"]
+    assert "no responding site has a copy" in (await abroad.report("ohio", retired="berlin"))["problems"]["berlin"]

@@ -74,7 +74,7 @@ def test_a_crash_inside_the_library_is_told(stub: Path, monkeypatch: pytest.Monk
 
 
 def test_a_library_that_hangs_is_left(stub: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert ask(stub, "hang", monkeypatch, 1.0).problem == "NVML did not answer within 1 s"
+    assert ask(stub, "hang", monkeypatch, 1.0).problem == "NVML did not respond within 1 s"
 
 
 def test_no_driver_at_all_is_a_problem_and_no_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -41,7 +41,7 @@ async def call(two: Two, timeout_s: float = 20.0) -> None:
 
 
 async def give_up(two: Two) -> None:
-    with pytest.raises(Unreachable, match="no answer in time"):
+    with pytest.raises(Unreachable, match="no response in time"):
         await call(two, 0.02)
 
 

@@ -85,14 +85,14 @@ async def test_another_clusters_site_gets_no_request(issuer: Issuer, tmp_path: P
 
 
 async def test_this_sites_own_address_is_told(issuer: Issuer) -> None:
-    with pytest.raises(Unreachable, match="this site itself answers"):
+    with pytest.raises(Unreachable, match="this site itself responds"):
         await RenewalCalls(lambda: issuer.keys).ask(issuer.where)
 
 
 async def test_nobody_there_and_what_an_issuer_says_are_told(issuer: Issuer, tmp_path: Path) -> None:
     keys = joined(issuer.keys, tmp_path / "edge")
     calls = RenewalCalls(lambda: keys)
-    with pytest.raises(Unreachable, match="does not answer"):
+    with pytest.raises(Unreachable, match="does not respond"):
         await calls.ask(replace(issuer.where, mesh_port=1))
 
     async def refuse(_: bytes) -> bytes:

@@ -90,7 +90,7 @@ async def test_hidden_sites_in_one_network_call_each_other_directly(cluster):
 async def test_a_callable_site_is_relayed_only_for_calls_that_may_take_a_detour(cluster):
     hub, one, other = [await cluster.add(name) for name in ("hub", "one", "other")]
     one.see(other, endpoint=NOWHERE)
-    with pytest.raises(Unreachable, match=r"127\.0\.0\.1:1 does not answer"):
+    with pytest.raises(Unreachable, match=r"127\.0\.0\.1:1 does not respond"):
         await one.call(other, may_detour=False)
     await one.call(other)
     assert hub.relayed == [(one.me, other.me)]

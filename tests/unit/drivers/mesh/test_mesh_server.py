@@ -137,7 +137,7 @@ async def test_a_fault_of_the_site_is_told_to_the_caller(two: Two) -> None:
 
 async def test_a_site_that_does_not_answer_in_time_is_unreachable(two: Two) -> None:
     two.gate = asyncio.Event()
-    with pytest.raises(Unreachable, match="no answer in time"):
+    with pytest.raises(Unreachable, match="no response in time"):
         await two.client.call(two.hub.site, two.where, Have(()), 0.2)
     two.gate.set()
 

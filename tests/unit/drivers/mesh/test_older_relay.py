@@ -86,4 +86,4 @@ async def test_a_site_that_waits_and_does_not_come_is_given_up(cluster, monkeypa
     async with await other.open_socket(hub.me, WAIT_PATH):
         await until(lambda: hub.older.is_waiting(other.me))
         path = TO_PATH.format(site=other.me.hex(), port="mesh")
-        assert await refusal(one, hub, path) == "no answer in time"
+        assert await refusal(one, hub, path) == "no response in time"

@@ -32,8 +32,8 @@ async def test_it_connects_to_other_members_only(cluster):
         (TO_PATH.format(site=one.me.hex()), "name another site"),
         (TO_PATH.format(site="00"), "id in hex"),
         (TO_PATH.format(site="07" * 32), "not a live member"),
-        (ASK_PATH.format(site="07" * 32, number=1, caller=one.me.hex()), "no guest here"),
-        (PUNCH_PATH.format(site="07" * 32), "no guest here"),
+        (ASK_PATH.format(site="07" * 32, number=1, caller=one.me.hex()), "no relay client here"),
+        (PUNCH_PATH.format(site="07" * 32), "no relay client here"),
         (COME_PATH.format(number=1), "no caller waits"),
         (COME_PATH.format(number="x"), "no caller waits"),
     ):
@@ -69,7 +69,7 @@ async def test_a_full_home_says_so_but_takes_a_guest_that_reconnects(cluster):
     hub, one, _ = await cluster.hub_and_shops()
     hub.homes.guests_max = 2
     third = await cluster.add("third", is_hidden=True)
-    with pytest.raises(Unreachable, match=r"home of 2 sites, the most that its \[relay\] sites_max allows"):
+    with pytest.raises(Unreachable, match=r"home relay of 2 sites, the most that its \[relay\] sites_max allows"):
         await third.move_in(hub)
     await one.move_in(hub)
 

@@ -71,7 +71,7 @@ async def test_a_call_under_way_to_a_revoked_site_ends_at_once(members: Members)
         await members.listener.heard.get()
     members.revoked[members.keys[0].site] = ""
     assert members.clients[0].close_refused() == 1
-    with pytest.raises(Unreachable, match="does not answer"):
+    with pytest.raises(Unreachable, match="does not respond"):
         await calls[0]
     assert not calls[1].done()
     assert members.clients[1].close_refused() == 1
@@ -110,7 +110,7 @@ async def test_a_call_that_waits_at_an_address_which_the_site_has_left_ends_at_o
     await asyncio.sleep(0)
     assert not call.done()
     client.member_moved(hub, "10.9.9.9")
-    with pytest.raises(Unreachable, match="does not answer"):
+    with pytest.raises(Unreachable, match="does not respond"):
         await call
 
 
@@ -119,7 +119,7 @@ async def test_a_call_from_an_address_that_this_machine_has_left_ends_at_once(me
     call = asyncio.create_task(members.call(0))
     await members.listener.heard.get()
     members.clients[0].left_addresses(lambda address: address != "127.0.0.1")
-    with pytest.raises(Unreachable, match="does not answer"):
+    with pytest.raises(Unreachable, match="does not respond"):
         await call
 
 

@@ -60,9 +60,9 @@ async def test_no_byte_after_the_response_is_read_wherever_it_is_cut(head):
         (PROXY, b"HTTP/1.1 503 x\r\n\r\n", "503 .*cannot reach that address"),
         (PROXY, b"HTTP/1.1 405 x\r\n\r\n", "allows the method CONNECT"),
         (PROXY, b"", "hangs up"),
-        (PROXY, b"SSH-2.0-OpenSSH\r\n", "does not answer as an HTTP proxy"),
-        (PROXY, b"HTTP/1.1 200 OK\r\n", "does not answer as an HTTP proxy"),
-        (PROXY, b"HTTP/1.1 200 " + b"x" * 3 * HEAD_BYTES_MAX + b"\r\n\r\n", "does not answer as"),
+        (PROXY, b"SSH-2.0-OpenSSH\r\n", "does not respond as an HTTP proxy"),
+        (PROXY, b"HTTP/1.1 200 OK\r\n", "does not respond as an HTTP proxy"),
+        (PROXY, b"HTTP/1.1 200 " + b"x" * 3 * HEAD_BYTES_MAX + b"\r\n\r\n", "does not respond as"),
     ],
     ids=lambda value: str(value)[:30],
 )

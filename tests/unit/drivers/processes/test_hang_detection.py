@@ -81,5 +81,5 @@ async def test_a_process_that_is_short_of_cpu_gets_more_time_and_is_ended_if_it_
     monkeypatch.setattr(module, "LOOK_S", 0)  # virtual time stands still while the process spins
     monkeypatch.setattr(module.CpuWait, "take_s", lambda _: 0.75)
     liveness = Liveness(idle_looks=1000, working_looks=5)
-    assert "has not answered" in await hang_of(started(COMPUTES), liveness)
+    assert "has not responded" in await hang_of(started(COMPUTES), liveness)
     assert liveness.silent == 20

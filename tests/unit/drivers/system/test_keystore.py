@@ -351,7 +351,7 @@ def test_another_process_reads_the_renewed_chain(tmp_path: Path) -> None:
 
 def test_a_folder_that_cannot_be_made_is_explained(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
-    with pytest.raises(ConfigError, match=r"cannot write the identity folder .*/file/identity"):
+    with pytest.raises(ConfigError, match=r"cannot write the identity directory .*/file/identity"):
         found(tmp_path / "file" / "identity")
 
 

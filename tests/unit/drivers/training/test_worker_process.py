@@ -136,7 +136,7 @@ async def test_a_child_that_says_how_far_it_is_may_take_longer_than_it_may_be_si
     reply = await worker.ask(InitialiseRequest("file"), expect=Written, timeout_s=3.0, advanced=hear)
     assert reply == Written(0.5)
     assert heard == said
-    with pytest.raises(AttemptFailed, match="no answer within 1 s"):
+    with pytest.raises(AttemptFailed, match="no response within 1 s"):
         await worker.ask(InitialiseRequest("file"), expect=Written, timeout_s=1.0)
 
 

@@ -241,7 +241,7 @@ def test_a_site_that_does_not_listen_asks_nobody():
 
 def test_a_hidden_site_is_unreachable_only_without_a_home():
     assert unreachable_reason(shop("s", "a")) == ""
-    assert unreachable_reason(shop("s")).endswith("7411 and 7412, and it has no home")
+    assert unreachable_reason(shop("s")).endswith("7411 and 7412, and it has no home relay")
 
 
 def test_a_hidden_member_at_a_public_address_does_not_overrule_the_neighbours():

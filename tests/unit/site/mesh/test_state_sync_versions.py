@@ -161,9 +161,9 @@ def test_a_member_whose_documents_are_refused_is_named_once() -> None:
     for _ in range(3):
         world.meet(right, wrong)
         world.run(1.0)
-    told = [text for text in right.noted if "documents are refused" in text]
+    told = [text for text in right.noted if "resources are refused" in text]
     assert len(told) == 1
-    assert "1 of site-2's documents" in told[0]
+    assert "1 of site-2's resources" in told[0]
     assert "in the future" in told[0]
     assert right.site.catalog.model("m", "1") is None
 
@@ -284,7 +284,7 @@ def test_a_document_that_was_over_long_ago_is_not_taken_back_from_a_site_that_wa
     world.meet(one, two)
     world.run(5.0)
     assert len(one.site.catalog) == 0
-    assert not [text for text in one.noted if "documents are refused" in text]
+    assert not [text for text in one.noted if "resources are refused" in text]
     world.now += 3600.0
     world.run(100.0)
     assert len(two.site.catalog) == 0

@@ -93,7 +93,7 @@ def test_a_version_that_is_refused_goes_back_and_stays_away_from_the_others() ->
     assert first.site.site_blobs.rollouts.rollback_reasons() == ["the rollout of m:2 was taken back: it is broken"]
     told = other.site.site_blobs.rollouts.parts["m"].state.reason
     assert told == (
-        f"at {first.site.identity.claims.name} it cannot be served, or answers its golden question or hold-out wrongly"
+        f"at {first.site.identity.claims.name} it cannot be served, or fails its smoke test or hold-out test"
     )
     assert six.answering("1") == 6
     assert sum(len(node.loaded) for node in six.nodes) == 7, "nobody else has tried it"

@@ -96,7 +96,7 @@ def test_rows_that_fail_are_wrong_and_only_the_log_says_why(data: LocalData, cap
     found = measure(data, Rollout(target="ill"), [Recorder(2, dose=("FP32", (-1, 1)))])
     assert found.rows - found.right == found.failed == found.rows // 2
     assert capsys.readouterr().err.count("Rome") == 3
-    with pytest.raises(Unmeasurable, match=r"^it answers the rows with errors$"):
+    with pytest.raises(Unmeasurable, match=r"^it responds to the rows with errors$"):
         measure(data, Rollout(target="ill"), [Recorder(1, dose=("FP32", (-1, 1)))])
 
 

@@ -53,5 +53,5 @@ def test_other_tokenizers_are_refused_with_the_reason(tmp_path: Path) -> None:
         write_tokenizer(small_gguf(tmp_path / "1.gguf", split="tekken"), tmp_path)
     with pytest.raises(NotSupported, match="of the kind llama"):
         write_tokenizer(small_gguf(tmp_path / "2.gguf", tokenizer="llama"), tmp_path)
-    with pytest.raises(NotSupported, match="no token that ends an answer"):
+    with pytest.raises(NotSupported, match="no token that ends a response"):
         write_tokenizer(small_gguf(tmp_path / "3.gguf", end=None), tmp_path)

@@ -222,7 +222,7 @@ def test_the_files_of_a_group_stay_on_one_side(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match='group_column = "folder"'):
         sides(tmp_path, group_column="patient")
     save(tmp_path / "cat/loose.png", 0)
-    with pytest.raises(ConfigError, match=r"cat/loose\.png is in no group's folder"):
+    with pytest.raises(ConfigError, match=r"cat/loose\.png is in no group's directory"):
         sides(tmp_path, group_column="folder")
 
 

@@ -159,7 +159,7 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
 
 
 def test_a_folder_of_other_data_is_refused_by_what_it_holds(tmp_path: Path) -> None:
-    with pytest.raises(DatasetUnreadable, match="the folder is empty; the recipes read"):
+    with pytest.raises(DatasetUnreadable, match="the directory is empty; the recipes read"):
         load(tmp_path)
     for name in ("a.csv", "b.parquet", "c.npz", "d.png"):
         (tmp_path / name).touch()
@@ -167,7 +167,7 @@ def test_a_folder_of_other_data_is_refused_by_what_it_holds(tmp_path: Path) -> N
         load(tmp_path)
     (tmp_path / "MNIST" / "raw").mkdir(parents=True)
     write_pair(tmp_path / "MNIST" / "raw", "train", 25)
-    with pytest.raises(DatasetUnreadable, match=r"are in .*MNIST/raw: bind that folder"):
+    with pytest.raises(DatasetUnreadable, match=r"are in .*MNIST/raw: bind that directory"):
         load(tmp_path)
 
 

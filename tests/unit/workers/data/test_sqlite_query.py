@@ -29,7 +29,7 @@ def test_only_the_result_of_the_query_is_read(clinic: Path) -> None:
 @pytest.mark.parametrize(
     ("query", "complaint"),
     [
-        ("", "2 tables .visits, patients. and the data set has no query"),
+        ("", "2 tables .visits, patients. and the dataset has no query"),
         ("select weight from visits", "no such column: weight"),
         ("delete from visits", "readonly"),
         ("select age from visits; select 1", "one statement"),

@@ -116,7 +116,7 @@ def test_an_encoder_runs_on_the_gpu_if_its_answers_are_right() -> None:
     found, skipped = open_model(lambda g: built.append(build(g)) or built[-1], encoders_differ, [CPU_PROVIDER], gpu)
     assert (found, skipped) == (built[1], ())
     _, (skipped,) = open_model(lambda g: build(g, "max" if g else "mean"), encoders_differ, [CPU_PROVIDER], gpu)
-    assert "its answers differ from the CPU's by" in skipped
+    assert "its predictions differ from the CPU's by" in skipped
     gpu.provider = CUDA_PROVIDER
     with pytest.raises(LoadRefused, match="fell back to CPUExecutionProvider silently"):
         build(gpu)

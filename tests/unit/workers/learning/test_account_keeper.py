@@ -88,7 +88,7 @@ async def test_days_whose_labels_gave_way_unanswered_do_not_count_as_well(rig):
     await live(rig, 9)
     rig.failure = None
     rig.restart(SWITCHED)
-    assert "drops labels before the first model answers" in (await settle(rig))["obstacle"]
+    assert "drops labels before the first model responds" in (await settle(rig))["obstacle"]
 
 
 async def test_another_first_model_opens_another_account(rig):

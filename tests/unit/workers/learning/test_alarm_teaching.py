@@ -255,7 +255,7 @@ async def test_a_busy_site_is_asked_again_and_a_slow_model_does_not_stop_the_job
     monkeypatch.setattr(alarm_teaching, "TEACHING_S_MAX", 0.05)
     served.is_busy = lambda _: True
     assert await teach_alarms(room.collector, served) == []
-    assert "answers too slowly" in caplog.text
+    assert "responds too slowly" in caplog.text
 
 
 async def test_chance_alarms_of_the_served_version_are_no_symptom(room, monkeypatch):

@@ -235,9 +235,9 @@ async def test_similar_pictures_and_neighbouring_frames_count_once(rig):
     ("failure", "reason"),
     [
         (UsageError("secret"), "it takes y"),
-        (AtollError("secret"), "it fails on an input that the served version answers"),
-        (Result(value=0.5), "it answers with a number instead of a class"),
-        (Result(), "it gives no usable answer for a row that the served version answers"),
+        (AtollError("secret"), "it fails on an input that the served version handles"),
+        (Result(value=0.5), "it responds with a number instead of a class"),
+        (Result(), "it gives no usable prediction for a row that the served version handles"),
         (Busy("later"), ""),
     ],
 )
@@ -293,7 +293,7 @@ async def test_figures_on_a_part_of_the_labels_say_so_and_nobody_can_accept_by_t
     rig.follow()
     for _ in range(10):
         await rig.monitor.compare_next()
-    assert "yet to answer 90 of 100" in rig.follow()["obstacle"]
+    assert "yet to process 90 of 100" in rig.follow()["obstacle"]
     with pytest.raises(UsageError, match="cannot be accepted now"):
         rig.monitor.decide("100", is_accepted=True, is_trial=True)
     assert "incomplete" not in (await rig.send())["obstacle"]

@@ -296,7 +296,7 @@ def test_a_model_that_answers_its_golden_question_wrongly_is_refused_and_the_for
         '{"inputs": [{"name": "x", "datatype": "FP32", "shape": [1], "data": [1]}],'
         '"outputs": [{"name": "y", "datatype": "FP32", "shape": [1], "data": [1]}]}'
     )
-    with pytest.raises(LoadRefused, match="answers its golden question wrongly"):
+    with pytest.raises(LoadRefused, match=r"fails its smoke test \(golden question\)"):
         models.add(b"a", replace(source(tmp_path, "b"), golden=golden))
     assert tape.models[b"a"].session is good
 

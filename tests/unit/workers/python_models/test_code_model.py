@@ -227,4 +227,4 @@ def answer(text: str, models) -> str:
 """)
     assert ask(model, text="a") == [["no gateway runs at this site"]]
     ((second,),) = ask(model, text="b")
-    assert "for a request that was answered" in second
+    assert "for a request that has ended" in second

@@ -95,14 +95,14 @@ def test_infinity_and_nan_may_be_expected() -> None:
     ],
 )
 def test_what_is_no_question_for_the_model_is_refused_in_words(negative: ModelSession, text: str) -> None:
-    with pytest.raises(LoadRefused, match="its golden question does not fit this model"):
+    with pytest.raises(LoadRefused, match=r"its smoke test \(golden question\) does not fit this model"):
         check_golden(negative, text)
 
 
 def test_a_model_that_fails_on_its_question_is_refused() -> None:
     strict = session("float[N] x, int64[M] to) => (float[K] y", "y = Reshape(x, to)")
     question = {"inputs": [tensor("x", 1.0, 2.0), tensor("to", 7, datatype="INT64")], "outputs": [tensor("y", 1.0)]}
-    with pytest.raises(LoadRefused, match="it fails on its golden question"):
+    with pytest.raises(LoadRefused, match=r"it fails on its smoke test \(golden question\)"):
         check_golden(strict, json.dumps(question))
 
 
@@ -113,7 +113,7 @@ def test_a_model_whose_code_waits_for_another_one_is_not_refused(negative: Model
         def run_plain(self, _: object) -> None:
             raise Busy("no site can answer for 'det'")
 
-    with pytest.raises(Busy, match="cannot answer its golden question now: no site"):
+    with pytest.raises(Busy, match=r"cannot run its smoke test \(golden question\) now: no site"):
         check_golden(Waits(), golden(tensor("y", -1.0, -100.0)))
 
 

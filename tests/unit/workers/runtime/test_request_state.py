@@ -95,7 +95,7 @@ def test_memory_that_is_not_there_is_malformed(ends: Ends, slot: int, body_bytes
 
 def test_an_answer_is_no_request(ends: Ends) -> None:
     ends.doorbell.send(AnswerRing(1, 0, 200, None, 0).pack())
-    with pytest.raises(Malformed, match="sent an answer"):
+    with pytest.raises(Malformed, match="sent a response"):
         ends.link.receive()
 
 

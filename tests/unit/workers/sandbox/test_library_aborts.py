@@ -20,7 +20,7 @@ from agent.training.trainer_messages import AttemptFailed, LocalData
 
 pytestmark = pytest.mark.process
 
-SUMMARY = "the site's data set cannot be read"
+SUMMARY = "the site's dataset cannot be read"
 
 
 @pytest.fixture

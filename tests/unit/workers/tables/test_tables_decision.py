@@ -138,7 +138,7 @@ def test_cells_of_the_rows_are_not_published():
         (cluster.KMeans(2), {"runtime": "onnx"}, "leave out --runtime"),
         (linear_model.Ridge(), {"rows": NUMBERS[["age"]]}, "rows lack"),
         (linear_model.Ridge(), {"rows": NUMBERS[:0]}, "rows are empty"),
-        (linear_model.Ridge(), {"rows": NUMBERS, "answers": [1]}, "200 rows, but 1 answers"),
+        (linear_model.Ridge(), {"rows": NUMBERS, "answers": [1]}, "200 rows, but 1 predictions"),
         (linear_model.Ridge(), {"rows": NUMBERS, "answers": GRADE}, "not yours"),
         (linear_model.Ridge(), {"missing": 0}, "--missing does nothing"),
     ],
@@ -227,7 +227,7 @@ def fill_gaps(rows):
 def test_a_step_that_fills_gaps_from_the_other_rows_is_noticed():
     rows = NUMBERS.assign(age=NUMBERS.age.mask(NUMBERS.index == 50))
     served = push(make_pipeline(pre.FunctionTransformer(fill_gaps), linear_model.Ridge()).fit(rows, AMOUNT), rows=rows)
-    assert "WARNING: its answer for a row depends" in "\n".join(served.decision.report)
+    assert "WARNING: its prediction for a row depends" in "\n".join(served.decision.report)
     assert names_of(served.signature).mixes_rows
 
 

@@ -97,7 +97,7 @@ def test_nothing_is_done_before_a_job_is_prepared(base: int, tmp_path: Path) -> 
 
 def test_a_file_outside_the_jobs_folder_is_a_broken_invariant(data: Path, tmp_path: Path) -> None:
     trainer = loaded(tmp_path, data)
-    with pytest.raises(AssertionError, match="one folder"):
+    with pytest.raises(AssertionError, match="one directory"):
         trainer.answer(InitialiseRequest("../escaped"), [])
 
 

@@ -43,7 +43,7 @@ def rows_of(table: ColumnTable, trees: Trees) -> Rows:
     """
     names = (*trees.features, trees.target)
     if missing := [name for name in names if name not in table]:
-        what = f"the site's data set lacks the {listed_columns(missing)}"
+        what = f"the site's dataset lacks the {listed_columns(missing)}"
         raise AttemptFailed(
             what,
             why=f"it has {', '.join(table)}"[:500],

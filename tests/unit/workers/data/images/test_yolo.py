@@ -140,7 +140,7 @@ def test_errors_say_what_to_correct(tmp_path: Path) -> None:
     write(tmp_path, LAYOUTS["roboflow"])
     with pytest.raises(ConfigError, match=r'classes = { labels = \["car", "bicycle"\] }'):
         boxes(tmp_path, {})
-    with pytest.raises(ConfigError, match="name the folder"):
+    with pytest.raises(ConfigError, match="name the directory"):
         boxes(tmp_path / "data.yaml")
     for text, why in (("train: day\nnames: [a]", "no images at day"), ("names: [a", "data.yaml; while parsing")):
         with pytest.raises(ConfigError, match=why):

@@ -200,7 +200,7 @@ def test_a_push_refuses_an_onnx_file_of_other_weights(bert: Path, tmp_path: Path
     ):
         pass
     change(folder / "config.json", auto_map={"AutoModel": "own.Model"})
-    with pytest.raises(NotCompared, match="would run code from its folder"):
+    with pytest.raises(NotCompared, match="would run code from its directory"):
         compare_encoder(order_of(folder))
 
 

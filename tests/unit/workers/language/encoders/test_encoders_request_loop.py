@@ -43,7 +43,7 @@ def test_who_sends_more_texts_than_can_be_read_in_time_is_told_how_many_were() -
     requests = SimpleNamespace(_questions=[question], _schedule=TextSchedule())
     EncoderRequests._end(requests, question, Terminated("the request is over"))
     EncoderRequests._send(requests, question)
-    assert [*map(str, errors)] == ["the deadline passed after 1 of 3 texts; send fewer texts at once"]
+    assert [*map(str, errors)] == ["the deadline passed after 1 of 3 texts; send fewer texts per request"]
 
 
 def test_many_texts_get_more_time_while_the_model_reads_them(monkeypatch: pytest.MonkeyPatch) -> None:

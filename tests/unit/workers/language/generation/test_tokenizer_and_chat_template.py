@@ -74,7 +74,7 @@ def test_an_answer_keeps_to_its_json_schema(language: Language) -> None:
     assert np.flatnonzero(np.isfinite(first)).tolist() == [ord("{")]
     assert not grammar.take(ord("{"))
     assert scores.any() == 0
-    with pytest.raises(UsageError, match="no answer can follow this JSON schema"):
+    with pytest.raises(UsageError, match="no response can follow this JSON schema"):
         confined(language, {"type": "nothing"})
 
 

@@ -59,7 +59,7 @@ def test_a_model_that_loses_too_much_with_int8_is_refused(found: list[float]) ->
 
 def test_a_detector_whose_boxes_move_with_int8_is_refused() -> None:
     original = SimpleNamespace(pairs=lambda _: [("scores", [1.0], [1.0]), ("boxes", [0.4] * 4, [0.5] * 4)])
-    with pytest.raises(Unsupported, match=r"boxes differ by 10\.0% of the picture"):
+    with pytest.raises(Unsupported, match=r"boxes differ by 10\.0% of the image"):
         compare_rounded(original, None)
 
 

@@ -153,7 +153,7 @@ def test_boxes_and_masks_have_the_pixels_of_the_picture(tmp_path) -> None:
         ("{'ill': y.argmax(1) + 2}", "a number that none of its 2 classes has"),
         ("{'cost': y}", "does not fit that column"),
         ("{'cost': y.mean()}", "without a value for each of its"),
-        ("{'cost': inputs['cost']}", "does not get the columns that it answers"),
+        ("{'cost': inputs['cost']}", "does not get the columns that it predicts"),
         ("{'cost': y[:, 0] * model.bias[0]}", "predict can only call the model"),
         ("{'cost': model(features(inputs), True)[:, 0]}", "only tensors"),
     ],

@@ -184,7 +184,7 @@ def predict(model, inputs):
 @pytest.mark.parametrize(
     ("answer", "logged"),
     [
-        ("model(features(inputs))[:, 0] + STATE[0]", "row 1 gets another answer"),
+        ("model(features(inputs))[:, 0] + STATE[0]", "row 1 gets another prediction"),
         ("model(features(inputs))[:, 0] + inputs['last'].mean()", "differently alone than among others"),
         ("model(features(inputs))[:, 0] + torch.rand(()).item()", "differently alone than among others, or each time"),
     ][: None if PROVES else 2],
