@@ -64,7 +64,10 @@ ANSWERS = {
     for block, shown in itertools.pairwise(EXAMPLES)
     if shown.language == "text" and shown.page in ("docs/call/index.md", "docs/publish/index.md")
 }
-"""What these pages show as the output of the block before. curl ends with 0 even if a request fails."""
+"""What these pages show as the output of the block before; ``...`` stands for any text.
+
+curl ends with 0 even if a request fails.
+"""
 ATOLL = f"{sys.executable} -S -E {ROOT}/tests/process/preloaded_command.py"
 PROLOGUE = """
 set -eu
@@ -282,7 +285,8 @@ def test_a_block_of_commands_does_what_it_says(session: Session, example: Exampl
     text = filled(session.own(text))
     for words in MAY_REFUSE:
         text = re.sub(rf"(?m)^(atoll {words} [^#\n]*)", r"\1 || [ $? = 1 ] ", text)
-    assert ANSWERS.get(example, "") in session.type(text)
+    printed = session.type(text)
+    assert re.search(".*".join(map(re.escape, ANSWERS.get(example, "").split("..."))), printed, re.DOTALL), printed
     if "atoll restart shop-7" in text:  # it is no fork now, and would import PyTorch for each job and statistic
         session.type("systemctl stop atoll; systemctl start atoll")
 

@@ -5,6 +5,7 @@ import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
+from xml.etree import ElementTree as ET
 
 import pytest
 
@@ -74,14 +75,15 @@ def test_every_baseline_names_a_page_as_its_source() -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """The anchors that GitHub generates for the page's headings."""
-    headings = re.findall(r"(?m)^#+ (.*)", page.read_text())
-    return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
+    """The anchors that GitHub generates for the page's headings, and those that keep a former heading's links alive."""
+    text = page.read_text()
+    generated = {re.sub(r"[^\w -]", "", one).lower().replace(" ", "-") for one in re.findall(r"(?m)^#+ (.*)", text)}
+    return generated | set(re.findall(r'<a id="([\w-]+)"></a>', text))
 
 
 def test_links_lead_to_existing_pages_and_headings() -> None:
     broken = []
-    for page in (*PAGES, ROOT / "CHANGELOG.md", *ROOT.glob("benchmarks/results/*.md")):
+    for page in (*PAGES, ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("benchmarks/results/*.md")):
         for link in re.findall(r"\]\((?!\w+://)([^)\s]+)\)", page.read_text()):
             path, _, anchor = link.partition("#")
             target = page.parent / path if path else page
@@ -93,6 +95,24 @@ def test_links_lead_to_existing_pages_and_headings() -> None:
 def test_every_page_is_in_the_navigation() -> None:
     listed = re.findall(r"(?m)^ +- (?:.*: )?(\S+\.md)$", (ROOT / "mkdocs.yml").read_text())
     assert [page.name for page in PAGES[1:] if str(page.relative_to(ROOT / "docs")) not in listed] == []
+
+
+@pytest.mark.parametrize("source", sorted((ROOT / "docs/diagrams").glob("*.dot")), ids=lambda source: source.stem)
+def test_a_diagram_has_the_labels_of_its_source_and_its_own_background(source: Path) -> None:
+    labels = re.findall(r'\blabel="([^"]+)"', source.read_text())
+    wanted = [line.split() for label in labels for line in label.split(r"\n")]
+    image = ET.fromstring(source.with_suffix(".svg").read_text())
+    drawn = [text.text.split() for text in image.iterfind(".//{*}text")]
+    assert sorted(drawn) == sorted(wanted), "run: make diagrams"
+    # Without it, the dark text would stand on GitHub's dark page.
+    assert image.find("{*}g/{*}polygon").get("fill") in ("white", "#ffffff")
+
+
+def test_each_concept_page_has_one_diagram() -> None:
+    pages = sorted((ROOT / "docs/concepts").glob("*.md"))
+    assert pages
+    for page in pages:
+        assert re.findall(r"!\[[^]]+\]\((.*?)\)", page.read_text()) == [f"../diagrams/{page.stem}.svg"]
 
 
 def test_old_addresses_lead_to_existing_pages() -> None:
