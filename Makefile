@@ -12,7 +12,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install install-streams venv mnist demo docs package check fast-tests lint test-setup test quick-tier system-packages
+.PHONY: help install install-streams venv mnist demo docs diagrams package check fast-tests lint test-setup test quick-tier system-packages
 .PHONY: as-root system-setup ci-system test-times test-system test-released prove fuzz bench gpu format clean
 
 help: ## this list
@@ -45,6 +45,17 @@ docs: ## the manual as a site, which the web UI then serves, too
 	@test -x $(BIN)/mkdocs || packaging/setup.sh --extras=docs
 	$(BIN)/python -m mkdocs build
 	@echo "open $(CURDIR)/$(VENV)/share/atoll/docs/index.html"
+
+# Each diagram has a white background of its own, so that it is readable on a dark page too.
+DIAGRAM_STYLE := -Gbgcolor=white -Gpad=0.25 -Gfontname=Helvetica -Gfontsize=12 -Gfontcolor='\#3d4954' \
+	-Gfillcolor='\#f3f5f7' -Gcolor='\#c3ccd5' \
+	-Nshape=box -Nstyle=rounded,filled -Nmargin=0.16,0.09 -Nfontname=Helvetica -Nfontsize=12 -Nfontcolor='\#17212b' \
+	-Nfillcolor='\#dff1f3' -Ncolor='\#0a6c7a' \
+	-Efontname=Helvetica -Efontsize=11 -Efontcolor='\#3d4954' -Ecolor='\#55636f' -Earrowsize=0.7
+
+diagrams: ## the manual's SVG diagrams, from their sources in docs/diagrams; needs Graphviz
+	@command -v dot > /dev/null || { echo "Graphviz is missing: apt install graphviz fonts-liberation"; exit 1; }
+	@set -e; for source in docs/diagrams/*.dot; do dot -Tsvg $(DIAGRAM_STYLE) -o $${source%.dot}.svg $$source; done
 
 system-packages:
 	@packaging/setup.sh --system

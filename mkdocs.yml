@@ -25,6 +25,7 @@ markdown_extensions:
       permalink: "#"
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}} # the anchors that GitHub makes
 
+exclude_docs: "*.dot" # the sources of the diagrams
 not_in_nav: /benchmarks/results/*.md # their summary lists them
 nav:
   - Get started:
@@ -153,6 +154,7 @@ nav:
       - CHANGELOG.md
       - reference/upgrade-notes.md
       - reference/glossary.md
+      - CONTRIBUTING.md
       - contribute.md
       - Internals:
           - design/architecture.md

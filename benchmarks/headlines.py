@@ -38,10 +38,13 @@ class Headline:
     is_compared: bool = True
     """Whether the row's ``others`` did the same work, and are not Atoll at other sizes."""
     is_in_readme: bool = False
+    """At most six, so that the README stays short."""
     summary_only: tuple[str, ...] = ()
-    """The beginnings of the names of slower peers, which the README leaves out."""
+    """The beginnings of the names of peers that the README leaves out, because a faster one stands there."""
     no_lead: str = ""
     """Why a better figure proves no lead. It takes the place of that verdict."""
+    is_level_across_runs: bool = False
+    """Whether Atoll was ahead in some runs and behind in others, so that one run's verdict would mislead."""
 
     def find_row(self, results: Results) -> Row | None:
         """Return Atoll's row, or None unless exactly one matches."""
@@ -72,7 +75,7 @@ _SERVING = (
             "default_settings",
             f"{model}: the same, relative to *",
             is_more_better=True,
-            is_in_readme=True,
+            is_in_readme=size == "small",
         )
         for size, model in (("tiny", "vad"), ("small", "cls"), ("large", "det"))
     ),
@@ -123,7 +126,7 @@ _SERVING = (
     ),
     *(
         Headline(
-            f"Pictures a second through OCR in Python, {clients}",
+            f"Images a second through OCR in Python, {clients}",
             "code_models",
             "text of a picture",
             f"pictures a second, {clients}",
@@ -157,7 +160,7 @@ _CONVERTED_MODELS = (
         "tasks",
         "Pictures",
         "*: speed relative to full decoding",
-        no_lead="both are Atoll, and the answers differ",
+        no_lead="both are Atoll, and the predictions differ",
         is_more_better=True,
     ),
     Headline("The change of its best class's probability by reduced decoding", "tasks", "Pictures", "change of *"),
@@ -168,6 +171,7 @@ _CONVERTED_MODELS = (
         "one stream",
         is_more_better=True,
         is_in_readme=True,
+        is_level_across_runs=True,
     ),
 )
 
@@ -178,11 +182,12 @@ _STREAMS = (
             "streams",
             "Cost",
             f"{size}: CPU a frame *",
-            is_in_readme=True,
+            is_in_readme=size == "360p",
+            summary_only=("Roboflow",),
         )
         for size in ("360p", "1080p")
     ),
-    Headline("Memory with one camera", "streams", "Speed", "one camera: memory", is_in_readme=True),
+    Headline("Memory with one camera", "streams", "Speed", "one camera: memory"),
     Headline("Memory with six cameras", "streams", "Speed", "six cameras: memory"),
 )
 
@@ -193,8 +198,6 @@ _TRAINING = (
         "Atoll",
         "5 rounds, first job",
         peer_rows="5 rounds, first job",
-        is_in_readme=True,
-        summary_only=("flwr",),
     ),
     Headline(
         "5 rounds of your own PyTorch code at 4 sites, later jobs",
@@ -203,8 +206,6 @@ _TRAINING = (
         "5 rounds",
         peer_rows="5 rounds",
         no_lead="may include the shutdown of the job before",
-        is_in_readme=True,
-        summary_only=("flwr",),
     ),
     Headline(
         "MNIST at 8 sites, until the first job's first round ends",
@@ -212,10 +213,9 @@ _TRAINING = (
         "Atoll",
         "from submission *, first job",
         peer_rows="*: from submission *, first job",
-        is_in_readme=True,
     ),
     Headline(
-        "MNIST at 8 sites, each further round",
+        "A federated round on MNIST at 8 sites, after the first",
         "training",
         "Atoll",
         "a round, with TLS*",
@@ -248,7 +248,7 @@ _TRAINING = (
 
 _FLEET = (
     Headline(
-        "CPU of an idle site: mean and range of 20 sites",
+        "CPU of an idle control process: mean and range of 20 sites",
         "mesh",
         "20 sites",
         "idle CPU, mean, with mDNS",
@@ -259,15 +259,13 @@ _FLEET = (
         "mesh",
         "20 sites",
         "memory of the control process (PSS), mean",
-        is_in_readme=True,
     ),
     *(
         Headline(
-            f"All of {sites} notice a killed agent",
+            f"All of {sites} notice a killed agent (best case: its port refuses connections)",
             "mesh",
             sites,
             "SIGKILL of a process, all notice, p50",
-            is_in_readme=True,
         )
         for sites in ("10 sites", "20 sites", "40 sites")
     ),
@@ -278,6 +276,15 @@ _FLEET = (
         "host vanishes (black hole), all notice, p50",
         is_compared=False,
         is_in_readme=True,
+    ),
+    *(
+        Headline(
+            f"Hubs notice a power cut at a site behind NAT, {link}",
+            "links",
+            "an idle shop",
+            f"until the hubs declare it dead: {row}, behind NAT",
+        )
+        for link, row in (("over 4G", "4G"), ("at a round trip of 2 s", "2 s"))
     ),
     Headline(
         "The next round ends after the aggregator is killed",
@@ -293,7 +300,7 @@ _FLEET = (
         is_more_better=True,
     ),
     Headline(
-        "Longest pause in answers after a serving site is killed",
+        "Longest pause in responses after a serving site is killed",
         "routing",
         "WAN of five sites",
         "SIGKILL of a serving site*: longest time without an answer",

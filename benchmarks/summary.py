@@ -20,7 +20,11 @@ PAGE = """\
 Each run used the CPU of one small machine. *aiohttp + uvloop + thread* (the *bare server*) and *plain PyTorch* are
 baselines that do the bare work, without a cluster. *PyTriton* is Triton in front of a Python function; Triton's own
 ONNX Runtime backend was not measured. Flower, NVFlare and p2pfl ran as separate processes, not in their simulators.
-For the comparison with Serf, Atoll ran only its control process, which tracks the cluster's members.
+For the comparison with Serf, Atoll ran only its control process, which tracks the cluster's members. For cameras, each
+program had one core, and *beyond the model* means without the CPU time of the model itself.
+
+For the ratios to the bare server, Atoll and that server took turns, and each range goes from the lowest ratio to the
+highest. For the large model, the median has varied from 0.84 to 1.05 between runs.
 
 Each of [the benchmarks](all.md) has a page with its method and further figures.
 
@@ -37,6 +41,7 @@ has their number, where it was recorded.
 | word | meaning |
 |---|---|
 | level | the range of a ratio includes 1, or two ranges overlap. A wide range can hide a real difference |
+| level across runs | Atoll was ahead in some runs and behind in others. The caveats give the ratios |
 | ahead | Atoll's whole range is better than the other's |
 | behind | Atoll's figure is worse, and not level |
 | lead unconfirmed | Atoll's figure is better, but one of the two has no recorded range |
@@ -49,7 +54,7 @@ All sites run on one machine, over loopback or between network namespaces. The s
 more than twofold between runs, so compare only figures of one run.
 
 Each table gives the command that produced it, the date, the commit and the machine. It describes that commit, not later
-ones. The pages are generated from the `.json` files in their folder, which also hold this project's own goals, met and
+ones. The pages are generated from the `.json` files in their directory, which also hold this project's own goals, met and
 missed.
 """
 
@@ -139,6 +144,8 @@ def _format_cells(headline: Headline, row: Row, peers: Mapping[str, Peer]) -> st
 
 
 def _qualify(verdict: str, headline: Headline) -> str:
+    if headline.is_level_across_runs:
+        return f"{LEVEL} across runs"
     if headline.no_lead and verdict not in (BEHIND, LEVEL):
         return f"no verdict: {headline.no_lead}"
     return verdict

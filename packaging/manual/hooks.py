@@ -20,7 +20,7 @@ ROOT = HERE.parents[1]
 DOCS = ROOT / "docs"
 RESULTS = sorted(file for kind in ("md", "svg") for file in ROOT.glob(f"benchmarks/results/*.{kind}"))
 DEPLOYMENTS = [f"examples/{name}/README.md" for name in ("metro", "shops", "factory", "hospitals")]
-FROM_OUTSIDE = ("CHANGELOG.md", *DEPLOYMENTS, *(str(file.relative_to(ROOT)) for file in RESULTS))
+FROM_OUTSIDE = ("CHANGELOG.md", "CONTRIBUTING.md", *DEPLOYMENTS, *(str(file.relative_to(ROOT)) for file in RESULTS))
 """Files of the checkout that the site has under the same path."""
 LINK = re.compile(r"\[((?:[^\[\]]|\[[^\[\]]*\])*)\]\(((?:\.\.|docs|benchmarks)/[^)#\s]*|\w+\.ipynb)(#[^)\s]*)?\)")
 """A link that may enter or leave ``docs``: its text, path and anchor."""

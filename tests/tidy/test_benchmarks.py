@@ -134,6 +134,17 @@ def test_the_readme_has_the_figures_of_single_runs_with_default_settings(report:
     assert f"\n\n{table}\n" in (ROOT / "README.md").read_text(), "run: python benchmarks/report.py"
 
 
+def test_the_readme_has_at_most_six_figures_and_one_where_atoll_is_behind(report: ModuleType) -> None:
+    rows = report.summary.format_readme_table(report.read_results()).splitlines()[2:]
+    assert len(rows) <= 6
+    assert any("**behind**" in row for row in rows)
+
+
+def test_one_run_gives_no_lead_if_other_runs_disagree(report: ModuleType) -> None:
+    row = report.row("one stream", [8, 9], "tokens/s", others={"peer": [4, 5]}) | {"table": "", "date": "today"}
+    assert "peer: 4.5 tokens/s (4 to 5) → level across runs" in report.summary.format_page({"language_defaults": [row]})
+
+
 @pytest.mark.parametrize(
     ("our_run", "their_run", "settings", "reason"),
     [
