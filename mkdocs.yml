@@ -144,18 +144,38 @@ nav:
   - Reference:
       - commands.md
       - configuration.md
-      - reference/job-file.md
-      - reference/answers.md
-      - reference/cells.md
-      - reference/capacity.md
-      - operate/metrics.md
-      - operate/platforms.md
+      - reference/glossary.md
       - Benchmarks: benchmarks/results/README.md
       - CHANGELOG.md
       - reference/upgrade-notes.md
-      - reference/glossary.md
-      - CONTRIBUTING.md
-      - contribute.md
+      - Operations:
+          - operate/platforms.md
+          - reference/capacity.md
+          - operate/metrics.md
+      - Serving:
+          - reference/requests.md
+          - reference/language-apis.md
+          - reference/python-client.md
+          - reference/model-formats.md
+          - reference/tabular-models.md
+          - reference/deployments.md
+          - reference/autoscaling.md
+          - reference/upstreams.md
+          - reference/fallback.md
+      - Training:
+          - reference/job-file.md
+          - reference/training-code.md
+          - reference/cells.md
+          - reference/statistics.md
+          - reference/predict.md
+          - reference/warm-start.md
+          - reference/model-checks.md
+          - reference/job-privacy.md
+          - reference/samples.md
+          - reference/answers.md
+      - Development:
+          - CONTRIBUTING.md
+          - contribute.md
       - Internals:
           - design/architecture.md
           - design/decisions.md
