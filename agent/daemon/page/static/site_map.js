@@ -11,7 +11,7 @@ const WORDS = {
   u: ["off", "unloaded"],
   f: ["bad", "failing"],
   x: ["bad", "refused"],
-  a: ["bad", "unreachable"],
+  a: ["bad", "offline"], // "unreachable" does not fit into a column
 };
 const SIZES = [[40, 12], [120, 9], [Infinity, 7]]; // up to so many sites: the size of a cell
 const COLUMNS = 50;
