@@ -133,5 +133,5 @@ def test_a_rounded_embedding_passes_although_its_small_values_change_sign() -> N
         check_golden(Encoder(), json.dumps(question))
 
     check([value - 0.002 for value in wanted])
-    with pytest.raises(LoadRefused, match="wrongly"):
+    with pytest.raises(LoadRefused, match="fails its smoke test"):
         check([value - 0.02 for value in wanted])
