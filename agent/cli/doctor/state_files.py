@@ -56,7 +56,7 @@ def find_damage(settings: SiteSettings) -> Iterator[Finding]:
         settings.streams_dir / "*",
     ):
         for path in sorted(pattern.parent.glob(damaged_path(pattern).name)):
-            evidence = f"a damaged store was set aside as {path}"
+            evidence = f"a damaged store was quarantined as {path}"
             yield Finding(CHECK, ok=True, evidence=evidence, mend="check this disk (dmesg), then delete that file")
 
 
@@ -113,7 +113,7 @@ def _check_samples(path: Path) -> None:
 
 def _check_store(path: Path, form: StoreFormat | None = None) -> None:
     """Without ``form``, read only the first bytes."""
-    mend = "stop the agent, delete the file, and start the agent; docs/operate/damage.md says what is lost"
+    mend = "stop the agent, delete the file, and start the agent; docs/operate/recover.md says what is lost"
     if is_emptied(path):
         raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
     _check_header(path, mend)

@@ -111,7 +111,7 @@ def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Repo
             report.check.append(f"the damaged samples of {name} are in {aside}, which no erasure reaches; delete it")
         else:
             where = "in no backup" if backups else "no backup was used; --backup-key searches for one"
-            report.lost.append(f"the samples of {name}: they are damaged, and {where} (docs/operate/damage.md)")
+            report.lost.append(f"the samples of {name}: they are damaged, and {where} (docs/operate/recover.md)")
     for backup in backups:
         samples = backup.folder / StateFolder.SAMPLES
         lacked = set(datasets_in(samples)).difference(own)
@@ -186,8 +186,8 @@ def _with_state_dir(text: str, state_dir: Path, report: Report) -> str:
         return text
     changed = _override(text, {"site.state_dir": str(state_dir)})
     if changed is None:
-        raise ConfigError(f"the backup's settings name the state folder {former}", mend=f"add --state-dir {former}")
-    report.check.append(f"the state folder is now {state_dir}; it was {former}")
+        raise ConfigError(f"the backup's settings name the state directory {former}", mend=f"add --state-dir {former}")
+    report.check.append(f"the state directory is now {state_dir}; it was {former}")
     return changed
 
 

@@ -84,7 +84,7 @@ def back_up(args: argparse.Namespace) -> int:
         print(f"contains   the samples of {', '.join(samples)}; `atoll dataset forget` cannot reach this copy")
     for row in omitted:
         print(f"omits      {clean(row['text'])}")
-    print("omits      the files of data sets, and other files that the settings refer to")
+    print("omits      the files of datasets, and other files that the settings refer to")
     print("next       store the file and its passphrase separately; atoll restore FILE brings the site back")
     return 0
 
@@ -268,7 +268,7 @@ def _check_database(copy: Path, original: Path) -> None:
         with closing(open_copy(copy)) as database:
             check_pages(database)
     except sqlite3.DatabaseError as error:
-        mend = "keep your last backup, and start the agent anew, which rescues what it can (docs/operate/damage.md)"
+        mend = "keep your last backup, and start the agent anew, which rescues what it can (docs/operate/recover.md)"
         raise Corruption(f"{original} cannot be read completely", why=str(error), mend=mend) from None
 
 
