@@ -283,8 +283,8 @@ def _reason_after(failed: Attempt) -> Reason:
 def _hold_or_give_up(request: Request, attempts: list[Attempt], situation: Situation, now: float) -> Step:
     recent = _since_hold(attempts)
     # This site's own result tells the caller more than another site's.
-    own_last_first = sorted(recent[::-1], key=lambda attempt: not isinstance(attempt.target, RunHere))
-    ended = [attempt for attempt in own_last_first if attempt.verdict is not Verdict.CANCELLED]
+    ended = [attempt for attempt in reversed(recent) if attempt.verdict is not Verdict.CANCELLED]
+    ended.sort(key=lambda attempt: not isinstance(attempt.target, RunHere))
     failed = [attempt for attempt in ended if attempt.verdict is Verdict.FAILED]
     if failed:
         return Deliver(failed[0] if isinstance(failed[0].target, RunHere) else failed[-1])
