@@ -20,9 +20,10 @@ from unittest.mock import patch
 
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
 from agent.gateway.core.load_reports import LOAD_HEADER
 from agent.gateway.core.peer_calls import PeerResponse
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply
 from agent.gateway.requests.inference import InferenceHandler
@@ -137,16 +138,16 @@ class World:
         handler: Any = InferenceHandler(state, *parts)
         if machine is not None:
 
-            async def run(request: InferenceRequest, *_: object, **__: object) -> Reply:
-                run_s, end_s = machine.start(self._work[int(request.id)], time.monotonic())
+            async def answer(run: Run, *_: object) -> Reply:
+                run_s, end_s = machine.start(self._work[int(run.request.id)], time.monotonic())
                 await asyncio.sleep(end_s - time.monotonic())
                 return Reply(200, None, b"", RunStats(run_us=round(run_s * 1e6)))
 
             view = replace(view, local=(LocalModel(KEY, "m", "1", True, "", (), "{}", round(machine.item_s * 1e6)),))
             state.workers[0] = SimpleNamespace(is_up=True, runners=RUNNERS, models={KEY})
-            handler._ask_workers = run  # noqa: SLF001 - the simulated workers
+            handler.runs._ask_worker = answer  # noqa: SLF001 - the simulated workers
         state.apply(view)
-        return SimpleNamespace(state=state, answer=handler.answer, view=view)
+        return SimpleNamespace(state=state, answer=lambda asked: handler.answer(asked, RequestOutcome()), view=view)
 
     async def _gossip(self) -> None:
         """Publish run times as a small cluster does: every 2 s, if they have changed by a quarter."""

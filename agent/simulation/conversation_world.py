@@ -85,8 +85,8 @@ class ConversationWorld(RoutingWorld):
             self._names[home], "", is_local=True, jurisdiction="", removed=ALLOWED, remote=None, service_us=0
         )
         here = replace(here.with_text(text, self.served), wait_us=round(self._wait_s(home, now_s) * 1e6))
-        request = replace(REQUEST, text=text)
-        router = self._routers[home]
+        request = replace(REQUEST.routing, text=text)
+        router = self._sites[home].router
         found = router.candidates(request, self._under_way[home], now_s)
         if not is_text_better_away((here, predict(here, local_wait_ms=0.0, in_flight=0)), found[0]):
             return home
@@ -102,7 +102,7 @@ class ConversationWorld(RoutingWorld):
 
     def _learn(self, now_s: float, request: Request) -> None:
         """Learn only the reported wait: the time that a text takes says little about the site."""
-        latency = self._routers[request.home].latency
+        latency = self._sites[request.home].router.latency
         latency.wait_reported(self._names[request.site], KEY, request.wait_s * 1000, now_s)
 
 

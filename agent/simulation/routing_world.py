@@ -1,6 +1,6 @@
 """Compares the gateway's routing with an ideal router, for a hundred sites with skewed load.
 
-The same ``Router`` as the gateway's decides at each site. The oracle joins the site with the least
+The gateway's own ``choose`` picks the first site of each request. The oracle joins the site with the least
 true completion (round trip, queue at this moment, service). Both see the same arrivals.
 """
 
@@ -11,15 +11,18 @@ from dataclasses import dataclass
 from random import Random
 
 from agent.foundation.ids import SiteId
-from agent.routing.router import Router
+from agent.foundation.state_machine_interface import NEVER
+from agent.routing.decisions.attempt_log import AttemptLog, Forward, Start
+from agent.routing.decisions.choose import choose
 from agent.routing.score import QUEUE_AT_FULL
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.site_selection import Expected
-from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange
+from agent.simulation.simulated_site import SimulatedRequest, SimulatedSite
+from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange
 from agent.wire.membership_records import Served
 
 KEY = bytes(8)
-REQUEST = RoutingRequest(KnownModel(KEY, "m", "1", is_default=True, residency=()))
+REQUEST = SimulatedRequest(RoutingRequest(KnownModel(KEY, "m", "1", is_default=True, residency=())), NEVER)
 SERVICE_S = 0.02
 HOT_SHARE = 0.5
 """Share of requests that arrive at one tenth of the sites: five times their capacity."""
@@ -69,20 +72,19 @@ class RoutingWorld:
         self._trips_s = [
             [0.001 + abs(a[0] - b[0]) + abs(a[1] - b[1]) if a is not b else 0.0 for b in places] for a in places
         ]
-        self._routers = [self._router(at, Random(rng.getrandbits(64))) for at in range(count)]  # noqa: S311
-        self._under_way: list[dict[SiteId, int]] = [{} for _ in range(count)]
+        self._sites = [self._site(at, Random(rng.getrandbits(64))) for at in range(count)]  # noqa: S311
+        self._under_way = [site.under_way for site in self._sites]
         self._free_at = [0.0] * count
         """Time at which the site's queue is empty."""
         self._events: list[tuple[float, int, Event, Request]] = []
         self._pushed = 0
         self._done_s: list[float] = []
 
-    def _router(self, home: int, rng: Random) -> Router:
+    def _site(self, home: int, rng: Random) -> SimulatedSite:
         trips_s = zip(self._names, self._trips_s[home], strict=True)
         others = tuple(_remote(site, trip_s, self.served) for site, trip_s in trips_s if trip_s)
-        router = Router(rng)
-        router.apply(ViewChange(self._names[home], "", "", is_draining=False, sites=others), 0.0)
-        return router
+        local = (LocalModel(KEY, "m", "1", True, "", (), "{}", round(SERVICE_S * 1e6)),)
+        return SimulatedSite(ViewChange(self._names[home], "", "", is_draining=False, local=local, sites=others), rng)
 
     def run(self) -> list[float]:
         """Completion times of all requests, seconds, sorted."""
@@ -141,14 +143,11 @@ class RoutingWorld:
         self._done_s.append(free_at[to] + half_s[to] - now_s)
 
     def _choose(self, now_s: float, home: int) -> int:
-        wait_s = self._wait_s(home, now_s)
-        if not wait_s:
-            return home
-        router = self._routers[home]
-        best, prediction = router.candidates(REQUEST, self._under_way[home], now_s)[0]
-        home_ms = (wait_s + SERVICE_S) * 1000
-        is_away = router.latency.is_better_away(KEY, home_ms, prediction.total_ms)
-        return self._number[best.site] if is_away else home
+        site = self._sites[home]
+        site.wait_s = self._wait_s(home, now_s)
+        step = choose(REQUEST, AttemptLog(), site, now_s)
+        assert isinstance(step, Start)
+        return self._number[step.target.site.site] if isinstance(step.target, Forward) else home
 
     def _answered(self, now_s: float, request: Request) -> None:
         self._done_s.append(now_s - request.begun_s)
@@ -162,7 +161,7 @@ class RoutingWorld:
         idle_ms = self._trips_s[home][site] * 1000 + service_ms
         sent = Expected(idle_ms, service_ms, request.own_before)
         took_ms = (now_s - request.begun_s) * 1000
-        latency, name = self._routers[home].latency, self._names[site]
+        latency, name = self._sites[home].router.latency, self._names[site]
         latency.answered(name, KEY, sent, took_ms, now_s)
         load = request.wait_s / SERVICE_S / QUEUE_AT_FULL
         latency.load_reported(name, load, self._under_way[home][name], now_s)

@@ -18,6 +18,7 @@ from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.peer_calls import PeerResponse
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.headers import read_routing
 from agent.gateway.requests.inference import InferenceHandler
@@ -184,7 +185,7 @@ class World:
         asked = InferenceRequest("r", routing, None, CANARY, deadline)
         for once in (None, "k"):
             try:
-                await inference.answer(replace(asked, idempotency_key=once))
+                await inference.answer(replace(asked, idempotency_key=once), RequestOutcome())
             except AtollError:
                 continue
         assert len(audit.receivers) >= len(self.sent), "an entry before each effect"

@@ -88,7 +88,7 @@ class Demand(Protocol):
     def flow_of(self, routing: RoutingRequest) -> Flow:
         """Return the flow of a request."""
 
-    def list_throttled(self, now: float) -> frozenset[SiteId]:
+    def list_throttled(self, now: float, /) -> frozenset[SiteId]:
         """Return the sites that are too hot, or draw too much power, to answer others."""
 
 
@@ -131,13 +131,15 @@ class Situation(Protocol):
     def request_bytes_max(self) -> int:
         """The largest body that may go to another site."""
 
-    def is_up(self, key: bytes) -> bool:
+    def is_up(self, key: bytes, /) -> bool:
         """Whether there is a process that can run the model."""
 
     def eligibility(self, routing: RoutingRequest) -> Eligibility:
         """Return whether this site may answer the request, and its run time."""
 
-    def predict_here(self, routing: RoutingRequest, local: Eligibility, size: int) -> tuple[Eligibility, float] | None:
+    def predict_here(
+        self, routing: RoutingRequest, local: Eligibility, size: int, /
+    ) -> tuple[Eligibility, float] | None:
         """Return this site with its run time for a request of this size class, and the wait in milliseconds.
 
         None if the request should stay, because the time is unknown until it has run.

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -12,14 +13,15 @@ from agent.gateway.core import code_worker_pool
 from agent.gateway.core.code_worker_pool import CodeEnded, CodeWorkerPool
 from agent.gateway.core.fair_places import ServerPlaces
 from agent.gateway.core.inference_dataclasses import InferenceRequest
-from agent.gateway.core.worker_link import Reply
+from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.admission import Admission
+from agent.serving.admission import Admission, QueueTooLong
 from agent.serving.error_responses import DeadlineExceeded, RequestLost, status_of
 from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.language.model_interface import UPSTREAM, language_signature
 from agent.serving.tenants import Tenants
 from agent.wire.gateway_control_messages import KnownModel, LocalModel
+from tests.unit.gateway.asking import run_of
 from tests.unit.gateway.code_process_script import CodeProcessScript
 from tests.unit.virtual_time import until
 
@@ -45,7 +47,7 @@ class Rig:
         deadline = time.monotonic() + left_s
         request = InferenceRequest("r", MODEL, None, body, deadline, priority=priority, **more)
         turn = QueueTurn(application, 1, priority, 1000, is_shared=self.tenants.are_several)
-        return asyncio.create_task(self.pool.infer(request, None, turn))
+        return asyncio.create_task(self.pool.infer(run_of(request), None, turn))
 
 
 @pytest.fixture
@@ -205,8 +207,8 @@ async def test_a_process_may_end_just_when_a_request_gets_it(rig: Rig) -> None:
     ending.process.link._read_doorbell()  # the end, before that request can run
     other = rig.start()
     await first
-    other.answer(await other.heard(), b"by the other")
-    assert (await second).body == b"by the other"
+    with pytest.raises(WorkerChanged):  # so it runs again
+        await second
     third = rig.ask(b"third")
     other.answer(await other.heard())
     await third
@@ -216,17 +218,13 @@ async def test_a_process_may_end_just_when_a_request_gets_it(rig: Rig) -> None:
 async def test_a_request_runs_again_only_if_others_ended_its_process(
     rig: Rig, key: str | None, *, runs_again: bool
 ) -> None:
-    killed, other = rig.start(), rig.start()
+    killed = rig.start()
     asked = rig.ask(b"x", idempotency_key=key)
     await killed.heard()
     killed.end()
     killed.process.link.set_cause(is_blameless=True)
-    if runs_again:
-        other.answer(await other.heard(), b"again")
-        assert (await asked).body == b"again"
-    else:
-        with pytest.raises(RequestLost):
-            await asked
+    with pytest.raises(WorkerGone if runs_again else RequestLost):
+        await asked
 
 
 async def test_without_a_process_requests_wait_for_the_next_one(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -254,8 +252,11 @@ async def test_another_site_is_asked_instead_of_waiting_for_the_next_process(rig
     for one in connections:
         one.end()
     turn = QueueTurn(0, 1, Priority.NORMAL, 1000)
-    with pytest.raises(Unreachable, match="no process runs"):
-        await anext(rig.pool.stream(request, None, turn, is_patient=False))
+    for _ in connections:
+        with suppress(WorkerChanged, QueueTooLong):
+            await anext(rig.pool.stream(run_of(request), None, turn, is_patient=False))
+    with pytest.raises(QueueTooLong, match="no process runs"):
+        await anext(rig.pool.stream(run_of(request), None, turn, is_patient=False))
 
 
 async def test_one_place_for_texts_is_for_other_applications(rig: Rig) -> None:
@@ -294,7 +295,7 @@ async def test_code_that_is_at_work_gets_more_time_and_so_do_its_calls(rig: Rig)
     first, now = rig.start(), time.monotonic()
     request = InferenceRequest("r", MODEL, None, b"x", now + 5, text_until=now + 900, wants_last_only=True)
     turn = QueueTurn(0, 1, Priority.NORMAL, 1000)
-    replies = rig.pool.stream(request, None, turn)
+    replies = rig.pool.stream(run_of(request), None, turn)
     asked = asyncio.create_task(anext(replies))
     ring = await first.heard()
     assert ring.takes_several
@@ -307,9 +308,8 @@ async def test_code_that_is_at_work_gets_more_time_and_so_do_its_calls(rig: Rig)
     await first.told_to_continue()
     first.process.link.set_cause(is_blameless=True)
     first.end()
-    second = rig.start()
-    second.answer(await second.heard(), b"done")
-    assert (await asked).body == b"done", "the caller has got nothing of the answer yet"
+    with pytest.raises(WorkerGone):  # it may run again, because the caller has got nothing of the answer yet
+        await asked
     await replies.aclose()
 
 
@@ -378,13 +378,13 @@ async def test_a_text_for_which_there_is_no_memory_goes_to_another_site_first(ri
     request = InferenceRequest("r", MODEL, None, b"x", time.monotonic() + 5)
     turn = QueueTurn(0, 1, Priority.NORMAL, 1000)
     with pytest.raises(Busy, match="no memory"):
-        await anext(rig.pool.stream(request, None, turn, is_patient=False))
+        await anext(rig.pool.stream(run_of(request), None, turn, is_patient=False))
     script.slots.runners = 1
     held = [rig.start() for _ in range(2)]
     long = [rig.ask(b"long") for _ in held]
     rings = [await one.heard() for one in (script, held[0])]
     with pytest.raises(Busy, match="for other applications"):
-        await anext(rig.pool.stream(request, None, turn, is_patient=False))
+        await anext(rig.pool.stream(run_of(request), None, turn, is_patient=False))
     for one, ring in zip((script, held[0]), rings, strict=True):
         one.answer(ring)
     await asyncio.gather(*long)
@@ -393,7 +393,7 @@ async def test_a_text_for_which_there_is_no_memory_goes_to_another_site_first(ri
     await asyncio.sleep(0.01)
     for has_room, is_patient in ((0, True), (1, False)):
         script.slots.runners = has_room
-        asked = asyncio.create_task(anext(rig.pool.stream(request, None, turn, is_patient=is_patient)))
+        asked = asyncio.create_task(anext(rig.pool.stream(run_of(request), None, turn, is_patient=is_patient)))
         script.answer(await script.heard(), b"done")
         assert (await asked).body == b"done"
 

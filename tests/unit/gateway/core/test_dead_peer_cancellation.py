@@ -57,15 +57,3 @@ async def test_an_error_inside_stays_what_it_is(presence: PeerFailures) -> None:
     with pytest.raises(TimeoutError, match="of the request"):
         async with presence.watch(ONE, may_repeat=True):
             raise TimeoutError("of the request")
-
-
-async def test_a_doubt_is_told_once_and_to_all(presence: PeerFailures) -> None:
-    first, second = presence.suspicion(ONE.site), presence.suspicion(ONE.site)
-    presence.follow({ONE.site: ONE})
-    assert not first.done()
-    presence.follow({ONE.site: replace(ONE, status="suspect")})
-    assert first.done()
-    assert second.done()
-    assert presence.suspicion(ONE.site).done(), "it is suspected already"
-    presence.follow({ONE.site: ONE})
-    assert not presence.suspicion(ONE.site).done()

@@ -22,6 +22,7 @@ from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_control_messages import KnownModel, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.model_kinds import CODE, LANGUAGE, UPSTREAM
+from tests.unit.gateway.asking import run_of
 
 MODEL = KnownModel(model_key("m", "1"), "m", "1", True, ())
 
@@ -119,10 +120,10 @@ def play(measurement, steps):
     return outcome
 
 
-def start_run(state, *, left_s=60, model=MODEL):
+def start_run(state, *, left_s=60, model=MODEL, **more):
     state.version_counts[model.key] = VersionCounts()
-    request = InferenceRequest("r-1", RoutingRequest(model), None, b"", monotonic_s() + left_s)
-    return RequestRecorder(state, Mock()).run(request)
+    request = InferenceRequest("r-1", RoutingRequest(model), None, b"", monotonic_s() + left_s, **more)
+    return RequestRecorder(state, Mock()).run(run_of(request))
 
 
 @pytest.mark.parametrize(
@@ -207,7 +208,7 @@ def test_a_version_that_only_refuses_or_hangs_has_errors_in_its_rollout(state, v
     for _ in range(5):
         for answer in [status and refusal(status), *[piece(3, is_last=True)] * answers_too]:
             request = InferenceRequest("r-1", routing, None, b"", monotonic_s() + 3600)
-            with RequestRecorder(state, Mock()).run(request) as outcome:
+            with RequestRecorder(state, Mock()).run(run_of(request)) as outcome:
                 virtual_clock.advance(6)
                 if answer:
                     outcome.answered(answer)
@@ -219,9 +220,7 @@ def test_a_version_that_only_refuses_or_hangs_has_errors_in_its_rollout(state, v
 @pytest.mark.parametrize("has_failed_before", [False, True])
 def test_requests_that_have_failed_elsewhere_do_not_make_this_site_a_failing_one(state, has_failed_before):
     for _ in range(3):
-        run = start_run(state)
-        run.request.has_failed_before = has_failed_before
-        play(run, [refusal(500)])
+        play(start_run(state, has_failed_before=has_failed_before), [refusal(500)])
     assert any(state.health.detection.outliers(monotonic_s())) != has_failed_before
 
 
@@ -237,9 +236,20 @@ def test_the_outage_of_a_called_model_is_no_error_of_the_calling_version(state):
 def test_a_time_out_is_billed_only_for_text_that_has_used_all_its_time(state, tokens, left_s, expected) -> None:
     now = monotonic_s()
     measurement = RequestRecorder(state, Mock()).request("r-1", "camera")
-    measurement.request = InferenceRequest("r-1", RoutingRequest(MODEL), None, b"", now, text_until=now + left_s)
+    measurement.outcome.take(InferenceRequest("r-1", RoutingRequest(MODEL), None, b"", now, text_until=now + left_s))
     with measurement as outcome:
         ran = RunStats(prompt_tokens=5, answer_tokens=tokens)
         outcome.answered(InferenceResponse(200, b"{}", None, "home", ran=ran, is_last=False))
         outcome.answered(InferenceResponse(504, error_body("late"), None, "home"))
     assert outcome.is_cut_short == expected
+
+
+@pytest.mark.parametrize(("is_own", "left_s", "is_billed"), [(True, 0, True), (False, 0, False), (True, 30, False)])
+def test_a_request_that_ends_at_its_clients_own_deadline_is_billed(state, is_own, left_s, is_billed) -> None:
+    measurement = RequestRecorder(state, Mock()).request("r-1", "camera")
+    measurement.outcome.take(InferenceRequest("r-1", RoutingRequest(MODEL), None, b"", monotonic_s() + left_s))
+    measurement.outcome.has_own_deadline = is_own
+    outcome = play(
+        measurement, [InferenceResponse(504, error_body("late"), None, "home", ran=RunStats(prompt_tokens=5))]
+    )
+    assert (outcome.is_cut_short, outcome.usage.prompt_tokens) == (is_billed, 5)

@@ -21,6 +21,7 @@ from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Stage
 from tests.unit.cli.models.test_changed_names import describe
+from tests.unit.gateway.asking import run_of
 from tests.unit.gateway.requests.test_inference import HOME, KEY, NEXT, VIEW
 from tests.views import show
 
@@ -41,7 +42,7 @@ class TryingSite:
 
     async def run(self, request):
         ending = self.endings.pop(request.model)
-        with suppress(RequestLost), self.recorder.run(request) as outcome:
+        with suppress(RequestLost), self.recorder.run(run_of(request)) as outcome:
             if ending == "crash":
                 raise RequestLost("the worker has stopped")
             if ending == "hang":
@@ -159,7 +160,7 @@ async def test_code_that_fails_after_a_call_blames_a_lost_output(outputs, status
     code = KnownModel(bytes(8), "gate", "1", True, (), kind_name="code")
     cause = InferenceRequest("outer", RoutingRequest(code), None, b"{}", monotonic_s() + 60)
     for status in statuses:
-        await site.ask(200, 200, cause=cause)
+        await site.ask(200, 200, cause=run_of(cause))
         site.endings[code] = status
         await site.run(cause)
     assert site.judge() is stage

@@ -10,8 +10,8 @@ import pytest
 from agent.gateway.core.code_worker_pool import CodeWorkerPool
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.forwarding import Forwarding
 from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
+from agent.routing.decisions.first_site import is_faster_elsewhere
 from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.admission import Admission
 from agent.serving.language.model_interface import language_signature
@@ -45,7 +45,6 @@ class Site:
         sites = tuple(replace(one, site=bytes([number]) * 32) for number, one in enumerate(remotes, 1))
         show(self.state, replace(VIEW, sites=sites))
         self.texts = PrefixAwareRouting(self.state)
-        self.forwarding = Forwarding(self.state, Mock(under_way={}), Mock())
 
     def ask(self, prompt: str, answered_by: str, model: KnownModel = MODEL) -> str:
         """Return the site that is best for a request, which another one answers."""
@@ -55,9 +54,9 @@ class Site:
         text = self.texts.read(request)
         routing = replace(request.routing, text=text.length)
         local = evaluate_local(self.state.view, routing, is_worker_up=True)
-        is_away = self.forwarding.is_better(routing, local)
+        is_away = is_faster_elsewhere(replace(request, routing=routing), local, self.state, time.monotonic())
         self.texts.answered(text, answered_by)
-        return self.forwarding.candidates(routing)[0][0].name if is_away else "home"
+        return self.state.router.candidates(routing, {}, time.monotonic())[0][0].name if is_away else "home"
 
 
 @pytest.mark.parametrize(("words", "best"), [(1, "home"), (1000, "s2")])

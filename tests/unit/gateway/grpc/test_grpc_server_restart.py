@@ -11,6 +11,7 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -50,7 +51,7 @@ class Gateway:
 
     def __init__(self) -> None:
         self.state = SiteState(GatewayLimits())
-        unused: Any = None
+        unused = Mock()
         self.server = GrpcServer(self.state, Authorizer(self.state), unused, unused, unused)
 
     async def start(self, kept: socket.socket, host: str, files: Files) -> "Gateway":

@@ -15,7 +15,6 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai import api
 from agent.gateway.openai.api import Client, OpenAiApi
 from agent.gateway.requests.authorization import RUN_MODEL
-from agent.gateway.requests.model_fallback import ModelFallback
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.view import View
 from agent.serving.language.openai_response_bodies import openai_error
@@ -37,7 +36,7 @@ class Site:
         self.asked: list[InferenceRequest] = []
         self.key: str | None = None
         state = SimpleNamespace(view=View(ViewChange(bytes(32), "a", "DE", False, known=(MODEL, CODE))))
-        self.fallback = ModelFallback(state, self, Mock())
+        self.models = SimpleNamespace(respond=lambda asked, outcome, respond: respond(asked, outcome))
         self.api = OpenAiApi(
             Mock(state=state, inference=self, bodies=self, server_metadata=AsyncMock(), endpoints=self, routes=ROUTES)
         )
@@ -50,12 +49,10 @@ class Site:
         asked = InferenceRequest("r", RoutingRequest(MODEL), None, b"", 0.0, idempotency_key=self.key)
         return await answer(request, asked, RequestOutcome())
 
-    async def stream(self, request: InferenceRequest) -> AsyncIterator[InferenceResponse]:
+    async def last_answer(self, request: InferenceRequest, _: RequestOutcome) -> InferenceResponse:
         self.asked.append(request)
-        for number, piece in enumerate(self.pieces, 1):
-            body = json.dumps({"outputs": [{"data": [json.dumps(piece, separators=(",", ":"))]}]})
-            is_last = number == len(self.pieces)
-            yield InferenceResponse(self.status, body.encode(), None, "far", is_last=is_last)
+        body = json.dumps({"outputs": [{"data": [json.dumps(self.pieces[-1], separators=(",", ":"))]}]})
+        return InferenceResponse(self.status, body.encode(), None, "far")
 
     async def ask(self, path: str, **content: Any) -> Any:
         text = json.dumps({"model": "smol", **content}).encode()
@@ -77,7 +74,6 @@ async def test_what_an_upstream_has_written_is_not_changed(path: str) -> None:
     response = await site.ask(path, **QUESTIONS[path])
     assert (response.status, response.body) == (200, b'{"id": 7}')
     assert response.headers["Atoll-Served-By"] == "far"
-    assert site.asked[0].wants_last_only, "another site may take over until the last answer"
 
 
 async def test_an_error_is_returned_as_it_is(path: str) -> None:

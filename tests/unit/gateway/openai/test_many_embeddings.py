@@ -35,13 +35,12 @@ class Server:
     async def tensors(self, *_):
         return language_signature("m", "1", [("dimensions", str(WIDTH))], "embedding")
 
-    async def stream(self, request):
+    async def last_answer(self, request, _):
         await asyncio.sleep(0)
-        assert not request.is_default
+        assert request.model is self.model
         content = json.loads(json.loads(request.body)["inputs"][0]["data"][0])
         if ONLY_FIRST in content:
-            yield InferenceResponse(400, f"{ONLY_FIRST!r} is not supported".encode(), None, "far")
-            return
+            return InferenceResponse(400, f"{ONLY_FIRST!r} is not supported".encode(), None, "far")
         texts = content["input"][self.lost :]
         self.computed += len(texts)
         data = [{"index": at, "embedding": [float(f"{text}.123456")] * WIDTH} for at, text in enumerate(texts)]
@@ -50,7 +49,7 @@ class Server:
             answer = json.dumps({"written": answer})
         body = json.dumps({"outputs": [{"data": [answer]}]}).encode()
         assert len(body) <= LIMIT
-        yield InferenceResponse(200, body, None, "far")
+        return InferenceResponse(200, body, None, "far")
 
     async def ask(self, count):
         asked = InferenceRequest("r", RoutingRequest(self.model), None, b"", 0.0, is_default=True)

@@ -74,7 +74,7 @@ class World:
         return self.act()
 
     async def ask(self, request: InferenceRequest | None = None) -> InferenceResponse:
-        return await self.once.answer(request or asked(), self.run)
+        return await self.once.answer(request or asked(), RequestOutcome(), self.run)
 
     def fail(self, error: AtollError) -> None:
         def act() -> InferenceResponse:
@@ -92,9 +92,8 @@ async def test_a_request_whose_client_leaves_and_repeats_it_is_billed_once_with_
     outcomes = []
 
     async def handle():
-        request = asked()
-        with Measurement(RequestOutcome(is_entry=True), outcomes.append, request) as outcome:
-            outcome.answered(await world.ask(replace(request)))
+        with Measurement(RequestOutcome(is_entry=True), outcomes.append) as outcome:
+            outcome.answered(await world.once.answer(asked(), outcome, world.run))
 
     world.act = lambda: replace(ANSWER, ran=RunStats(compute_us=5, prompt_tokens=7))
     world.gate.clear()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from dataclasses import replace
+from functools import partial
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -27,6 +28,7 @@ from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served
+from tests.unit.gateway.asking import ask
 from tests.unit.gateway.code_process_script import CodeProcessScript
 from tests.views import show
 
@@ -210,12 +212,12 @@ async def test_a_version_that_has_given_way_meanwhile_is_answered_by_the_one_in_
     )
     deadline = time.monotonic() + 1
     asked = InferenceRequest("r", routings[None], None, b"{}", deadline)
-    assert (await inference.answer(replace(asked, is_default=True))).status == 200
+    assert (await ask(inference, replace(asked, is_default=True))).status == 200
     with pytest.raises(Unreachable, match="does not serve the model"):
-        await inference.answer(asked)
+        await ask(inference, asked)
     elsewhere = replace(routings[None], residency=("FR",))
     with pytest.raises(Refused):
-        await inference.answer(replace(asked, routing=elsewhere, is_default=True))
+        await ask(inference, replace(asked, routing=elsewhere, is_default=True))
 
 
 async def test_without_other_sites_the_error_says_what_removed_this_one(state: SiteState) -> None:
@@ -223,10 +225,10 @@ async def test_without_other_sites_the_error_says_what_removed_this_one(state: S
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(Unreachable, match="home: model worker is restarting"):
-        await inference.answer(asked)
+        await ask(inference, asked)
     elsewhere = replace(asked, routing=replace(routing, residency=("FR",)))
     with pytest.raises(Refused, match="only in FR"):
-        await inference.answer(elsewhere)
+        await ask(inference, elsewhere)
 
 
 async def test_a_site_that_is_too_hot_says_when_to_try_again(state: SiteState) -> None:
@@ -235,7 +237,7 @@ async def test_a_site_that_is_too_hot_says_when_to_try_again(state: SiteState) -
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(Busy, match="home: takes no requests: the machine is too hot: 96") as caught:
-        await alone(state, NoKeys()).answer(asked)
+        await ask(alone(state, NoKeys()), asked)
     assert caught.value.retry_after_s == 10.0
     assert "too hot" in state.why_not_ready
 
@@ -261,7 +263,7 @@ async def test_a_member_that_lies_about_its_answer_has_not_answered(state: SiteS
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(Unreachable, match="site other sent an invalid answer"):
-        await inference.answer(asked)
+        await ask(inference, asked)
 
 
 @pytest.mark.parametrize(
@@ -281,7 +283,7 @@ async def test_what_becomes_of_a_request_that_left_is_written_down(
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with contextlib.suppress(Unreachable, asyncio.CancelledError):
-        await handler(state, members, audit, NoKeys()).answer(asked)
+        await ask(handler(state, members, audit, NoKeys()), asked)
     await asyncio.sleep(0)  # it is written down when the response is on its way
     assert audit.outcomes == [outcome]
 
@@ -294,7 +296,7 @@ async def test_what_has_ended_a_worker_of_another_site_is_given_to_no_third(stat
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
     with pytest.raises(RequestLost, match="site other: it has stopped") as raised:
-        await handler(state, members, Willing(), NoKeys()).answer(asked)
+        await ask(handler(state, members, Willing(), NoKeys()), asked)
     assert status_of(raised.value) == 503
     assert members.answer.await_count == 1
 
@@ -306,7 +308,7 @@ async def test_requests_for_texts_and_code_are_sent_as_long_ones(state: SiteStat
     show(state, replace(VIEW, local=(), known=known, sites=(REMOTE,)))
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 50)
-    await handler(state, members, Willing(), NoKeys()).answer(asked)
+    await ask(handler(state, members, Willing(), NoKeys()), asked)
     assert members.answer.await_args.kwargs["is_long"] is bool(kind)
 
 
@@ -316,6 +318,7 @@ def worker(
     """A link that gives one of ``answers`` after the other."""
     link = Mock(index=index, is_up=True, models=models, busy=index, runners=1, slots=1)
     link.infer = AsyncMock(side_effect=answers)
+    link.close = partial(setattr, link, "is_up", False)
     link.is_blameless = AsyncMock(return_value=is_blameless)
     return link
 
@@ -326,7 +329,7 @@ ANSWER = Reply(200, 2, b"{}", RunStats(run_us=1))
 async def answered(state: SiteState, once: str | None = None) -> InferenceResponse:
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 5, idempotency_key=once)
-    return await alone(state, Keys()).answer(asked)
+    return await ask(alone(state, Keys()), asked)
 
 
 async def test_what_was_with_a_worker_that_ends_is_run_by_another(state: SiteState) -> None:
@@ -342,7 +345,7 @@ async def test_code_at_another_site_is_told_that_an_answer_is_too_large(state: S
     routing = replace(read_routing(state, "m", None, {}, None), hops=1)
     asked = InferenceRequest("r", routing, None, b"", time.monotonic() + 50, depth=1)
     with pytest.raises(AtollError, match=r"too large; .* at the site of the code"):
-        await alone(state, NoKeys()).answer(asked)
+        await ask(alone(state, NoKeys()), asked)
 
 
 async def test_a_worker_without_the_model_is_not_asked(state: SiteState) -> None:
@@ -397,7 +400,7 @@ async def test_with_an_idempotency_key_a_site_that_may_have_run_it_is_the_last(
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1, idempotency_key="k")
     claims = Mock(claim=AsyncMock(return_value=True))
     with pytest.raises(error):
-        await handler(state, members, Mock(forward=AsyncMock()), claims).answer(asked)
+        await ask(handler(state, members, Mock(forward=AsyncMock()), claims), asked)
     is_run = error is RequestLost
     assert members.answer.await_count == (1 if is_run else 2)
     assert claims.release.called is not is_run
@@ -447,10 +450,10 @@ async def test_a_long_queue_is_joined_where_no_other_site_takes_the_request(stat
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30, tenant="x")
     inference = alone(state, Keys())
     with pytest.raises(Busy, match=r"the limit is 1\.\d\d s"):
-        await inference.answer(replace(asked, deadline=time.monotonic() + 3.5))
-    assert (await inference.answer(asked)).status == 200
+        await ask(inference, replace(asked, deadline=time.monotonic() + 3.5))
+    assert (await ask(inference, asked)).status == 200
     with pytest.raises(QueueTooLong):  # who passed it on would rather answer it itself
-        await inference.answer(replace(asked, is_patient=False))
+        await ask(inference, replace(asked, is_patient=False))
     assert state.admission.in_flight == 2
 
 
@@ -461,7 +464,7 @@ async def test_a_site_that_can_answer_itself_asks_others_not_to_let_the_request_
     occupy(state, 1)
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30, tenant="x")
-    assert (await handler(state, members, Willing(), Keys()).answer(asked)).served_by == "home"
+    assert (await ask(handler(state, members, Willing(), Keys()), asked)).served_by == "home"
     assert members.answer.await_args.kwargs["headers"]["Atoll-Impatient"] == "true"
 
 
@@ -473,8 +476,7 @@ async def test_a_text_goes_to_another_site_until_the_models_process_is_connected
     inference = handler(state, members, Willing(), NoKeys())
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 1)
-    async with contextlib.aclosing(inference.stream(asked)) as answers:
-        assert (await anext(answers)).served_by == "other"
+    assert (await ask(inference, asked, pieces=[])).served_by == "other"
 
 
 async def test_a_thousand_requests_wait_for_the_one_process_of_a_model(state: SiteState) -> None:
@@ -484,7 +486,7 @@ async def test_a_thousand_requests_wait_for_the_one_process_of_a_model(state: Si
     state.hold(1000, frozenset({KEY}))
     routing = read_routing(state, "m", None, {}, None)
     asked = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 30)
-    waiting = asyncio.gather(*(inference.answer(asked) for _ in range(1000)))
+    waiting = asyncio.gather(*(ask(inference, asked) for _ in range(1000)))
     for _ in range(1000):
         script.answer(await script.heard())
     assert {one.status for one in await waiting} == {200}
@@ -500,10 +502,10 @@ async def test_a_request_for_an_unloaded_model_waits_only_if_no_other_site_has_i
     inference = handler(state, peers_that(return_value=PeerResponse(200, {}, b"{}")), Willing(), NoKeys())
     asked = InferenceRequest("r", read_routing(state, "m", None, {}, None), None, b"{}", time.monotonic() + 1)
     if has_other_site:
-        assert (await inference.answer(asked)).served_by == "other"
+        assert (await ask(inference, asked)).served_by == "other"
     else:
         with pytest.raises(DeadlineExceeded):
-            await inference.answer(asked)
+            await ask(inference, asked)
     assert state.take_demand() == ((KEY, 0, False),), "so that it is loaded again"
 
 
@@ -523,13 +525,13 @@ async def test_the_old_version_answers_if_the_site_with_the_new_one_fails(state,
     show(state, replace(VIEW, local=(replace(VIEW.local[0], is_stand_in=True),), known=known, sites=(hub,)))
     state.is_up = lambda _: True
     inference = alone(state, Mock(claim=AsyncMock(return_value=True)))
-    inference.forwarding.run = forward = AsyncMock(side_effect=[failure])
-    inference._run_here = run_here = AsyncMock(return_value=InferenceResponse(200, b"", None, "home"))
+    inference.forwarding.send = forward = AsyncMock(side_effect=[failure])
+    inference.runs.run = run_here = AsyncMock(return_value=InferenceResponse(200, b"", None, "home"))
     routing = read_routing(state, "m", None, {}, None)
     request = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 60, **{"is_default": True} | changes)
     with contextlib.nullcontext() if is_answered else pytest.raises(type(failure)):
-        assert (await inference.answer(request)).served_by == "home"
-        assert not request.idempotency_key or (await inference.answer(request)).is_replayed
+        assert (await ask(inference, request)).served_by == "home"
+        assert not request.idempotency_key or (await ask(inference, request)).is_replayed
     assert [call.args[0].model.version for call in run_here.await_args_list] == ["1"] * is_answered
     assert forward.await_args_list[0].args[0].model.version == "2"
 
@@ -540,4 +542,4 @@ async def test_an_upstream_at_another_site_refuses_an_idempotency_key_by_name(st
     routing = read_routing(state, "m", None, {}, None)
     request = InferenceRequest("r", routing, None, b"{}", time.monotonic() + 9, idempotency_key="once")
     with pytest.raises(UsageError, match="takes no idempotency key"):
-        await anext(alone(state, Keys()).stream(request))
+        await ask(alone(state, Keys()), request, pieces=[])

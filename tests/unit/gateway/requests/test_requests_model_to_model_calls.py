@@ -30,6 +30,7 @@ from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served
+from tests.unit.gateway.asking import ask
 from tests.unit.gateway.code_process_script import CodeProcessScript
 from tests.views import show
 
@@ -105,7 +106,7 @@ class Site:
         async def answer() -> InferenceResponse:
             with self.inference.recorder.request("r1", "camera") as outcome:
                 outcome.model = request.model
-                response = await self.inference.answer(request)
+                response = await self.inference.answer(request, outcome)
                 outcome.answered(response)
                 return response
 
@@ -204,12 +205,12 @@ async def test_a_call_goes_only_where_its_request_and_the_code_may(site: Site) -
     await asked
 
 
-async def test_calls_may_be_larger_than_requests_and_answers_of_clients(site: Site) -> None:
+async def test_calls_may_be_larger_than_requests_and_answers_of_clients(site: Site, monkeypatch) -> None:
     """As long as they run here."""
     site.loaded()
     site.state.limits = GatewayLimits(request_bytes_max=10)
     show(site.state, replace(VIEW, sites=(REMOTE,)))
-    site.inference.forwarding.is_better = lambda *_: True
+    monkeypatch.setattr("agent.routing.decisions.site_rules.is_faster_elsewhere", lambda *_: True)
     asked = site.ask()
     request = await site.code.heard()
     site.code.call("det", b"{}" + bytes(20))
@@ -318,14 +319,11 @@ async def test_infer_refuses_a_model_with_several_answers_and_stream_gives_them(
     request = InferenceRequest(
         "r1", read_routing(site.state, "reader", None, {}, None), None, b"{}", time.monotonic() + 5
     )
-    answers = site.inference.stream(request)
-    first = asyncio.create_task(anext(answers))
+    asked = asyncio.create_task(ask(site.inference, request, pieces=(pieces := [])))
     ring = await site.code.heard()
     site.code.answer(ring, b"one", is_last=False)
-    assert ((await first).body, first.result().is_last) == (b"one", False)
-    second = asyncio.create_task(anext(answers))
     await site.code.told_to_continue()
+    assert [(piece.body, piece.is_last) for piece in pieces] == [(b"one", False)]
     site.code.answer(ring, b"two")
-    assert ((await second).body, second.result().is_last) == (b"two", True)
-    assert [one async for one in answers] == []
+    assert ((await asked).body, asked.result().is_last, len(pieces)) == (b"two", True, 2)
     assert site.state.queue(READER)[0].in_flight == 0

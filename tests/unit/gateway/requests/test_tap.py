@@ -11,7 +11,7 @@ from agent.gateway.requests.internal_calls import InternalCallServer
 from agent.wire.internal.calls import Caller, InternalCall
 from agent.wire.internal.learning_messages import TappedRequests
 from agent.wire.messagepack_codec import unpack
-from tests.unit.gateway.requests.test_stand_in_fallback import OLD, Shop
+from tests.unit.gateway.requests.test_model_attempts_stand_in import OLD, Shop
 
 FRAMES = 40
 

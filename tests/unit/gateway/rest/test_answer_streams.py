@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from unittest.mock import Mock
 
 import aiohttp
@@ -16,9 +16,10 @@ from agent.gateway.core.forwarded_answer_framing import Frame, read_frame
 from agent.gateway.core.inference_dataclasses import InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shutdown import Shutdown
-from agent.gateway.rest.answer_streams import FRAMES, Encoding, events, send_answers
+from agent.gateway.rest.answer_streams import FRAMES, AnswerStream, Encoding, events
 from agent.gateway.rest.http_listeners import open_listener
 from agent.serving.datatypes import DATATYPES
+from agent.serving.error_responses import deadline_exceeded
 from agent.serving.model_signature import PYTHON, Signature, TensorSpec
 
 SIGNATURE = Signature(
@@ -55,12 +56,15 @@ async def asked(
     """The response of a server that sends these answers."""
 
     async def serve(request: web.Request) -> web.StreamResponse:
-        made, response = answers(), web.StreamResponse()
-        first, deadline = await anext(made), monotonic_s() + within_s
-        limits = Mock(deadline=deadline, text_until=monotonic_s() + text_s if text_s else 0.0)
-        stopping = shutdown or Shutdown()
-        await send_answers(request, response, first, made, encoding, outcome, limits, stopping)
-        return response
+        async def answer_all(on_piece) -> InferenceResponse:
+            async with aclosing(answers()) as made:
+                while not (piece := await anext(made)).is_last:
+                    await on_piece(piece)
+            return piece
+
+        limits = Mock(id="r", deadline=monotonic_s() + within_s, text_until=monotonic_s() + text_s if text_s else 0.0)
+        stream = AnswerStream(request, limits, outcome, encoding)
+        return await stream.send(answer_all, lambda whole: web.Response(status=whole.status), shutdown or Shutdown())
 
     listener = await open_listener("127.0.0.1", 0, [web.get("/", serve)])
     try:
@@ -114,34 +118,39 @@ async def test_a_failure_after_the_first_answer_is_an_event_and_recorded(
 
 
 async def test_a_model_that_takes_too_long_for_its_next_answer_ends_with_an_error() -> None:
-    is_closed, outcome = asyncio.Event(), RequestOutcome()
+    outcome = RequestOutcome()
 
     async def hang() -> AsyncGenerator[InferenceResponse, None]:
-        try:
-            yield answer("a")
-            await asyncio.Event().wait()
-        finally:
-            is_closed.set()
+        yield answer("a")
+        raise deadline_exceeded()  # as the worker's link does, and the call of another site
 
-    async with asked(hang, events(SIGNATURE), outcome, within_s=0.1) as response:
-        assert b"the deadline passed" in await response.read()
-        await is_closed.wait()
+    async with asked(hang, events(SIGNATURE), outcome) as response:
+        assert b"the deadline passed before the last answer" in await response.read()
     assert outcome.status == 504
 
 
-@pytest.mark.parametrize(("text_s", "status"), [(5.0, 200), (0.25, 504)])
-async def test_a_text_may_take_as_long_as_its_pieces_come(text_s: float, status: int) -> None:
-    outcome = RequestOutcome()
+@pytest.mark.parametrize(("text_s", "is_cut_off"), [(0.0, True), (50.0, False)])
+async def test_a_client_that_does_not_read_is_cut_off_at_the_deadline(text_s: float, is_cut_off) -> None:
+    is_closed, outcome = asyncio.Event(), RequestOutcome()
 
-    async def speak() -> AsyncGenerator[InferenceResponse, None]:
-        for _ in range(8):
-            yield answer("a")
-            await asyncio.sleep(0.05)
-        yield answer(None, is_last=True)
+    async def flood() -> AsyncGenerator[InferenceResponse, None]:
+        try:
+            while True:
+                yield answer("a" * 1_000_000)
+        finally:
+            is_closed.set()
 
-    async with asked(speak, events(SIGNATURE), outcome, within_s=0.1, text_s=text_s) as response:
-        assert (b"the deadline passed" in await response.read()) == (status == 504)
-    assert outcome.status == status
+    async with asked(flood, FRAMES, outcome, within_s=0.5, text_s=text_s):
+        await asyncio.sleep(3)
+        assert (is_closed.is_set(), outcome.status) == (is_cut_off, 504 if is_cut_off else 200)
+
+
+async def test_an_error_before_the_first_answer_keeps_its_status() -> None:
+    async def refuse() -> AsyncGenerator[InferenceResponse, None]:
+        yield InferenceResponse(400, b"{}", None, "here")
+
+    async with asked(refuse, events(SIGNATURE), RequestOutcome()) as response:
+        assert response.status == 400
 
 
 async def test_a_site_that_stops_says_so_in_the_stream(monkeypatch: pytest.MonkeyPatch) -> None:

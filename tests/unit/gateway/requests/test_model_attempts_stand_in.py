@@ -18,7 +18,7 @@ from agent.gateway.features import add_routes
 from agent.gateway.requests.authorization import Authorizer
 from agent.gateway.requests.bodies import BodyReader
 from agent.gateway.requests.headers import read_routing
-from agent.gateway.requests.inference import InferenceHandler, last_answer
+from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.internal_calls import InternalCallServer
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.rest.gateway_parts import Gateway
@@ -30,6 +30,7 @@ from agent.wire.gateway_control_messages import BEING_LOADED, KnownModel
 from agent.wire.gateway_settings import GatewayLimits, GatewaySettings
 from agent.wire.internal.calls import Caller, InternalCall
 from agent.wire.membership_records import Served
+from tests.unit.gateway.asking import ask
 from tests.unit.gateway.requests.test_inference import KEY, NEXT, REMOTE, VIEW, peers_that
 from tests.views import show
 
@@ -50,7 +51,7 @@ class Shop:
         self.peers = peers_that(side_effect=hub)
         self.inference = InferenceHandler(self.state, self.peers, Mock(forward=AsyncMock()))
         body = json.dumps({"outputs": [{"data": [json.dumps(TEXT)]}]}).encode()
-        self.inference._run_here = self.run = AsyncMock(return_value=InferenceResponse(200, body, None, "home"))
+        self.inference.runs.run = self.run = AsyncMock(return_value=InferenceResponse(200, body, None, "home"))
         self.metadata = ServerMetadata(self.state, self.inference.forwarding)
 
     def show(self, after_s=0, **changes):
@@ -64,7 +65,8 @@ class Shop:
         return InferenceRequest("r", routing, None, b"{}", time.monotonic() + 4, is_default=True)
 
     async def streamed_by(self):
-        return [answer.served_by async for answer in self.inference.stream(self.request())]
+        await ask(self.inference, self.request(), pieces=(pieces := []))
+        return [answer.served_by for answer in pieces]
 
     def client(self):
         state, bodies, authorizer = self.state, BodyReader(1 << 20), Authorizer(self.state)
@@ -126,14 +128,14 @@ async def test_the_old_version_streams_if_the_hub_fails_before_its_first_answer(
 async def test_an_answer_that_has_begun_gets_all_its_time():
     shop = Shop(slow)
     assert await shop.streamed_by() == ["other", "other"]
-    assert (await last_answer(shop.inference, shop.request())).served_by == "other"
+    assert (await ask(shop.inference, shop.request(), wants_last_only=True)).served_by == "other"
 
 
 async def test_the_old_version_takes_over_a_broken_answer_only_if_the_caller_has_seen_none_of_it():
     with pytest.raises(RequestLost):
         await Shop(broken_later).streamed_by()
     shop = Shop(broken_later)
-    assert (await last_answer(shop.inference, shop.request())).served_by == "home"
+    assert (await ask(shop.inference, shop.request(), wants_last_only=True)).served_by == "home"
 
 
 async def test_a_request_stops_waiting_when_the_hub_is_suspected():

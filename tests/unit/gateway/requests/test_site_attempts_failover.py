@@ -16,6 +16,7 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply
 from agent.routing.site_eligibility import RoutingRequest
 from agent.wire.gateway_settings import GatewayLimits
+from tests.unit.gateway.asking import ask
 from tests.unit.gateway.requests.test_inference import KEY, REMOTE, VIEW, Keys, handler, peers_that
 from tests.views import show
 
@@ -53,7 +54,7 @@ class World:
 
     async def ask(self, residency=(), hops=0, **more):
         routing = RoutingRequest(VIEW.known[0], residency, hops)
-        answer = await self.inference.answer(InferenceRequest("r", routing, None, b"{}", time.monotonic() + 60, **more))
+        answer = await ask(self.inference, InferenceRequest("r", routing, None, b"{}", time.monotonic() + 60, **more))
         await asyncio.sleep(0.5)
         return answer.status, answer.served_by
 

@@ -8,8 +8,10 @@ import pytest
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
 from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.requests import cold_start
+from agent.gateway.requests.model_attempts import try_versions
+from agent.routing.decisions import version_rules
 from agent.routing.site_eligibility import RoutingRequest
 from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange
 from agent.wire.gateway_settings import GatewayLimits
@@ -25,12 +27,12 @@ VIEW = ViewChange(bytes(32), "berlin", "DE", False, known=(MODEL,), sites=(BONN,
 @pytest.fixture
 async def waiting(monkeypatch):
     """A site, and a request there that has got no answer from bonn. No news of bonn has come in time."""
-    monkeypatch.setattr(cold_start, "NEWS_S", 0.0)
-    monkeypatch.setattr(cold_start, "LOOK_S", 0.0)
+    monkeypatch.setattr(version_rules, "LOSS_NEWS_S", 0.0)
+    monkeypatch.setattr(version_rules, "LOOK_S", 0.0)
     state = SiteState(GatewayLimits())
     state.apply(VIEW)
 
-    async def attempt(request):
+    async def attempt(request, _):
         site = state.router.candidates(request.routing, {}, monotonic_s())[0][0].remote
         if site == BONN:
             state.checks.connect_failed(BONN, monotonic_s())
@@ -38,7 +40,7 @@ async def waiting(monkeypatch):
         return site.name
 
     request = InferenceRequest("id", RoutingRequest(MODEL), None, b"", monotonic_s() + 60)
-    answer = asyncio.create_task(cold_start.with_copy(state, request, attempt))
+    answer = asyncio.create_task(try_versions(state, request, RequestOutcome(), attempt))
     await asyncio.sleep(0)
     assert state.checks.due(monotonic_s()) == [BONN]
     return state, answer

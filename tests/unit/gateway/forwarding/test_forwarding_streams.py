@@ -3,7 +3,6 @@
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing
 from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
@@ -18,10 +17,10 @@ from agent.foundation.errors import AtollError, Unreachable
 from agent.gateway.core.forwarded_answer_framing import CONTENT_TYPE
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import PeerResponse
-from agent.gateway.core.request_recorder import RequestRecorder
+from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.forwarding import Forwarding
 from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
+from agent.gateway.requests.inference import InferenceHandler
 from agent.serving.error_responses import DeadlineExceeded, RequestLost
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_settings import GatewayLimits
@@ -46,8 +45,7 @@ class World:
         self.acts: dict[str, Callable[[OnAnswer], Awaitable[PeerResponse]]] = {}
         audit = Mock(outcome=lambda *entry: self.outcomes.append(entry[-2:]), forward=self._write)
         members = SimpleNamespace(under_way={}, call=self._call)
-        recorder = RequestRecorder(self.state, audit)
-        self.forwarding = Forwarding(self.state, members, recorder)  # type: ignore[arg-type]
+        self.inference = InferenceHandler(self.state, members, audit)
 
     async def _write(self, _: object, __: object, receiver: Any, *___: object) -> None:
         self.audited.append(receiver)
@@ -66,13 +64,18 @@ class World:
             raise
         return part(remote.name.encode(), is_last=True)
 
-    async def ask(self, found: list[InferenceResponse], count: int = 100, **more: Any) -> None:
-        request = InferenceRequest("r", IN_DE, None, b"{}", monotonic_s() + 5, **more)
-        async with aclosing(self.forwarding.stream(request)) as answers:
-            async for answer in answers:
-                found.append(answer)
-                if len(found) == count:
-                    return
+    async def ask(self, found: list[InferenceResponse], count: int = 100, *, wants_last_only=False, kind="") -> None:
+        async def take(piece: InferenceResponse) -> None:
+            found.append(piece)
+            if len(found) == count:
+                raise ConnectionResetError
+
+        routing = replace(IN_DE, model=replace(IN_DE.model, kind_name=kind)) if kind else IN_DE
+        request = InferenceRequest("r", routing, None, b"{}", monotonic_s() + 60, text_until=monotonic_s() + 3600)
+        if wants_last_only:
+            found.append(await self.inference.last_answer(request, RequestOutcome()))
+        else:
+            found.append(await self.inference.stream(request, RequestOutcome(), take))
 
 
 @pytest.fixture
@@ -139,8 +142,10 @@ async def test_a_caller_who_leaves_stops_the_site(world: World) -> None:
 
     world.acts["s1"] = endless
     found: list[InferenceResponse] = []
-    await world.ask(found, count=3)
-    assert world.cancelled == ["s1"]
+    with pytest.raises(ConnectionResetError):
+        await world.ask(found, count=3)
+    await asyncio.sleep(0)
+    assert (len(found), [text for _, text in world.outcomes]) == (3, ["given up"])
     assert +world.state.metrics.routing == {}
 
 
@@ -164,6 +169,58 @@ async def test_without_a_site_the_error_says_why(world: World) -> None:
     show(world.state, replace(VIEW, sites=()))
     with pytest.raises(AtollError, match="no site"):
         await world.ask([])
+
+
+def text(site: str, tokens: int, *, is_last: bool = False, error_status: int = 0) -> PeerResponse:
+    report = f"1;5;0;{tokens};0;{error_status};rack"
+    return PeerResponse(200, {"Atoll-Served-By": site, "Atoll-Outcome": report}, b"{}", True, is_last)
+
+
+async def healthy(on_answer: OnAnswer) -> PeerResponse:
+    await on_answer(text("s2", 0))
+    await on_answer(text("s2", 1))
+    return text("s2", 2, is_last=True)
+
+
+@pytest.mark.parametrize("fault", ["hang", "error", "cut"])
+async def test_a_stream_fails_over_until_it_has_content(world: World, fault: str) -> None:
+    async def stall(on_answer: OnAnswer) -> PeerResponse:
+        await on_answer(text("s1", 0))
+        if fault == "cut":
+            raise Unreachable("cut")
+        while True:
+            await on_answer(text("s1", 0, error_status=500 * (fault == "error")))
+            await asyncio.sleep(5)
+
+    world.acts = {"s1": stall, "s2": healthy}
+    await world.ask(found := [], kind="upstream")
+    assert [(piece.served_by, piece.work.answer_tokens) for piece in found] == [("s2", 0), ("s2", 1), ("s2", 2)]
+
+
+@pytest.mark.parametrize("wants_last_only", [False, True])
+async def test_a_slow_text_that_makes_progress_goes_to_no_second_site(world: World, wants_last_only) -> None:
+    async def slow(on_answer: OnAnswer) -> PeerResponse:
+        for tokens in range(1, 10):
+            await on_answer(text("s1", tokens))
+            await asyncio.sleep(20)
+        return text("s1", 10, is_last=True)
+
+    world.acts = {"s1": slow, "s2": healthy}
+    await world.ask(found := [], kind="upstream", wants_last_only=wants_last_only)
+    assert ({piece.served_by for piece in found}, len(world.audited)) == ({"s1"}, 1)
+
+
+async def test_of_two_sites_that_have_a_text_only_the_first_to_make_progress_goes_on(world: World) -> None:
+    async def wake_late(on_answer: OnAnswer) -> PeerResponse:
+        await asyncio.sleep(15)
+        await on_answer(text("s1", 1))
+        await asyncio.sleep(1)
+        assert world.cancelled == ["s2"]
+        return text("s1", 10, is_last=True)
+
+    world.acts = {"s1": wake_late, "s2": lambda _: asyncio.sleep(600)}
+    await world.ask(found := [], kind="upstream", wants_last_only=True)
+    assert found[0].served_by == "s1"
 
 
 def events(*contents: Any) -> dict[str, str]:
