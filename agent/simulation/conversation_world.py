@@ -94,7 +94,7 @@ class ConversationWorld(RoutingWorld):
         return self._number[found[0][0].site]
 
     def _poll(self, now_s: float) -> None:
-        for router in self._routers:
+        for router in (site.router for site in self._sites):
             for site, model in router.polls.due(now_s):
                 wait_ms = self._wait_s(self._number[site], now_s) * 1000
                 router.latency.wait_reported(site, KEY, wait_ms, now_s)

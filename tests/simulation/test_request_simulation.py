@@ -11,7 +11,7 @@ def share_answered(journeys):
     return sum(journey.endings[0][1] == 200 for journey in journeys) / len(journeys)
 
 
-@pytest.mark.parametrize("seed", range(portion(10, 300)))
+@pytest.mark.parametrize("seed", range(portion(300, 50)))
 def test_no_request_breaks_a_promise(seed):
     journeys = RequestWorld(RequestScenario(seed)).run()
     assert list(find_violations(journeys)) == []

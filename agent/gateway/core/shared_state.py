@@ -9,6 +9,7 @@ import os
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from random import Random
 from typing import Protocol
@@ -79,7 +80,9 @@ class SiteState:
         self.under_way: Mapping[SiteId, int] = {}
         """These four as in ``routing.decisions.situation.Situation``, which this class provides."""
         self.waiting_requests: set[WaitingRequest] = set()
-        """They decide again when the view changes."""
+        """Those that could get a further attempt. They decide again when a site is suspected."""
+        self.held_requests: set[WaitingRequest] = set()
+        """Those that have had to wait for a site or a version. They decide again whenever the view changes."""
         self.rejoins_until = 0.0
         """Until then, this restarted site may not have met the servers of a model again; monotonic seconds."""
         self.metrics = GatewayMetrics()
@@ -95,7 +98,7 @@ class SiteState:
         self.site_latency, self.checks = self.router.latency, self.router.checks
         self.health = AttemptHealth(self.router)
         self.demand = DemandCounts(self.router.view, monotonic_s())
-        self.demand.on_verdict = self._wake_requests
+        self.demand.on_verdict = partial(_wake, self.held_requests)
         self.peer_failures = PeerFailures()
         self.access: TokenAuthenticator | None = None
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
@@ -191,11 +194,9 @@ class SiteState:
             self.rules_digest = rules_digest(view.vocabulary, view.groups, view.policies)
         self._view = view
         self._has_started = self._has_started or _can_start(view)
-        self._wake_requests()
-
-    def _wake_requests(self) -> None:
-        for request in tuple(self.waiting_requests):
-            request.advance()
+        _wake(self.held_requests)
+        if any(remote.status != "alive" for remote in change.sites):
+            _wake(self.waiting_requests)
 
     @property
     def is_stopping(self) -> bool:
@@ -469,6 +470,11 @@ class SiteState:
         if not self._has_started:
             return "no model is ready"
         return ""
+
+
+def _wake(requests: set[WaitingRequest]) -> None:
+    for request in tuple(requests):
+        request.advance()
 
 
 def _can_start(view: View) -> bool:

@@ -81,6 +81,8 @@ class AttemptLoop(ABC):
             raise
         finally:
             self._is_over = True
+            if self.state.held_requests:
+                self.state.held_requests.discard(self)
             if self._timer is not None:
                 self._look_at(NEVER, 0.0)
             if self._tasks:
@@ -205,6 +207,7 @@ class AttemptLoop(ABC):
         assert isinstance(attempt.target, Hold)
         held, awaited = self.state.held, attempt.target.awaited
         held[awaited] += 1
+        self.state.held_requests.add(self)
         try:
             await self.wait_until_stopped(attempt.target)
         finally:
@@ -215,7 +218,7 @@ class AttemptLoop(ABC):
         await asyncio.get_running_loop().create_future()
 
     def _look_at(self, at: float, now: float) -> None:
-        """Have ``advance`` called at this time, and when the view changes."""
+        """Have ``advance`` called at this time, and when a site is suspected."""
         if self._timer is not None:
             self._timer.cancel()
         if at == NEVER:

@@ -121,7 +121,7 @@ class Storm:
             show(self.state, replace(self.view, sites=tuple(site for site in sites if site.status)))
 
 
-@pytest.mark.parametrize("seed", range(portion(6, 200)))
+@pytest.mark.parametrize("seed", range(portion(200, 50)))
 async def test_every_request_ends_is_counted_once_and_reaches_no_forbidden_site(seed):
     storm, count = Storm(seed), 100
     await asyncio.gather(storm.change_views(), *map(storm.ask, range(count)))
