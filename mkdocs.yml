@@ -156,9 +156,12 @@ nav:
           - reference/requests.md
           - reference/language-apis.md
           - reference/python-client.md
+          - reference/hugging-face-tasks.md
           - reference/model-formats.md
           - reference/tabular-models.md
           - reference/deployments.md
+          - reference/rollouts.md
+          - reference/shadow-evaluation.md
           - reference/autoscaling.md
           - reference/upstreams.md
           - reference/fallback.md

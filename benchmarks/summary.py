@@ -54,8 +54,8 @@ All sites run on one machine, over loopback or between network namespaces. The s
 more than twofold between runs, so compare only figures of one run.
 
 Each table gives the command that produced it, the date, the commit and the machine. It describes that commit, not later
-ones. The pages are generated from the `.json` files in their directory, which also hold this project's own goals, met and
-missed.
+ones. The pages are generated from the `.json` files in their directory, which also hold this project's own goals, met
+and missed.
 """
 
 
@@ -140,7 +140,7 @@ def _format_cells(headline: Headline, row: Row, peers: Mapping[str, Peer]) -> st
             verdict = judge(ours, peer.figure, is_more_better=headline.is_more_better)
             verdict = _qualify(verdict, headline)
         comparisons.append(f"{name}: {peer.figure.format_with_range()} → {verdict}")
-    return f"{measured} | {'; '.join(comparisons)}"
+    return f"{measured} | {'; '.join(comparisons) or 'no comparison'}"
 
 
 def _qualify(verdict: str, headline: Headline) -> str:
