@@ -62,7 +62,7 @@ PROGRAMS = [
 ANSWERS = {
     block: shown.text.strip()
     for block, shown in itertools.pairwise(EXAMPLES)
-    if shown.language == "text" and shown.page in ("docs/call/index.md", "docs/publish/index.md")
+    if shown.language == "text" and shown.page in ("README.md", "docs/call/index.md", "docs/publish/index.md")
 }
 """What these pages show as the output of the block before; ``...`` stands for any text.
 
