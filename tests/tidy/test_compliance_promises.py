@@ -1,4 +1,4 @@
-"""Each promise in ``docs/compliance`` has a test. ``compliance_promises.toml`` says which."""
+"""Each promise in ``docs/compliance`` and its reference pages has a test. ``compliance_promises.toml`` says which."""
 
 import re
 import tomllib
@@ -17,7 +17,8 @@ pytestmark = pytest.mark.parametrize("page", sorted({*PROMISES, *(path.stem for 
 
 def sections_of(page):
     """Return the text under each heading, without examples, links, emphasis and line breaks."""
-    text = re.sub(r"(?ms)^```.*?^```|\*\*", "", (PAGES / f"{page}.md").read_text())
+    path = (PAGES.parent if page.startswith("reference/") else PAGES) / f"{page}.md"
+    text = re.sub(r"(?ms)^```.*?^```|\*\*", "", path.read_text())
     _, *parts = re.split(r"(?m)^#+ (.*)", re.sub(r"\[([^][]*)\]\([^)]*\)", r"\1", text))
     return {heading: " ".join(body.split()) for heading, body in zip(parts[::2], parts[1::2], strict=True)}
 

@@ -1,10 +1,20 @@
 """The test of the Debian package types the operator's manual. It takes minutes, so a changed page is checked here."""
 
 import ast
+import re
 
+import pytest
+
+from agent.cli.parser import build
 from tests.process.operators_manual import ROOT, Manual
+from tests.tidy.examples import commands, examples
 
 PACKAGE_TEST = ROOT / "tests/process/upgrades/test_package_process.py"
+PARSER = build(is_asking=True)
+TRANSCRIPTS = [
+    one for one in examples() if one.language == "text" and one.page.startswith(("docs/operate/", "docs/compliance/"))
+]
+"""Blocks that show commands with a prompt or their output. No system test types them."""
 
 
 def list_beginnings():
@@ -27,3 +37,9 @@ def test_the_package_test_asks_for_every_step_of_the_manual():
     for beginning in list_beginnings():
         manual.step(beginning)
     assert manual.not_typed() == set()
+
+
+@pytest.mark.parametrize("transcript", TRANSCRIPTS, ids=str)
+def test_commands_in_transcripts_parse(transcript):
+    for words in commands(re.sub(r"(?m)^[\w-]*\$ +", "", transcript.text)):
+        PARSER.parse_args(words)
