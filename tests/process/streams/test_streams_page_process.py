@@ -22,7 +22,7 @@ from agent.streams.totals import Quarter, Series, Totals
 from tests.cameras import clip
 
 pytestmark = pytest.mark.process
-MANUALS_EVENT = json.loads((ROOT / "docs/streams/sinks.md").read_text().split("```")[1].removeprefix("text"))
+MANUALS_EVENT = json.loads((ROOT / "docs/streams/sinks.md").read_text().split("```text")[1].partition("```")[0])
 SHAPES = "/1/sources/door/shapes"
 ZONES = {"shop": "Europe/Berlin", "boston": "America/New_York"}
 SHOP = """
