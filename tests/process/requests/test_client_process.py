@@ -43,7 +43,7 @@ nbformat.write(nbclient.execute(nbformat.read("page.ipynb", 4), startup_timeout=
 LAST_CELL = """import asyncio
 assert asyncio.get_running_loop()
 assert site.ask("risk", inputs)["class"].eq(rows["ill"]).mean() > 0.9
-assert trial.index.tolist() == [1] and trial["accuracy"][1] > 0.8 and trial.attrs["problems"] == []
+assert dry_run.index.tolist() == [1] and dry_run["accuracy"][1] > 0.8 and dry_run.attrs["problems"] == []
 assert statistics.loc["age", "count"] == 1000 and members["name"].tolist() == ["berlin"]
 pooled, own = job.metrics(), job.metrics(by_site=True).xs("berlin", level="site")
 assert pooled.index.tolist() == [1, 2, 3]
