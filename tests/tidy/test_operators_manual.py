@@ -41,5 +41,6 @@ def test_the_package_test_asks_for_every_step_of_the_manual():
 
 @pytest.mark.parametrize("transcript", TRANSCRIPTS, ids=str)
 def test_commands_in_transcripts_parse(transcript):
-    for words in commands(re.sub(r"(?m)^[\w-]*\$ +", "", transcript.text)):
+    typed = re.findall(r"(?m)^(?:[\w-]*\$ +)?(atoll .*)", transcript.text)
+    for words in commands("\n".join(typed)):
         PARSER.parse_args(words)
