@@ -191,6 +191,7 @@ nav:
           - design/site-changes.md
           - design/cpu-shortage.md
           - design/scaling.md
+          - design/requests.md
           - design/serving.md
           - design/limits.md
           - design/placement.md

@@ -98,10 +98,10 @@ def model_of(attempt: Attempt) -> TryModel:
 
 
 def find_overdue_at(lane: list[Attempt]) -> float:
-    """Return when a model's answer should have begun. One that is generating is never overdue."""
-    if lane[-1].has_content:
-        return NEVER
+    """Return when a model's answer should have begun. One that is generating is overdue only by the operator's word."""
     model = model_of(lane[0])
+    if lane[-1].has_content and not model.routing.model.fallback_after_s:
+        return NEVER
     begun_at, text_until = lane[0].started_at, 0.0
     usual_s = DEADLINE_SHARE * (model.deadline - begun_at)
     if (expected := lane[-1].expectation) is not None and expected.usual_s:

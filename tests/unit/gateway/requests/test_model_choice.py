@@ -163,13 +163,15 @@ async def test_a_model_that_keeps_hanging_is_not_waited_for_but_can_still_answer
     assert models.asked.empty(), "its answer has ended that"
 
 
-@pytest.mark.parametrize(("tokens", "winner"), [(1, "a"), (0, "b")])
-async def test_a_whole_answer_that_makes_progress_is_not_generated_by_the_fallback_too(tokens, winner):
-    models = Models(after_s=5)
+@pytest.mark.parametrize(("tokens", "after_s", "winner"), [(1, 0, "a"), (0, 0, "b"), (1, 5, "b")])
+async def test_a_whole_answer_that_makes_progress_goes_to_the_fallback_only_by_the_operators_word(
+    tokens, after_s, winner
+):
+    models = Models(after_s)
     task = await models.begin("a", is_stream=False)
     models.give("a", is_last=False, tokens=tokens)
     models.give("b")
-    await asyncio.sleep(100)
+    await asyncio.sleep(200)
     models.give("a")
     assert await task == [(winner, 200)]
 
