@@ -9,12 +9,13 @@ import numpy as np
 import pandas as pd
 import pytest
 from daemon_cluster import found, running, scratch, wait_for
-from framework_examples import blocks, patients, write_job
+from framework_examples import patients, write_job
 from PIL import Image
 from sklearn.datasets import load_breast_cancer
 from sklearn.tree import DecisionTreeClassifier
 
 from agent.client import Busy, Client, CommandFailed, JobFailed, NotFound, UsageError
+from tests.tidy.examples import examples
 
 pytestmark = pytest.mark.process
 SETTINGS = """
@@ -153,7 +154,8 @@ def test_the_manuals_page_runs_in_a_jupyter_kernel(berlin, tmp_path, monkeypatch
     monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
     write_job(tmp_path, "scikit-learn", "sites_min = 1\n")
     patients().to_csv(tmp_path / "patients.csv")
-    cells = [text.replace("/etc/atoll/atoll.toml", str(berlin.config)) for text in blocks("docs/call/python.md")]
+    programs = (one.text for one in examples() if (one.page, one.language) == ("docs/call/python.md", "python"))
+    cells = [text.replace("/etc/atoll/atoll.toml", str(berlin.config)) for text in programs]
     notebook = nbformat.v4.new_notebook(cells=[*map(nbformat.v4.new_code_cell, [*cells, LAST_CELL])])
     nbformat.write(notebook, tmp_path / "page.ipynb")
     subprocess.run([sys.executable, "-c", RUN_NOTEBOOK], cwd=tmp_path, check=True)
