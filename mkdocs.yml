@@ -1,4 +1,4 @@
-# The manual as a site: `make docs`. Every page of docs/ stands in `nav`, under the title of its first heading.
+# The manual as a site: `make docs`. Every page of docs/ stands in `nav`, by default under its first heading.
 site_name: Atoll manual
 site_dir: .venv/share/atoll/docs # where the web UI of a checkout looks for it
 use_directory_urls: false # so that it also opens as files
@@ -34,10 +34,11 @@ nav:
       - start/serve.md
       - operate/index.md
       - train/index.md
-      - examples/metro/README.md
-      - examples/shops/README.md
-      - examples/factory/README.md
-      - examples/hospitals/README.md
+      - Examples:
+          - Metro: examples/metro/README.md
+          - Shops: examples/shops/README.md
+          - Factory: examples/factory/README.md
+          - Hospitals: examples/hospitals/README.md
       - start/comparison.md
       - start/limits.md
 
@@ -152,6 +153,13 @@ nav:
           - operate/platforms.md
           - reference/capacity.md
           - operate/metrics.md
+          - reference/permissions.md
+          - reference/settings-rollout.md
+          - reference/backups.md
+          - reference/recovery.md
+          - reference/damaged-files.md
+          - reference/rate-limits.md
+          - reference/usage-report.md
       - Serving:
           - reference/requests.md
           - reference/language-apis.md
@@ -165,6 +173,10 @@ nav:
           - reference/autoscaling.md
           - reference/upstreams.md
           - reference/fallback.md
+          - reference/outlier-detection.md
+      - Streams:
+          - reference/streams.md
+          - reference/sensors.md
       - Training:
           - reference/job-file.md
           - reference/training-code.md
@@ -176,6 +188,10 @@ nav:
           - reference/job-privacy.md
           - reference/samples.md
           - reference/answers.md
+      - Compliance:
+          - reference/residency.md
+          - reference/privacy-ledger.md
+          - reference/erasure.md
       - Development:
           - CONTRIBUTING.md
           - contribute.md
