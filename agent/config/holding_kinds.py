@@ -75,8 +75,8 @@ class HoldingKind:
 LOCAL_MODELS: Final = HoldingKind(
     name="local_models",
     depends_on_data=False,
-    title="models for its own applications",
-    deploy=Outcome("warn", "another site must serve these from then on, if one serves them"),
+    title="models that it serves to local applications",
+    deploy=Outcome("warn", "requests for these will go to other sites, and fail if none serves them"),
     drain=Outcome(
         "hand over", "it serves only what no other site can, and /v2/health/ready tells load balancers to avoid it"
     ),

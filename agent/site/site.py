@@ -705,7 +705,9 @@ class Site:
                 | BalancesWanted()
             ):
                 # The daemon answers these itself: it has the connections, keys and audit log.
-                self._outbox.append(SendReply(event.call, Declined("this site cannot do that")))
+                self._outbox.append(
+                    SendReply(event.call, Declined("this site does not handle such requests at present"))
+                )
             case _:
                 if (stone := self.site_jobs.tombstone(JobId(message.job))) is not None:
                     self._outbox.append(SendReply(event.call, stone.reply(message.job)))

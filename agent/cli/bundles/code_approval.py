@@ -59,7 +59,16 @@ def _users(row: dict[str, Any]) -> list[tuple[str, str, str, str]]:
         for job in row["jobs"]
     ]
     models = [(f"{one['name']}:{one['version']}", "", one["state"], one["reason"]) for one in row.get("models", ())]
-    return [*jobs, *models] or [("", "", "", "")]
+    users = [
+        (name, dataset, "waiting" if _awaits_approval(row, state, reason) else state, reason)
+        for name, dataset, state, reason in (*jobs, *models)
+    ]
+    return users or [("", "", "", "")]
+
+
+def _awaits_approval(row: dict[str, Any], state: str, reason: str) -> bool:
+    """Whether the site refuses a job or model because nobody has decided on its code yet."""
+    return state == "refused" and not row.get("refused") and "not approved" in reason
 
 
 def show(args: argparse.Namespace) -> int:

@@ -35,9 +35,9 @@ def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | No
         return bool(wanted)
     if doubt := _doubt(function, files):
         note(
-            f"atoll: predict does not give the model's predictions, because {doubt}. "
-            "If it takes the model and a table of rows,"
-            " write predict = true into the job file; predict = false ends this message"
+            f"atoll: the function predict is ignored, because {doubt}. "
+            "If it takes the model and a table of rows, and returns the predictions to serve, write predict = true in"
+            " the job file. If it is only a helper, predict = false ends this message"
         )
     return not doubt
 
@@ -54,7 +54,7 @@ def _doubt(function: ast.FunctionDef | None, files: Sequence[SourceFile]) -> str
         return "the main file imports or assigns it"
     arguments = [one.arg for one in function.args.args]
     if arguments not in SIGNATURES:
-        return "its arguments are not (model, inputs)"
+        return "its arguments are not named (model, inputs)"
     trees = (ast.parse(one.content) for one in files if one.path.endswith(".py"))
     if any(_is_name(node, NAME) for tree in trees for node in ast.walk(tree)):
         return "the code calls it"

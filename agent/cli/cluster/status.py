@@ -77,7 +77,7 @@ def lines(answer: dict[str, Any]) -> list[str]:
         "job",
         [
             f"{clean(row['id'])} {clean(row['state'])}  round {row['round']}/{row['rounds']},"
-            f" epoch {row['epoch']}, aggregator {clean(row['aggregator'])}"
+            f" election {row['epoch']}, aggregator {clean(row['aggregator'])}"
             for row in answer["jobs"]
         ],
     )

@@ -121,7 +121,7 @@ class RoundsView:
 
     def show(self, job: Json) -> None:
         """The newest state of the job."""
-        detail = f"aggregator {job['aggregator'] or '-'}, epoch {job['epoch']}"
+        detail = f"aggregator {job['aggregator'] or '-'}, election {job['epoch']}"
         done = job["rounds_done"]
         accuracy = next((r["accuracy"] for r in reversed(done) if r["accuracy"] is not None), None)
         if accuracy is not None:

@@ -290,7 +290,7 @@ class Story:
         if lost:
             raise DemoFailed(f"round {target} was committed without the updates of {', '.join(lost)}")
         self._prove(
-            f"{committed['aggregator']} took over in epoch {committed['epoch']} and committed round "
+            f"{committed['aggregator']} took over in election {committed['epoch']} and committed round "
             f"{target}, {self.figures['kill_to_commit_s']:.1f} s after the kill"
         )
         self._prove(
@@ -467,7 +467,7 @@ class Story:
             for r in one
         ]
         self.screen.table(
-            ("round", "epoch", "aggregator", "updates counted", "samples", "contributions"),
+            ("round", "election", "aggregator", "updates counted", "samples", "contributions"),
             rows,
             title=f"committed rounds, read from the databases of {first.name} and {second.name} (equal)",
         )

@@ -24,7 +24,7 @@ def recover(args: argparse.Namespace) -> int:
     answer = admin_client(args).post(
         f"/1/jobs/{args.job}/recover", {"members": args.members}, timeout_s=CHANGE_TIMEOUT_S
     )
-    word = f"taken over at round {answer['round']}, epoch {answer['epoch']}; the committee is now"
+    word = f"taken over at round {answer['round']}, election {answer['epoch']}; the committee is now"
     _print(args, answer, word)
     if warning := answer.get("warning"):
         print(f"atoll: {clean(warning)}", file=sys.stderr)

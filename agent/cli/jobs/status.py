@@ -48,7 +48,7 @@ def list_jobs(args: argparse.Namespace) -> int:
         print_json(answer)
         return 0
     print_table(
-        ("job", "recipe", "dataset", "state", "round", "epoch", "aggregator", "metric", "time", "reason"),
+        ("job", "recipe", "dataset", "state", "round", "election", "aggregator", "metric", "time", "reason"),
         [
             (
                 row["id"],
@@ -77,7 +77,7 @@ def show(args: argparse.Namespace) -> int:
         return 0
     print(
         f"{clean(answer['id'])}: {clean(answer['state'])}, round {answer['round']}/{answer['rounds']},"
-        f" epoch {answer['epoch']}, aggregator {clean(answer['aggregator'])}"
+        f" election {answer['epoch']}, aggregator {clean(answer['aggregator'])}"
         + (f", {left}" if (left := time_left(answer)) else "")
         + (f" ({clean(answer['reason'])})" if answer["reason"] else "")
     )
@@ -172,7 +172,7 @@ def _print_rounds(answer: dict[str, Any]) -> None:
     rounds = answer["rounds_done"]
     names = names_in(rounds) or ["accuracy"]
     print_table(
-        ("round", "epoch", "aggregator", "counted (samples)", *names, "committed", "parameters"),
+        ("round", "election", "aggregator", "counted (samples)", *names, "committed", "parameters"),
         [
             (
                 row["round"],
@@ -424,7 +424,7 @@ def _line(change: dict[str, Any], *, has_metrics: bool) -> str:
             parts.append(f"after round {evaluated}" if evaluated else "before training")
     if has_metrics and change["participants"] is not None:
         parts.append(f"{change['participants']} updates, {change['samples']} samples")
-    parts.append(f"epoch {change['epoch']} at {clean(change['aggregator'])}")
+    parts.append(f"aggregator {clean(change['aggregator'])} (election {change['epoch']})")
     if change.get("trained"):
         parts.append(f"{change['trained']:.0%} of round {change['round'] + 1} trained here")
     if left := time_left(change):

@@ -311,6 +311,12 @@ def _show_printed(trial: JobTrial, site: int) -> None:
         print(f"--- printed at site {site + 1}\n{text}\n---", file=sys.stderr)
 
 
+def _describe_criterion(best_by: str, metrics: list[str]) -> str:
+    """Say what selects the best round, such as ``highest auc``. ``best_by``: the job's ``best``."""
+    best_by = best_by or ("accuracy" if "accuracy" in metrics else "-loss" if "loss" in metrics else "-mse")
+    return f"lowest {best_by[1:]}" if best_by.startswith("-") else f"highest {best_by}"
+
+
 def _conclude(trial: JobTrial, job: Job, results: _Results, args: argparse.Namespace) -> None:
     best, best_by = trial.best, "" if job.evaluate_only else job.best
     if args.json:
@@ -337,7 +343,8 @@ def _conclude(trial: JobTrial, job: Job, results: _Results, args: argparse.Names
     if len(results.rounds) < job.rounds:
         print(f"stopped early after round {len(results.rounds)} of {job.rounds} (patience = {job.patience})")
     if best is not None:
-        print(f"the best round is {best.round}" + ", which is the result" * bool(job.patience))
+        criterion = _describe_criterion(job.best, [name for name, _ in best.all_metrics])
+        print(f"the best round is {best.round}, with the {criterion}" + "; it is the result" * bool(job.patience))
     elif best_by:
         print(f"no round is the best: {best_by.removeprefix('-')!r} has no value; perhaps too few samples are held out")
     if args.out is not None and trial.files:

@@ -18,7 +18,7 @@ def audit(args: argparse.Namespace) -> int:
     if answer.get("region"):
         print(f"rounds of this site's region ({clean(answer['region'])}):")
     print_table(
-        ("round", "update", "samples", "result", "updates", "epoch", "aggregator"),
+        ("round", "update", "samples", "result", "updates", "election", "aggregator"),
         [
             (
                 row["round"],

@@ -34,7 +34,7 @@ class Report:
         print(f"{self.name} ({self.site[:8]}) is recovered")
         former = ", ".join(site[:8] for site in self.replaces)
         sections = {
-            "shut out": [f"the former keys ({former})"] if former else [],
+            "revoked": [f"the site's former keys ({former})"] if former else [],
             "backup": [f"of {utc(backup['made_at'])}, from {backup['from']}" for backup in self.backups],
             "kept": self.kept,
             "restored": self.restored,

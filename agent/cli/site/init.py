@@ -108,8 +108,8 @@ def _found(args: argparse.Namespace, local_site: LocalSiteFolder | None) -> int:
     if is_written:
         print(f"settings   {config}")
     print(f"root key   {result.root_key}")
-    print("           move it to offline media now: it is needed only to change issuers, admins and")
-    print("           jurisdictions")
+    print("           move it and root.pem, which is beside it, to offline media now. You need both only to")
+    print("           change issuers, admins and jurisdictions, or to recover the last issuer")
     print(f"admin key  {result.admin_key}")
     if private:
         print(f"note       {private} is a private address. For sites in other networks to join, set")

@@ -421,7 +421,7 @@ class SealedNotes:
         try:
             await self._exchange(member, contact)
         except (AtollError, OSError) as error:
-            _log.info("witness %s is asked again: %s", short(member.site), error)
+            _log.info("will retry witness %s: %s", short(member.site), error)
             contact.failed_at = monotonic_s()
             contact.retry_s = min(2 * contact.retry_s, PATIENCE_S if self.is_waiting else RETRY_S_MAX)
         else:
@@ -440,7 +440,7 @@ class SealedNotes:
         request = KeepNote(self._key.address, tuple(contact.merged), sealed)
         _, reply = await self._mesh.call(member.site, member.record.endpoint, request, CALL_S)
         if not isinstance(reply, NoteKept):
-            raise Refused("it declines", why=reply.reason if isinstance(reply, Declined) else "")
+            raise Refused("it did not accept the request", why=reply.reason if isinstance(reply, Declined) else "")
         if reply.unmerged:
             if len(contact.merged) >= MERGED_MAX:
                 contact.merged.clear()

@@ -324,7 +324,8 @@ class SiteMembership:
                     self.inventories.changed(site, now)
                     name = self._name(site)
                     was = "" if before is None else f" (was {before})"
-                    self._emit(Noted(f"{name} is {after}{was}", after == "dead"), GatewayChanged(site))
+                    state = "has left" if after == "left" else f"is {after}"
+                    self._emit(Noted(f"{name} {state}{was}", after == "dead"), GatewayChanged(site))
                 case swim_events.RecordChanged(site, record, has_other_address):
                     if has_other_address:
                         self._emit(MemberMoved(site, record.endpoint.host))

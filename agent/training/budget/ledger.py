@@ -101,7 +101,7 @@ def _protected(group_column: str) -> str:
 
 def protection_of(privacy: Privacy) -> str:
     """A job's protection in words."""
-    parts = ["secure sums"] if privacy.secure_sum else []
+    parts = ["secure aggregation"] if privacy.secure_sum else []
     if privacy.epsilon:
         rows = _protected(privacy.group_column)
         whose = {"record": rows, "shard": f"{rows}, against any code", "site": "a whole site"}

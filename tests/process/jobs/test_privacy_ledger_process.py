@@ -107,7 +107,7 @@ def test_a_job_pays_for_all_that_leaves_also_at_a_site_that_is_killed(sites: lis
     assert "loss" not in metrics
     assert metrics["f1"] > 0.7
     words = ("job", "show", job)
-    assert "protection: secure sums, epsilon 3 (delta 1e-05) for" in berlin.cli(*words).stdout
+    assert "protection: secure aggregation, epsilon 3 (delta 1e-05) for" in berlin.cli(*words).stdout
     wait_for(lambda: " of 10 spent" in berlin.cli(*words).stdout, 120, "rome answers", sites)
     report = berlin.cli("audit", "report").stdout
     assert f"Dataset patients: epsilon {ledger(berlin)['spent']:.2f} of 4 spent" in report
@@ -140,7 +140,7 @@ async def test_the_web_ui_shows_the_accounts(sites: list[Daemon], tmp_path: Path
                 await browser.run(f"location.hash = '#/{view}'")
                 spent = f"epsilon {known['spent']:.2f} of 4 spent"
                 await browser.until(f"document.querySelector('{panel}')?.innerText.includes('{spent}')")
-                assert "secure sums, epsilon 3" in await browser.run("document.body.innerText")
+                assert "secure aggregation, epsilon 3" in await browser.run("document.body.innerText")
                 await browser.run(FRAMES)
                 await browser.picture(tmp_path / f"{panel[1:]}.png")
                 assert await browser.run("axe.run().then((found) => found.violations)") == []

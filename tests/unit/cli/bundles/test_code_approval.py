@@ -66,6 +66,18 @@ def test_the_files_are_written_as_they_are(atoll, tmp_path):
     assert "name a directory that does not exist yet" in atoll("code", "show", DIGEST, "--out", tmp_path / "new").err
 
 
+@pytest.mark.parametrize(
+    ("is_revoked", "reason"),
+    [(True, "the job's code is not approved here"), (False, "dataset 'patients' is for shipped recipes only here")],
+)
+def test_code_that_is_revoked_or_not_allowed_is_listed_as_refused(agent, atoll, monkeypatch, is_revoked, reason):
+    listed = agent.get("/1/code")
+    listed["code"][0]["refused"] = is_revoked
+    listed["code"][0]["jobs"][0]["reason"] = reason
+    monkeypatch.setattr(agent, "get", lambda _: listed)
+    assert atoll("code", "list").out.splitlines()[-1].split()[5] == "refused"
+
+
 def test_code_is_listed_and_approved(agent, atoll):
     assert atoll("code", "list").out.splitlines()[-1].split() == [
         "3f3f3f3f3f3f",
@@ -73,7 +85,7 @@ def test_code_is_listed_and_approved(agent, atoll):
         "anna",
         "patients",
         "no",
-        "refused",
+        "waiting",
         "not",
         "approved",
     ]

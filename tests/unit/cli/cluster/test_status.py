@@ -19,7 +19,7 @@ def test_the_screen_says_what_an_operator_asks_first(atoll: "Atoll") -> None:
     assert lines[0] == f"berlin is ready (up 67 min, Atoll {__version__})"
     assert "3 alive, 0 suspect, 1 dead, 0 left" in found.out
     assert "model down  pid -, 0 B, 2 restarts" in found.out
-    assert "digits-00000001 running  round 1/3, epoch 1, aggregator berlin" in found.out
+    assert "digits-00000001 running  round 1/3, election 1, aggregator berlin" in found.out
 
 
 def test_each_model_worker_is_shown_with_what_it_runs_on(atoll: "Atoll") -> None:

@@ -22,7 +22,7 @@ def test_a_member_is_replaced_by_whom_the_operator_names(canned: "CannedSite", a
 def test_a_job_is_taken_over_at_the_sites_that_are_named(canned: "CannedSite", atoll: "Atoll") -> None:
     found = atoll("job", "recover", ID, "berlin", "oslo", "kiel")
     assert canned.committee_calls == [("recover", ID, ("berlin", "oslo", "kiel"))]
-    assert "taken over at round 4, epoch 1048578" in found.out
+    assert "taken over at round 4, election 1048578" in found.out
     assert atoll("job", "recover", ID, "berlin", "oslo").code != 0
     assert len(canned.committee_calls) == 1, "two members are no committee"
 

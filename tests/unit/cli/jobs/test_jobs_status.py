@@ -110,7 +110,7 @@ def test_watching_prints_a_line_for_each_change_and_ends_with_the_job(canned: "C
     assert found.code == 0
     lines = found.out.splitlines()
     assert len(lines) == 3
-    assert "accuracy 0.5000  loss 1.2500  2 updates, 1200 samples  epoch 1 at berlin" in lines[1]
+    assert "accuracy 0.5000  loss 1.2500  2 updates, 1200 samples  aggregator berlin (election 1)" in lines[1]
 
 
 @pytest.mark.parametrize("state", ["failed", "cancelled"])
@@ -299,7 +299,7 @@ def test_a_watcher_sees_every_metric_and_what_each_site_has_found_once_a_round(
     ]
     first, rome, bonn, later, _ = atoll("job", "watch", ID).out.splitlines()
     assert "mae 2.5000  r2 0.8750  after round 1  2 updates, 40 samples" in first
-    assert first.endswith("epoch 1 at berlin  about 45 s left")
+    assert first.endswith("aggregator berlin (election 1)  about 45 s left")
     assert rome == "    rome  mae 3.5000  r2 0.7500  30 samples"
     assert bonn == "    bonn  no metrics  10 samples"
     assert later.endswith("25% of round 3 trained here  about 40 s left")
