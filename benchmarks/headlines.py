@@ -41,6 +41,8 @@ class Headline:
     """At most six, so that the README stays short."""
     summary_only: tuple[str, ...] = ()
     """The beginnings of the names of peers that the README leaves out, because a faster one stands there."""
+    baseline: str = ""
+    """What a ratio is relative to, if the comparison's cell should name it."""
     no_lead: str = ""
     """Why a better figure proves no lead. It takes the place of that verdict."""
     is_level_across_runs: bool = False
@@ -76,6 +78,7 @@ _SERVING = (
             f"{model}: the same, relative to *",
             is_more_better=True,
             is_in_readme=size == "small",
+            baseline="the bare server",
         )
         for size, model in (("tiny", "vad"), ("small", "cls"), ("large", "det"))
     ),
@@ -178,7 +181,7 @@ _CONVERTED_MODELS = (
 _STREAMS = (
     *(
         Headline(
-            f"CPU for a camera's {size} frame, beyond the model, on one core",
+            f"CPU time per {size} camera frame, excluding inference, on one core",
             "streams",
             "Cost",
             f"{size}: CPU a frame *",

@@ -21,7 +21,7 @@ Each run used the CPU of one small machine. *aiohttp + uvloop + thread* (the *ba
 baselines that do the bare work, without a cluster. *PyTriton* is Triton in front of a Python function; Triton's own
 ONNX Runtime backend was not measured. Flower, NVFlare and p2pfl ran as separate processes, not in their simulators.
 For the comparison with Serf, Atoll ran only its control process, which tracks the cluster's members. For cameras, each
-program had one core, and *beyond the model* means without the CPU time of the model itself.
+program had one core.
 
 For the ratios to the bare server, Atoll and that server took turns, and each range goes from the lowest ratio to the
 highest. For the large model, the median has varied from 0.84 to 1.05 between runs.
@@ -31,6 +31,17 @@ Each of [the benchmarks](all.md) has a page with its method and further figures.
 ## Caveats
 
 {caveats}
+
+## Single observations
+
+No benchmark produces these figures, and their dates and commits were not recorded.
+
+- **[Dataset statistics](../../docs/design/statistics.md).** On a two-core x86 machine, a site took 8 s of CPU time for
+  a CSV file of 100,000 rows and 71 columns. One with 3,000 rows took 2 s, mostly to import PyTorch.
+- **[Gradient-boosted trees](../../docs/design/training.md).** On a two-core x86 machine, a site took 0.2 to 0.5 s of
+  CPU time for a round, with 200,000 rows of 30 features, two classes and the default settings.
+- **[The audit of epsilon](../../docs/design/differential-privacy.md).** In one run with 400 persons of 15 rows and a
+  ledger of 1.00, the lower bound was 0.06 with `group_column`, and 4.18 without.
 
 ## How to read the tables
 
@@ -133,7 +144,8 @@ def _format_cells(headline: Headline, row: Row, peers: Mapping[str, Peer]) -> st
     comparisons = []
     if is_ratio(row):
         verdict = judge_ratio(ours, is_more_better=headline.is_more_better)
-        comparisons.append(_qualify(verdict, headline))
+        baseline = f"{headline.baseline}: 1 x → " if headline.baseline else ""
+        comparisons.append(baseline + _qualify(verdict, headline))
     for name, peer in peers.items():
         verdict = "separate run"
         if peer.is_same_run:
@@ -145,7 +157,7 @@ def _format_cells(headline: Headline, row: Row, peers: Mapping[str, Peer]) -> st
 
 def _qualify(verdict: str, headline: Headline) -> str:
     if headline.is_level_across_runs:
-        return f"{LEVEL} across runs"
+        return f"{LEVEL} across runs: Atoll was ahead in some, and behind in others"
     if headline.no_lead and verdict not in (BEHIND, LEVEL):
         return f"no verdict: {headline.no_lead}"
     return verdict

@@ -121,7 +121,8 @@ def test_old_addresses_lead_to_existing_pages() -> None:
 
 
 def test_the_changelog_and_the_names_of_packages_have_this_version() -> None:
-    assert re.findall(r"(?m)^## (.*)", (ROOT / "CHANGELOG.md").read_text())[0] == __version__
+    releases = re.findall(r"(?m)^## (?!Unreleased$)(.*)", (ROOT / "CHANGELOG.md").read_text())
+    assert releases[0] == __version__
     # The page on upgrades makes up a version from 1 on.
     named = {one for page in PAGES for one in re.findall(r"\batoll[a-z-]*[_:](0\.\d+\.\d+)", page.read_text())}
     assert named == {__version__}
