@@ -145,7 +145,7 @@ class LearningSupervisor(LearningClient):
             watched=follow_comparisons(self._core, self.status, self._elsewhere),
             sources=tuple(Origin("source", name, source.residency) for name, source in settings.sources.items()),
             groups=self._core.site.trust.groups,
-            outside=tuple(sorted({version.name for version in versions if version.upstream in public})),
+            outside=tuple(sorted({version.name for version in versions if version.upstream_name in public})),
             era=self.journal.journal.eras[0],
         )
 
