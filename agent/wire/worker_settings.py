@@ -117,6 +117,19 @@ class LanguageSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class ServerTimeouts:
+    """As ``TimeoutsPart`` of the configuration."""
+
+    first_token_s: float = 90.0
+    prompt_tokens_per_s: float = 20.0
+    between_tokens_s: float = 60.0
+    whole_answer_s: float = 900.0
+
+
+DEFAULT_TIMEOUTS = ServerTimeouts()
+
+
+@dataclass(frozen=True, slots=True)
 class UpstreamSettings:
     """For the worker of an upstream model. It says where the API key is, and never holds the key."""
 
@@ -128,6 +141,7 @@ class UpstreamSettings:
     requests: int = 1
     """Passed on to each server at once."""
     more_urls: tuple[str, ...] = live(default=())
+    timeouts: ServerTimeouts = live(default=DEFAULT_TIMEOUTS)  # noqa: RUF009 - a field
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +162,7 @@ class LlamaServerSettings:
     device: DeviceSettings = NO_DEVICE
     is_shared: bool = False
     """Whether the site knows several applications, which spares the server a restart when the second one comes."""
+    timeouts: ServerTimeouts = DEFAULT_TIMEOUTS
 
 
 WorkerSettings = OnnxSettings | CodeSettings | LanguageSettings | UpstreamSettings | LlamaServerSettings

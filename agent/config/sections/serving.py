@@ -23,12 +23,16 @@ from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.serving.fair_queue import APPLICATIONS_MAX
 from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.wire.limits import UPSTREAM_SERVERS_MAX
-from agent.wire.worker_settings import UPSTREAM_REQUESTS_MAX
+from agent.wire.worker_settings import DEFAULT_TIMEOUTS, UPSTREAM_REQUESTS_MAX, ServerTimeouts
 
 RUN_THREADS_MAX = 64
 """Threads of one run of a model: its operators are too small to divide among more."""
 PROCESSES_MAX = 8
 """Most processes of one model, if the operator sets no number."""
+TIMEOUT_S_MAX = 86_400
+"""A day, which is as good as no limit."""
+PROMPT_RATE_MAX = 1_000_000
+"""Tokens a second; more than any server reads."""
 UPSTREAMS_MAX = 32
 """More servers than run beside one site."""
 LLAMA_REQUESTS_MAX = 64
@@ -63,6 +67,36 @@ class ModelCodePart:
 
 
 @dataclass(frozen=True, slots=True)
+class TimeoutsPart:
+    """When a model server is taken to hang. Its request then fails, or goes to another server if it has had no token.
+
+    Time counts only while the server writes no token for any request of the model.
+    """
+
+    first_token_s: Annotated[float, Between(1, TIMEOUT_S_MAX)] = setting(DEFAULT_TIMEOUTS.first_token_s, DELEGATED)
+    """Longest wait for the first token, besides the time for the prompt. Reasoning and tool calls count as tokens. A
+    server that has been idle gets three times as long, to load the model."""
+
+    prompt_tokens_per_s: Annotated[float, Between(0.1, PROMPT_RATE_MAX)] = setting(
+        DEFAULT_TIMEOUTS.prompt_tokens_per_s, DELEGATED
+    )
+    """Slowest rate at which the server reads a prompt. The default suits a CPU; for a GPU, 500 finds a hang sooner."""
+
+    between_tokens_s: Annotated[float, Between(1, TIMEOUT_S_MAX)] = setting(
+        DEFAULT_TIMEOUTS.between_tokens_s, DELEGATED
+    )
+    """Longest wait for each further token. A request with tools or reasoning options gets up to 240 s more, because
+    servers may hold those tokens back."""
+
+    whole_answer_s: Annotated[float, Between(1, TIMEOUT_S_MAX)] = setting(DEFAULT_TIMEOUTS.whole_answer_s, DELEGATED)
+    """Further time for an answer that is not streamed, but at most 1 s for each of its `max_tokens`."""
+
+    def for_worker(self) -> ServerTimeouts:
+        """Return them as the worker gets them."""
+        return ServerTimeouts(self.first_token_s, self.prompt_tokens_per_s, self.between_tokens_s, self.whole_answer_s)
+
+
+@dataclass(frozen=True, slots=True)
 class LlamaServerPart:
     """llama.cpp's server, with which this site serves GGUF files as they are. See docs/publish/gguf.md."""
 
@@ -76,6 +110,8 @@ class LlamaServerPart:
     options: Annotated[tuple[str, ...], LengthLimit(64)] = setting((), DELEGATED, holds_secret=key_in_options)
     """Further arguments for every model's server: `["--ctx-size", "65536"]`. They override the agent's choices. If they
     choose GPUs, as `--tensor-split` does, the server sees all that the model may use."""
+
+    timeouts: TimeoutsPart = section(TimeoutsPart)
 
     def find_program(self) -> str:
         """Return the program's own path, without links; empty if it is not installed."""
@@ -206,14 +242,17 @@ class UpstreamPart:
     what one server handles at once. If there is more than 1 in all, one is kept free for other applications."""
 
     public: bool = setting(False, DELEGATED)
-    """Allow an address that is neither on this machine nor in a private network. Requests then leave the site, and
-    neither residency rules nor the audit log cover where they go."""
+    """Allow an address that is neither on this machine nor in a private network, and models that the server passes on
+    to a cloud service, as Ollama can. Requests then leave the site, and neither residency rules nor the audit log cover
+    where they go."""
 
     more_urls: Annotated[tuple[str, ...], LengthLimit(UPSTREAM_SERVERS_MAX), Each(server_url)] = setting(
         (), DELEGATED, holds_secret=token_in_urls
     )
     """Further servers, such as `["http://10.0.0.12:8080/v1"]`. The other keys apply to each of them. A request goes to
     the least busy server that has its model."""
+
+    timeouts: TimeoutsPart = section(TimeoutsPart)
 
 
 def no_longer_public(old: UpstreamPart, new: UpstreamPart | None) -> bool:

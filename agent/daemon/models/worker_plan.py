@@ -277,6 +277,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             llama.options,
             serving.worker_memory_bytes,
             device=settings.hardware.device_settings(),
+            timeouts=llama.timeouts.for_worker(),
         ),
         devices=_devices(count, hardware.gpus),
         slots=-(-serving.slots // count) or _slots(runs, count, has_gpus=bool(hardware.gpus)),
@@ -321,7 +322,9 @@ def _slots(runs: int, workers: int, *, has_gpus: bool) -> int:
 
 def _upstream(part: UpstreamPart) -> UpstreamSettings:
     key_file = "" if part.key_file is None else str(part.key_file)
-    return UpstreamSettings(part.url, key_file, part.public, part.key_variable, part.requests, part.more_urls)
+    return UpstreamSettings(
+        part.url, key_file, part.public, part.key_variable, part.requests, part.more_urls, part.timeouts.for_worker()
+    )
 
 
 def _devices(count: int, gpus: Sequence[str]) -> tuple[str, ...]:
