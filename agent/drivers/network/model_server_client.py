@@ -3,7 +3,8 @@
 It follows no redirect and uses no proxy of the environment. Unless the operator allows others, it connects only to
 addresses of this machine and of private networks, and looks at the address itself, not at the name.
 
-Source: OpenAI API reference, "Models"; RFC 1918 and RFC 4193 (private addresses).
+Source: OpenAI API reference, "Models"; RFC 1918 and RFC 4193 (private addresses); Ollama 0.33 ``api/types.go`` and
+``internal/modelref`` (cloud models).
 """
 
 import os
@@ -16,6 +17,7 @@ import threading
 import time
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
+from enum import Enum
 from functools import cache, lru_cache
 from http.client import HTTPException, IncompleteRead, InvalidURL
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
@@ -28,7 +30,7 @@ import orjson
 from agent.drivers.network.http_response_reader import ResponseReader
 from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.text_file_encoding import decode_text
-from agent.serving.error_responses import PromptTooLong
+from agent.serving.language.server_errors import read_error_response
 from agent.serving.language.server_model_names import is_same_model
 from agent.wire.limits import UPSTREAM_SERVERS_MAX
 
@@ -41,10 +43,12 @@ LIST_BYTES_MAX: Final = 4 << 20
 KEY_BYTES_MAX: Final = 8192
 """More than servers accept in a header."""
 OK: Final = 200
+NOT_FOUND: Final = 404
 HTTP_PORT: Final = 80
 LLAMA_CPP: Final = "llama.cpp"
 """Its ``Server`` header."""
-_TOO_LONG: Final = ("maximum context length", "is too large to process")
+_CLOUD_NAME: Final = re.compile(r":(?:[^:/]*-)?cloud\s*$", re.IGNORECASE)
+"""The tags for which Ollama asks its cloud service."""
 
 _NEAR: Final = tuple(
     ip_network(one) for one in ("127.0.0.0/8", "::1/128", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
@@ -54,6 +58,32 @@ _NEAR: Final = tuple(
 
 class LacksModel(Unreachable):
     """The server answers, but does not list the model."""
+
+
+class RemoteModel(Unreachable):
+    """The server passes the model's requests on to a cloud service, and is not public."""
+
+
+class Software(Enum):
+    """The programs whose peculiarities matter."""
+
+    VLLM = "vLLM"
+    SGLANG = "SGLang"
+    LLAMA_CPP = "llama-server"
+    OLLAMA = "Ollama"
+    OTHER = "other"
+
+
+_OWNERS: Final = {"vllm": Software.VLLM, "sglang": Software.SGLANG, "llamacpp": Software.LLAMA_CPP}
+"""By ``owned_by`` in their lists of models."""
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """What a server has said of itself."""
+
+    models: tuple[str, ...]
+    software: Software
 
 
 @cache
@@ -185,51 +215,93 @@ class ModelServer:
         Raises:
             AtollError: it does not say; the text says why.
         """
+        return self._list(timeout_s).models
+
+    def _get(self, path: str, timeout_s: float, *, is_beside: bool = False) -> tuple[ResponseReader, bytes]:
         with self.connect(timeout_s) as connection:
-            response = connection.ask("GET", "/models")
+            response = connection.ask("GET", path, is_beside=is_beside)
             try:
-                content = response.read(LIST_BYTES_MAX)
+                return response, response.read(LIST_BYTES_MAX)
             except (OSError, HTTPException) as error:
                 raise self.unreachable(error) from None
+
+    def _list(self, timeout_s: float) -> Listing:
+        response, content = self._get("/models", timeout_s)
         if response.status != OK:
-            raise Unreachable(
-                f"the model server at {self.label} does not list its models", why=refusal(response.status, content)[0]
-            )
+            why = read_error_response(response.status, content).message
+            raise Unreachable(f"the model server at {self.label} does not list its models", why=why)
         try:
             rows = orjson.loads(content)["data"] or ()
-            names = tuple(str(one["id"]) for one in rows)
-            is_atoll = any(one.get("owned_by") == "atoll" for one in rows)
+            names = tuple(str(row["id"]) for row in rows)
+            owners = {str(row.get("owned_by")) for row in rows}
         except (orjson.JSONDecodeError, LookupError, TypeError):
             raise Unreachable(
                 f"what listens at {self.label} is not a model server",
                 why="GET /models does not return a list in the form of OpenAI's API",
                 mend="for most servers the url must end with /v1",
             ) from None
-        if is_atoll:  # requests would go round in circles
+        if "atoll" in owners:  # requests would go round in circles
             raise Unreachable(
                 f"what listens at {self.label} is Atoll itself",
                 mend="vLLM has the same default port 8000: start it with another --port",
             )
-        return names
+        if response.headers.get("server") == LLAMA_CPP:
+            return Listing(names, Software.LLAMA_CPP)
+        return Listing(names, next((kind for owner, kind in _OWNERS.items() if owner in owners), Software.OTHER))
 
-    def is_llama_cpp(self) -> bool:
-        """Whether it is llama.cpp's server; False if it does not answer."""
-        with suppress(AtollError), self.connect(LIST_TIMEOUT_S) as connection:
-            return connection.ask("GET", "/models").headers.get("server") == LLAMA_CPP
-        return False
-
-    def require(self, model: str, timeout_s: float = LIST_TIMEOUT_S) -> None:
-        """Check that the server has a model.
+    def require(self, model: str, timeout_s: float = LIST_TIMEOUT_S, known: Listing | None = None) -> Listing:
+        """Check that the server has a model, and runs it itself unless it is public. ``known``: its latest listing.
 
         Raises:
-            AtollError: it has not, or cannot be asked.
+            AtollError: it does not, or cannot be asked.
         """
-        found = self.models(timeout_s)
-        if not any(is_same_model(one, model) for one in found):
+        found = self._list(timeout_s)
+        if not any(is_same_model(name, model) for name in found.models):
             raise LacksModel(
                 f"the model server at {self.label} has no model {model!r}",
-                why=f"it has {', '.join(found)[:500] or 'none'}",
+                why=f"it has {', '.join(found.models)[:500] or 'none'}",
             )
+        if found.software is not Software.OTHER or self.is_public:
+            return found
+        was_ollama = known is not None and known.software is Software.OLLAMA
+        if self.require_local(model, timeout_s, was_ollama=was_ollama):
+            return replace(found, software=Software.OLLAMA)
+        return found
+
+    def require_local(self, model: str, timeout_s: float = LIST_TIMEOUT_S, *, was_ollama: bool) -> bool:
+        """Check that the server does not pass a model's requests on to a cloud service; return whether it is Ollama.
+
+        Raises:
+            RemoteModel: it does.
+            AtollError: it cannot be asked.
+        """
+        # The name also tells if a proxy hides Ollama's own routes.
+        if _CLOUD_NAME.search(model):
+            raise self._remote_model(model)
+        response, content = self._get("/api/tags", timeout_s, is_beside=True)
+        rows = None
+        with suppress(orjson.JSONDecodeError, LookupError, TypeError):
+            rows = orjson.loads(content)["models"] if response.status == OK else None
+        if not isinstance(rows, list):
+            if was_ollama and response.status != NOT_FOUND:  # with that status, another program has taken its place
+                raise Unreachable(
+                    f"the model server at {self.label} does not say whether it runs the model itself",
+                    why=f"GET /api/tags returns no list, with status {response.status}",
+                    mend="let the site reach that path of Ollama",
+                )
+            return False
+        for row in rows:
+            is_remote = isinstance(row, dict) and (row.get("remote_host") or row.get("remote_model"))
+            if is_remote and is_same_model(str(row.get("name") or row.get("model")).lower(), model.lower()):
+                raise self._remote_model(model)
+        return True
+
+    def _remote_model(self, model: str) -> RemoteModel:
+        return RemoteModel(
+            f"the model server at {self.label} passes requests for {model!r} on to a cloud service",
+            why="they would leave the site, where no residency rule covers them",
+            mend="use a local model, or publish this one from an upstream with public = true",
+        )
 
     def api_key(self) -> str:
         """Return the API key; empty if there is none. No error may quote it."""
@@ -397,18 +469,3 @@ def _format_target(url: str, path: str, host: str, port: int, *, is_beside: bool
     if re.search(r"[^!-~]", authority + prefix + path):
         raise InvalidURL("its url has a space or another character that must be percent-encoded")
     return f"{prefix}{path} HTTP/1.1\r\nHost: {authority}\r\n"
-
-
-def refusal(status: int, content: bytes) -> tuple[str, str]:
-    """Return text and code of an error, in the forms of vLLM, Ollama and llama.cpp; the code may be empty."""
-    text, code = content[:1000].decode("utf-8", "replace").strip(), None
-    with suppress(orjson.JSONDecodeError, LookupError, AttributeError):  # it has another form
-        found = orjson.loads(content)
-        found = found.get("error", found)
-        text = str(found["message"] if isinstance(found, dict) else found)
-        code = found.get("code")
-        # llama.cpp and vLLM have only a number there, and applications look for OpenAI's word.
-        is_long = found.get("type") == "exceed_context_size_error" or any(one in text for one in _TOO_LONG)
-        if is_long and not isinstance(code, str):
-            code = PromptTooLong.code
-    return text or f"status {status}", code if isinstance(code, str) else ""

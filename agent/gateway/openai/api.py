@@ -27,7 +27,16 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai import document
 from agent.gateway.openai.many_embeddings import ManyEmbeddings, has_several_texts
 from agent.gateway.openai.several_prompts import answer_each, has_several_prompts
-from agent.gateway.openai.text_exchange import content_of, headers_of, response_of, text_of, upstream_body, with_content
+from agent.gateway.openai.text_exchange import (
+    allow_binary,
+    content_of,
+    headers_of,
+    pass_binary,
+    response_of,
+    text_of,
+    upstream_body,
+    with_content,
+)
 from agent.gateway.openai.translated_routes import CALLER_TOKEN, ItemMemory, answer_translated
 from agent.gateway.requests.authorization import APPLICATION, READ_MODEL, READ_SITE, RUN_MODEL, Scope
 from agent.gateway.requests.headers import priority_of, read_request_id, text_until
@@ -235,7 +244,8 @@ class OpenAiApi:
             async def answer(
                 content: dict[str, Any], request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
-                if task == EMBED and has_several_texts(content):
+                is_binary = allow_binary(content, asked)  # such answers cannot be joined
+                if task == EMBED and not is_binary and has_several_texts(content):
                     return await self._many_embeddings.answer(content, request, asked, outcome)
                 model = content["model"]
                 asked = with_content(request, asked, content, task=task)
@@ -363,8 +373,7 @@ class OpenAiApi:
         last = await last_answer(self._inference, asked)
         outcome.answered(last)
         response = response_of(asked, last)
-        if last.status == OK:
-            text = text_of(last)
+        if last.status == OK and not pass_binary(text := text_of(last), response):
             written = upstream_body(text)
             response.body = form(text) if written is None else written
         return response

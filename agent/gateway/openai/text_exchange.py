@@ -1,5 +1,7 @@
 """Puts a request's JSON into the tensor that language models take, and gets the JSON of their answers."""
 
+import base64
+from contextlib import suppress
 from typing import Any
 
 import orjson
@@ -12,7 +14,15 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.requests.headers import priority_of
 from agent.gateway.requests.model_fallback import fallback_headers
-from agent.serving.language.model_interface import AFTER_REQUEST, BEFORE_REQUEST
+from agent.serving.error_responses import OK
+from agent.serving.language.model_interface import (
+    AFTER_REQUEST,
+    BEFORE_REQUEST,
+    BINARY,
+    BINARY_HEADERS,
+    SERVER_RETRY_AFTER,
+    TAKES_BINARY,
+)
 from agent.serving.plain_output_conversion import JSON
 
 
@@ -47,9 +57,36 @@ def headers_of(asked: InferenceRequest, answer: InferenceResponse) -> dict[str, 
     headers = {SERVED_BY_HEADER: answer.served_by, ID_HEADER: asked.id}
     if asked.is_fallback:
         headers.update(fallback_headers(asked))
-    if answer.retry_after is not None:
-        headers[RETRY_AFTER] = answer.retry_after
+    if (retry_after := server_retry_after(answer) or answer.retry_after) is not None:
+        headers[RETRY_AFTER] = retry_after
     return headers
+
+
+def server_retry_after(answer: InferenceResponse) -> str | None:
+    """Return the ``Retry-After`` of a model server's error. It travels in the body, which every release passes on."""
+    if answer.status != OK:
+        with suppress(ValueError, LookupError, TypeError):
+            return str(int(orjson.loads(answer.body)[SERVER_RETRY_AFTER]))
+    return None
+
+
+def allow_binary(content: dict[str, Any], asked: InferenceRequest) -> bool:
+    """Return whether a request wants an upstream's vectors as bytes, and note in it that they can be passed on."""
+    content.pop(TAKES_BINARY, None)
+    if not (asked.model.kind.needs_upstream and str(content.get("encoding_format")).startswith("bytes")):
+        return False
+    content[TAKES_BINARY] = True
+    return True
+
+
+def pass_binary(text: str, response: web.Response) -> bool:
+    """If an upstream's answer is binary, give the response its body and headers, and return True."""
+    if not text.startswith(f'{{"{BINARY}":'):
+        return False
+    content = content_of(text)
+    response.body = base64.b64decode(content[BINARY])
+    response.headers.update({name: value for name, value in content["headers"].items() if name in BINARY_HEADERS})
+    return True
 
 
 def text_of(answer: InferenceResponse) -> str:

@@ -9,7 +9,8 @@ from typing import Any, Final
 
 import orjson
 
-from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR, UNAVAILABLE
+from agent.serving.error_responses import ERROR_CHARS_MAX, SERVER_ERROR
+from agent.serving.language.server_errors import ServerError, read_error
 from agent.serving.language.several_choices import SeveralChoices
 from agent.serving.language.token_estimates import TOKEN_BYTES_MAX, estimate_piece
 
@@ -20,18 +21,10 @@ LAST_EVENTS: Final = ("message_stop", "response.completed", "response.incomplete
 ERROR_EVENTS: Final = ("error", "response.failed")
 BROKEN_OFF: Final = ("error", "abort")
 """Values of ``finish_reason`` with which vLLM and SGLang give an answer up."""
-ERROR_STATUSES: Final = {
-    "400": CLIENT_ERROR,
-    "413": CLIENT_ERROR,
-    "422": CLIENT_ERROR,
-    "invalid_request_error": CLIENT_ERROR,
-    "validation": CLIENT_ERROR,
-    "429": UNAVAILABLE,
-    "503": UNAVAILABLE,
-    "overloaded_error": UNAVAILABLE,
-    "rate_limit_error": UNAVAILABLE,
-}
-"""By the code or type of an error inside an answer; any other is the server's fault."""
+WITHOUT_CONTENT: Final = frozenset({"role", "type", "stop_reason", "stop_sequence", "container"})
+"""The keys of a delta that a server may send before it has written anything, or after that."""
+KNOWN_KEYS: Final = frozenset({"choices", "type", "object", "delta", "usage", "timings", "message", "error"})
+"""An event without any of them has an unknown form, and may be content."""
 _TEXT: Final = re.compile(rb'"(?:content|text|reasoning_content|reasoning|thinking)": ?"((?:[^"\\]|\\.)+)"')
 _TOKEN: Final = re.compile(rb'(?:[^"\\\n]|\\.)+')
 """The inside of one JSON string."""
@@ -69,6 +62,11 @@ class AnswerReading:
         """Whether it has said that more will follow."""
         self.error_status = 0
         """The status that stands for an error inside the answer; 0 if there is none."""
+        self.error: ServerError | None = None
+        """The first error that the server has reported in place of a part of its answer."""
+        self.error_events: list[bytes] = []
+        """The events with such errors that the latest ``read_events`` has read."""
+        self._has_new_error = False
         self.prompt_tokens = 0
         """As reported, without the cached ones."""
         self.cached_tokens = 0
@@ -78,8 +76,12 @@ class AnswerReading:
 
     @property
     def answer_tokens(self) -> int:
-        """Tokens written so far."""
-        return self._reported_tokens + self.unreported_tokens
+        """Tokens written so far; none before real content or the end, whatever the server has reported."""
+        return self._reported_tokens + self.unreported_tokens if self.has_text or self._is_finished else 0
+
+    @property
+    def _is_finished(self) -> bool:
+        return self.has_end and self.error is None
 
     @property
     def has_usage(self) -> bool:
@@ -93,6 +95,7 @@ class AnswerReading:
 
     def read_events(self, events: bytes) -> bytes:
         """Read whole events of a stream, and return them as the client gets them."""
+        self.error_events = []
         shown = b"\n\n".join([event for event in events.split(b"\n\n") if not event or self._read_event(event)])
         if self._hides_null_usage and self.has_null_usage:
             return _NULL_USAGE.sub(b"", shown)
@@ -115,6 +118,10 @@ class AnswerReading:
                 return True
         unreported = self.unreported_tokens
         is_shown = self._parse_event(event)
+        if self._has_new_error:
+            self._has_new_error = False
+            self.error_events.append(event)
+            return True
         if is_shown and self.unreported_tokens == unreported + 1 and (text := _TEXT.search(event)):
             self._before_token = event[: text.start(1)]
             self._after_token = event[text.end(1) :]
@@ -123,19 +130,24 @@ class AnswerReading:
     def _parse_event(self, event: bytes) -> bool:
         lines = []
         is_error = False
+        is_ping = False
         for line in event.split(b"\n"):
             name, _, value = line.partition(b":")
             if name in (b"data", b"error"):  # older releases of llama.cpp use the latter
                 lines.append(value)
             is_error |= name == b"error" or (name == b"event" and value.strip() == b"error")
+            is_ping |= name == b"event" and value.strip() == b"ping"
+        if is_ping:
+            return True
         data = b"\n".join(lines).strip()
         content = _parse(data or event)
         self.has_data |= is_error or bool(content) or data not in (b"", b"[DONE]")
         if is_error:
-            self._note_error(content.get("error") or content)
+            self._note_error(content, data)
         elif data == b"[DONE]":
             self.has_end = True
         elif data:
+            self.unreported_tokens += bool(content) and KNOWN_KEYS.isdisjoint(content)
             self._read_object(content)
             return not (self._hides_usage and _has_only_usage(content))
         elif content:  # the server cannot stream
@@ -145,18 +157,19 @@ class AnswerReading:
     def _read_object(self, content: dict[str, Any]) -> None:
         kind = content.get("type") or content.get("object")
         if content.get("error") or kind in ERROR_EVENTS:
-            self._note_error(_object(content, "error") or content)
+            self._note_error(content)
         self.expects_end |= kind in FIRST_EVENTS
         self.has_end |= kind in LAST_EVENTS
-        self.unreported_tokens += estimate_piece(content.get("delta"))
+        self.unreported_tokens += _estimate_delta(content.get("delta"))
         for choice in _choices(content):
-            self.unreported_tokens += estimate_piece(choice.get("delta") or choice.get("message") or choice.get("text"))
+            written = choice.get("delta") or choice.get("message") or choice.get("text")
+            self.unreported_tokens += _estimate_delta(written) or bool(choice.get("token_ids"))
             reason = choice.get("finish_reason")
             self.expects_end |= "finish_reason" in choice
             self.has_end |= bool(reason)
             self.finish_reason = reason or self.finish_reason
             if reason in BROKEN_OFF:
-                self._note_error(choice)
+                self.error_status = self.error_status or SERVER_ERROR
         self.has_text |= self.unreported_tokens > 0
         self.has_null_usage |= content.get("usage", "") is None
         unreported = self.unreported_tokens
@@ -205,18 +218,26 @@ class AnswerReading:
             self._reported_tokens = answer
             self.unreported_tokens = 0
 
-    def _note_error(self, error: Any) -> None:
+    def _note_error(self, content: dict[str, Any], text: bytes = b"") -> None:
         self.has_end = True
-        if self.error_status:
-            return
-        names = [str(error.get(key)) for key in ("code", "type", "error_type")] if isinstance(error, dict) else []
-        self.error_status = next((ERROR_STATUSES[name] for name in names if name in ERROR_STATUSES), SERVER_ERROR)
+        self._has_new_error = True
+        if self.error is None:
+            said = (text or orjson.dumps(content))[:ERROR_CHARS_MAX].decode("utf-8", "replace")
+            self.error = read_error(content, said)
+            self.error_status = self.error_status or self.error.status
 
 
 def read_count(content: Any, name: str) -> int:
     """Return a number of tokens that the server has reported; 0 if it has not."""
     found = content.get(name) if isinstance(content, dict) else None
     return found if isinstance(found, int) and 0 <= found <= TOKENS_MAX else 0
+
+
+def _estimate_delta(delta: Any) -> int:
+    """Return the tokens of a piece; one if it has no text, but something else, such as sound or the id of a call."""
+    if tokens := estimate_piece(delta):
+        return tokens
+    return isinstance(delta, dict) and any(value for name, value in delta.items() if name not in WITHOUT_CONTENT)
 
 
 def _parse(data: bytes) -> dict[str, Any]:

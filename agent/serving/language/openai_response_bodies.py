@@ -11,6 +11,7 @@ from typing import Any, Final
 import orjson
 
 from agent.serving.error_responses import QuotaUsedUp
+from agent.serving.language.model_interface import SERVER_FIELDS
 
 DONE: Final = b"data: [DONE]\n\n"
 _KINDS: Final = {401: "authentication_error", 403: "permission_error", 404: "not_found_error", 429: "rate_limit_error"}
@@ -153,11 +154,12 @@ def openai_error(status: int, body: bytes) -> bytes:
     try:
         found = orjson.loads(body)
         text, code = str(found["error"]), found.get("code")
-    except (orjson.JSONDecodeError, LookupError, TypeError, AttributeError):
-        text, code = body[:1000].decode("utf-8", "replace"), None
+        fields = dict(found.get(SERVER_FIELDS, ()))
+    except (ValueError, LookupError, TypeError, AttributeError):
+        text, code, fields = body[:1000].decode("utf-8", "replace"), None, {}
     if status == 404 and code is None:  # noqa: PLR2004 - HTTP's "Not Found"
         code = "model_not_found"
     kind = _KINDS.get(status, "invalid_request_error" if status < 500 else "server_error")  # noqa: PLR2004 - HTTP's classes
     if code == QuotaUsedUp.code:
         kind = code
-    return orjson.dumps({"error": {"message": text, "type": kind, "param": None, "code": code}})
+    return orjson.dumps({"error": {"message": text, "type": kind, "param": None, "code": code} | fields})

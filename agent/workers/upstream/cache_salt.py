@@ -1,19 +1,34 @@
 """Tells a model server which requests may share its prompt cache, with vLLM's parameter ``cache_salt``.
 
-Most other servers ignore the parameter. One that refuses it gets the request again without it.
+Most other servers ignore the parameter. One that refuses it gets the request again without it. vLLM and SGLang
+know it, but older releases silently ignore it on some of their routes, so each of those is tested.
 """
 
 import hashlib
 import math
+import time
+from http.client import HTTPException
 from typing import Any, Final
 
 import orjson
 
+from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, ModelServer
+from agent.serving.error_responses import SERVER_ERROR
+from agent.serving.request_endings import TOO_MANY_REQUESTS
+from agent.workers.upstream.request_copies import ERROR_BYTES_MAX
 from agent.workers.upstream.stream_usage import REJECTIONS
 
 CACHE_SALT: Final = "cache_salt"
 REFUSED_S: Final = 600.0
 """A server that has refused the parameter gets it again after this time: it may have been upgraded."""
+TEST_REQUESTS: Final[dict[str, dict[str, Any]]] = {
+    "/messages": {"max_tokens": 1, "messages": [{"role": "user", "content": "Hi"}]},
+    "/responses": {"max_output_tokens": 1, "input": "Hi", "store": False},
+    "/completions": {"max_tokens": 1, "prompt": "Hi"},
+    "/embeddings": {"input": "Hi"},
+    "/rerank": {"query": "Hi", "documents": ["Hi"]},
+}
+"""The routes that fill the prompt cache, and have got the parameter later than chat completions."""
 
 
 def add_salt(request: dict[str, Any], tenant_salt: bytes) -> dict[str, Any]:
@@ -28,6 +43,27 @@ class SaltSupport:
     def __init__(self) -> None:
         self._is_accepted = False
         self._refused_until = -math.inf
+        self._is_read = False
+        self._tested_until = -math.inf
+
+    def is_read(self, server: ModelServer, path: str, model: str) -> bool:
+        """Whether a route of ``TEST_REQUESTS`` reads the parameter: it then rejects a salt that is no text.
+
+        Raises:
+            AtollError: the server cannot be asked.
+        """
+        if time.monotonic() >= self._tested_until:
+            request = {"model": model, CACHE_SALT: 0.5, **TEST_REQUESTS[path]}
+            with server.connect(LIST_TIMEOUT_S) as connection:
+                response = connection.ask("POST", path, orjson.dumps(request))
+                try:
+                    error = response.read(ERROR_BYTES_MAX)
+                except (OSError, HTTPException) as failure:
+                    raise server.unreachable(failure) from None
+            self._is_read = response.status in REJECTIONS and CACHE_SALT.encode() in error
+            if response.status < SERVER_ERROR and response.status != TOO_MANY_REQUESTS:
+                self._tested_until = time.monotonic() + REFUSED_S
+        return self._is_read
 
     def is_refused(self, now: float) -> bool:
         """Whether requests go without a salt."""

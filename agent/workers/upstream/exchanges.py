@@ -1,14 +1,16 @@
 """What is known of a request while a model server has it, and how it has ended."""
 
+import math
 import threading
 import time
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection
+from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection, Software
 from agent.foundation.errors import AtollError, Unreachable
 from agent.serving.error_responses import status_of
 from agent.serving.language.answer_reading import AnswerReading
+from agent.serving.language.server_errors import ServerError
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST
 from agent.serving.language.token_estimates import estimate_prompt
 from agent.serving.request import InferRequest
@@ -16,7 +18,8 @@ from agent.serving.request_endings import BAD_GATEWAY, Ending, ending_of
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import Work
-from agent.workers.upstream.request_copies import ServerRequest
+from agent.workers.upstream.answer_assembly import AnswerAssembly
+from agent.workers.upstream.request_copies import Copy, ServerRequest
 from agent.workers.upstream.server_pool import Turn
 
 
@@ -31,6 +34,8 @@ class Attempt:
     turn: Turn
     may_move: bool
     """Whether the request may go to another server if this one answers with an error."""
+    takes_binary: bool
+    software: Software = Software.OTHER
     sent: ServerRequest | None = None
     status: int = 0
     """Of the server's latest answer."""
@@ -46,7 +51,9 @@ class Attempt:
     """This and ``failure``: as for ``ServerPool.give_back``."""
     ending: Ending = Ending.FAILED
     ran: RunStats = NOT_RUN
-    """As sent with the latest piece of the answer."""
+    """As sent with the latest piece of the answer, or as it was when the attempt broke off."""
+    exchange: "Exchange | None" = None
+    """The latest one, if it has broken off."""
 
     @property
     def server(self) -> ModelServer:
@@ -62,6 +69,35 @@ class NotTaken(Unreachable):
     """The server has answered with an error or a status of ``NOT_TAKEN``, and there is another server."""
 
 
+class ReportedError(Exception):
+    """An answer with status 200 has turned out to be an error, before the client has got any of it."""
+
+    def __init__(self, error: ServerError) -> None:
+        super().__init__(error.status)
+        self.error = error
+
+
+@dataclass(slots=True, eq=False)
+class ServerActivity:
+    """What one server is doing for this model. Threads share it; a race costs at most a probe."""
+
+    running: "set[Exchange]" = field(default_factory=set)
+    progress_at: float = -math.inf
+    """When it has last written a token or an answer."""
+    timed_out_at: float = -math.inf
+    unanswered: int = 0
+    """The requests that were given up since ``progress_at``."""
+    probe_at: float = 0.0
+    """It gets no probe before this time."""
+    probed_beside: int = 0
+    """The most requests beside which it has answered a probe."""
+
+    def note_progress(self, now: float) -> None:
+        """Note a token or an answer."""
+        self.progress_at = now
+        self.unanswered = 0
+
+
 @dataclass(slots=True, eq=False)
 class Exchange:
     """A request that the server has."""
@@ -71,25 +107,47 @@ class Exchange:
     connection: ServerConnection
     content: dict[str, Any]
     reading: AnswerReading
-    heard_at: float = field(default_factory=time.monotonic)
-    """When the request was sent, or the last piece of a stream came."""
+    path: str
+    activity: ServerActivity
+    begun_at: float
+    progress_at: float
+    """When the request was sent, its latest token came, or its client stopped holding it up."""
+    is_stream: bool
+    """Whether the client wants one."""
+    is_generation: bool
+    is_native: bool
+    """Whether the server answers in the client's API, for which the gateway has sent a translation too."""
+    assembly: AnswerAssembly | None
+    """Set if the server streams an answer that the client wants whole."""
     writing: threading.Lock = field(default_factory=threading.Lock)
     """Held by the thread that uses the slot."""
     unfinished: bytes = b""
     """The beginning of a stream's next event."""
+    opening: bytes = b""
+    """The events before the first token. They wait for it, so that another server can still take over."""
     held: bytes = b""
     """Events that wait for the stream's end, but not beyond ``held_until``."""
     held_until: float = 0.0
     first_at: float = 0.0
-    """When the first piece of a stream came."""
-    estimated_prompt: int | None = None
-    """Tokens; None until an answer needs the estimate."""
+    """When the first token of a stream came."""
+    _estimated_prompt: int | None = None
     hedge_at: float = 0.0
     """No copy goes to another server before this time."""
+    hedge: Copy | None = None
+    timeout_at: float = 0.0
+    """It does not time out before this time."""
+    silent_s: float = 0.0
+    """Set when it has timed out."""
+    is_presumed: bool = False
+    """Whether its whole answer is taken to have begun, because the server has been at work."""
     is_encoded: bool = False
     """Whether the server has answered with vectors or scores, which have no tokens of their own."""
-    is_native: bool = False
-    """Whether the server answers in the client's API, for which the gateway has sent a translation too."""
+
+    def estimate_prompt(self) -> int:
+        """Return the prompt's tokens. Most requests never need this."""
+        if self._estimated_prompt is None:
+            self._estimated_prompt = estimate_prompt(self.content)
+        return self._estimated_prompt
 
 
 def ending_of_answer(ran: RunStats) -> Ending:
@@ -106,17 +164,15 @@ def ending_of_error(attempt: Attempt, error: AtollError) -> Ending:
     return ending_of(status_of(error), is_broken=attempt.is_final)
 
 
-def measure_exchange(exchange: Exchange) -> RunStats:
+def measure_exchange(exchange: Exchange, answer_tokens_min: int = 0) -> RunStats:
     """Return how long the server has taken for how many tokens."""
     run_us = exchange.work.stats().run_us
     reading = exchange.reading
     prompt = reading.prompt_tokens
-    answer = reading.answer_tokens
+    answer = max(reading.answer_tokens, answer_tokens_min)
     lacks_prompt = not reading.has_usage and (answer > 0 or exchange.is_encoded)
     if lacks_prompt:
-        if exchange.estimated_prompt is None:
-            exchange.estimated_prompt = estimate_prompt(exchange.content)
-        prompt = exchange.estimated_prompt
+        prompt = exchange.estimate_prompt()
     if exchange.first_at:
         prompt_us = round((exchange.first_at - exchange.work.run_at) * 1e6)
     else:

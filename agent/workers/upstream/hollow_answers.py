@@ -10,6 +10,8 @@ from typing import Any, Final
 
 import orjson
 
+from agent.drivers.network.http_response_reader import ResponseReader
+
 OTHER_ENCODINGS: Final = ("embed_dtype", "endianness", "output_dtype", "embedding_type")
 """With these fields of a request, base64 may hold other numbers than OpenAI's float32."""
 PLAIN_FIELDS: Final = frozenset(
@@ -28,6 +30,12 @@ def is_hollow(path: str, request: dict[str, Any], answer: dict[str, Any]) -> boo
         wants_scores = bool(request.get("documents")) and request.get("top_n") != 0
         return wants_scores and _lacks_scores(answer.get("results", answer.get("data")))
     return path.endswith("/completions") and not answer.get("choices")
+
+
+def is_binary(path: str, response: ResponseReader) -> bool:
+    """Whether it has vectors or scores in another form than JSON. The page of a proxy has not."""
+    kind = response.headers.get("content-type", "").lower()
+    return path in ("/embeddings", "/rerank") and kind.startswith("application/") and "json" not in kind
 
 
 def expects_text(request: dict[str, Any]) -> bool:

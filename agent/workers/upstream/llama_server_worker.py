@@ -50,6 +50,7 @@ class LlamaServerWorker(ModelServerWorker):
         if self._slots is not None:
             self._slots.on_restart = self._has_failed.set
         super().__init__(control, (self._process.server,))
+        self.set_timeouts(settings.timeouts)
 
     def _load(self, message: LoadModel, descriptors: list[int]) -> None:
         try:

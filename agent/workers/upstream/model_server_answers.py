@@ -1,18 +1,23 @@
 """Reads a model server's answer, judges it, and passes it on to the gateway."""
 
+import base64
+import math
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from email.utils import parsedate_to_datetime
 from http.client import HTTPException, IncompleteRead
 from typing import Any, Final
 
 import orjson
 
 from agent.drivers.network.http_response_reader import ResponseReader
-from agent.drivers.network.model_server_client import ModelServer, refusal
-from agent.foundation.errors import AtollError, Unreachable
-from agent.serving.error_responses import SERVER_ERROR, PromptTooLong, error_body
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import AtollError, Unreachable, UsageError
+from agent.serving.error_responses import SERVER_ERROR, PromptTooLong, error_text
+from agent.serving.language.model_interface import BINARY, BINARY_HEADERS, SERVER_FIELDS, SERVER_RETRY_AFTER
+from agent.serving.language.server_errors import ServerError
 from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.language.translation.answer_blocks import KEEPALIVE
 from agent.serving.language.translation.routes import NATIVE
@@ -20,16 +25,19 @@ from agent.serving.request_endings import BAD_GATEWAY, Ending, ending_of
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import Work
+from agent.workers.upstream.answer_assembly import AnswerAssembly
 from agent.workers.upstream.answer_writing import AnswerWriter
+from agent.workers.upstream.error_redaction import redact
 from agent.workers.upstream.exchanges import (
     AnswerTooLarge,
     Attempt,
     Exchange,
     NotTaken,
+    ReportedError,
     ending_of_answer,
     measure_exchange,
 )
-from agent.workers.upstream.hollow_answers import VectorLengths, expects_text, is_hollow
+from agent.workers.upstream.hollow_answers import VectorLengths, expects_text, is_binary, is_hollow
 from agent.workers.upstream.server_pool import ServerPool
 from agent.workers.upstream.stop_sequences import StopSequences
 from agent.workers.upstream.stream_loop import StreamLoop, is_held_back
@@ -45,8 +53,11 @@ REJECTIONS: Final = frozenset({400, 422})
 USAGE_WAIT_S: Final = 0.25
 """Many clients leave at ``finish_reason``, so that event waits up to this long for the usage that follows it."""
 HELD_BYTES_MAX: Final = 64 << 10
-"""Far more than these last events have."""
+"""Far more than these last events have, or those before the first token."""
+RETRY_AFTER_S_MAX: Final = 86_400
+"""No quota makes a client wait longer than a day."""
 BAD_REQUEST: Final = 400
+NOT_IMPLEMENTED: Final = 501
 DONE: Final = b"data: [DONE]\n\n"
 
 
@@ -56,6 +67,7 @@ class ServerAnswers:
     def __init__(
         self,
         pool: ServerPool,
+        model: str,
         writer: AnswerWriter,
         loop: StreamLoop,
         *,
@@ -64,6 +76,7 @@ class ServerAnswers:
     ) -> None:
         """``on_last`` is called just before the last piece of an answer is sent."""
         self._pool = pool
+        self._model = model
         self._writer = writer
         self._loop = loop
         self._is_upstream = is_upstream
@@ -71,20 +84,48 @@ class ServerAnswers:
         self._vector_lengths = VectorLengths()
         self._marks_ends = not is_upstream
         """Whether some stream has shown that the server says when it is over."""
-        self.unanswered: dict[ModelServer, int] = {}
-        """The requests that were given up since each server's latest answer or token."""
 
-    def pass_whole(self, exchange: Exchange, path: str, response: ResponseReader) -> None:
-        """Pass on an answer that is no stream."""
-        reading = exchange.reading
+    def pass_whole(self, exchange: Exchange, response: ResponseReader) -> None:
+        """Pass on an answer that is no stream.
+
+        Raises:
+            ReportedError: it is an error.
+        """
+        reading, path = exchange.reading, exchange.path
+        if is_binary(path, response):
+            self._pass_binary(exchange, response)
+            return
         text, whole = _read_body(response, exchange.work.link.slots.slot_bytes)
         with exchange.writing:
             reading.read_whole(whole)
+            if reading.error is not None:
+                raise ReportedError(reading.error)
             if not reading.error_status and (defect := self._find_defect(exchange, path, whole)):
                 reading.error_status = BAD_GATEWAY
                 exchange.attempt.failure = defect
-            exchange.is_encoded = path in PATHS.values() and not reading.error_status
+            exchange.is_encoded = not (exchange.is_generation or reading.error_status)
             self.write(exchange, text)
+
+    def _pass_binary(self, exchange: Exchange, response: ResponseReader) -> None:
+        """Pass on vectors as bytes. vLLM describes them, and reports the usage, in the header ``metadata``."""
+        bytes_max = exchange.work.link.slots.slot_bytes
+        body = response.read(bytes_max)
+        if len(body) >= bytes_max:
+            raise AnswerTooLarge("the model server's answer is too large", mend="send fewer texts at once")
+        if response.bytes_left or not body:
+            raise IncompleteRead(b"")
+        if not exchange.attempt.takes_binary:
+            raise UsageError(
+                "the model server's answer is binary, and cannot be passed on",
+                why="only /v1/embeddings does that, at a site newer than 0.5",
+                mend='use "encoding_format": "base64"',
+            )
+        headers = {name: response.headers[name] for name in BINARY_HEADERS if name in response.headers}
+        with exchange.writing:
+            with suppress(orjson.JSONDecodeError, LookupError, TypeError):
+                exchange.reading.read_whole({"usage": orjson.loads(headers["metadata"])["usage"]})
+            exchange.is_encoded = True
+            self._send(exchange, {BINARY: base64.b64encode(body).decode(), "headers": headers}, is_last=True)
 
     def _find_defect(self, exchange: Exchange, path: str, answer: dict[str, Any]) -> str:
         if is_hollow(path, exchange.content, answer):
@@ -94,30 +135,42 @@ class ServerAnswers:
         server = exchange.attempt.server.label
         return self._vector_lengths.find_mismatch(server, exchange.content, answer)
 
-    def refuse(self, exchange: Exchange, status: int, content: bytes) -> None:
-        """Answer with the server's status and text."""
-        ran = NOT_RUN if status in NOT_TAKEN else exchange.work.stats()
-        text, code = refusal(status, content)
+    def refuse(self, exchange: Exchange, error: ServerError, retry_after: str) -> None:
+        """Answer with the server's error; ``retry_after``: its header."""
+        attempt, work = exchange.attempt, exchange.work
+        status, text = error.status, error.message
+        ran = NOT_RUN if status in NOT_TAKEN else work.stats()
         if status in (401, 403):  # the client's own token is not the reason
             text = f"the model server refuses this site: {text}"
-        elif code == PromptTooLong.code:  # llama.cpp has status 500 for an encoder's input
-            status = BAD_REQUEST
-            if not self._is_upstream:  # LangChain and LiteLLM know the error by these words
-                text = f"the prompt is too long: {text}"
-        elif status < 400:  # noqa: PLR2004 - HTTP's classes
+        elif error.code == PromptTooLong.code and not self._is_upstream:
+            text = f"the prompt is too long: {text}"  # LangChain and LiteLLM know the error by these words
+        elif status < BAD_REQUEST:
             text = f"the model server answers with status {status}"
-        status = status_for_client(status)
-        if exchange.attempt.is_gone:
+        status = status_for_client(attempt, status)
+        if attempt.is_gone:
             ran = replace(ran, error_status=BAD_GATEWAY)
-        self._move_on_error(exchange.attempt, ran.error_status or status)
-        exchange.attempt.ending = ending_of(ran.error_status or status)
+        self._move_on_error(attempt, ran.error_status or status)
+        attempt.ending = ending_of(ran.error_status or status)
         if status in REJECTIONS:
-            self._move_if_doubted(exchange.attempt)
-        body, work = error_body(text, code), exchange.work
+            self._move_if_doubted(attempt)
+        content: dict[str, Any] = {"error": error_text(self.redact(attempt, text))}
+        if error.code:
+            content["code"] = error_text(error.code)
+        if error.fields and status == error.status:
+            content[SERVER_FIELDS] = error.fields
+        if wait_s := _read_retry_after(retry_after):
+            content[SERVER_RETRY_AFTER] = wait_s
+        body = orjson.dumps(content)
         with exchange.writing:
             work.wait_until_taken()
             work.slot[: len(body)] = body
-            work.answer(status, None, len(body), replace(ran, server=exchange.attempt.server.label))
+            work.answer(status, None, len(body), replace(ran, server=attempt.server.label))
+
+    def redact(self, attempt: Attempt, text: str) -> str:
+        """Return the text of an error as the application may see it."""
+        listing = self._pool.listing(attempt.server)
+        request = attempt.sent.body if attempt.sent else b""
+        return redact(text, attempt.server, listing.models if listing else (), self._model, request)
 
     def _move_on_error(self, attempt: Attempt, status: int) -> None:
         """Raise ``NotTaken`` if the status is the server's fault, and another server can take over."""
@@ -174,28 +227,54 @@ class ServerAnswers:
         events, is_last = self._read_events(exchange, response, piece)
         if not (events or is_last):
             return
+        reading = exchange.reading
+        if reading.error_events:
+            events = self._take_errors(exchange, events)
         if stop is not None:
             events = stop.rewrite(events)
             is_last |= stop.is_stopped
-            if not stop.is_stream:
-                if not is_last:
-                    return
-                events = stop.whole()
-        elif exchange.reading.finish_reason:
+        if exchange.assembly is not None:
+            self._assemble(exchange, exchange.assembly, events, is_last=is_last)
+            return
+        if not exchange.attempt.is_final:
+            events = exchange.opening + events
+            if not (reading.has_text or reading.has_end or is_last) and len(events) < HELD_BYTES_MAX:
+                exchange.opening = events
+                return
+        if stop is None and reading.finish_reason:
             events = exchange.held + events
             exchange.held = b""
-            exchange.held_until = exchange.held_until or exchange.heard_at + USAGE_WAIT_S
+            exchange.held_until = exchange.held_until or time.monotonic() + USAGE_WAIT_S
             if not is_last and len(events) < HELD_BYTES_MAX and _may_wait_for_end(exchange):
                 exchange.held = events
                 return
         self.write(exchange, events, is_last=is_last)
 
+    def _take_errors(self, exchange: Exchange, events: bytes) -> bytes:
+        """Raise ``ReportedError`` while an error can still have a status of its own; otherwise redact its events."""
+        reading = exchange.reading
+        if reading.error is not None and not (reading.has_text or exchange.attempt.is_final):
+            raise ReportedError(reading.error)
+        if reading.error is not None and exchange.assembly is not None:
+            raise ReportedError(reading.error)
+        for event in reading.error_events:
+            events = events.replace(event, self.redact(exchange.attempt, event.decode("utf-8", "replace")).encode())
+        return events
+
+    def _assemble(self, exchange: Exchange, assembly: AnswerAssembly, events: bytes, *, is_last: bool) -> None:
+        try:
+            assembly.add(events)
+        except (ValueError, TypeError, AttributeError):
+            raise Unreachable("the model server's stream is malformed") from None
+        if assembly.size > exchange.work.link.slots.slot_bytes:
+            raise AnswerTooLarge("the model server's answer is too large", mend="set max_tokens")
+        if is_last:
+            self.write(exchange, assembly.whole())
+
     def _read_events(self, exchange: Exchange, response: ResponseReader, piece: bytes) -> tuple[bytes, bool]:
         """Return the whole events for the client, and whether they are the last."""
         if not piece and exchange.work.is_over:
             raise Terminated("the request is over")
-        exchange.heard_at = time.monotonic()
-        exchange.first_at = exchange.first_at or exchange.heard_at
         text = (exchange.unfinished + piece).replace(b"\r\n", b"\n")
         before, done, _ = text.partition(b"\n" + DONE)
         events, blank, exchange.unfinished = (before + done).rpartition(b"\n\n")
@@ -205,7 +284,12 @@ class ServerAnswers:
         is_last = not piece or events.startswith(DONE) or events.endswith(DONE)
         if is_last:
             events += exchange.unfinished
+        tokens = exchange.reading.answer_tokens
         events = exchange.reading.read_events(events)
+        if exchange.reading.answer_tokens != tokens:
+            exchange.progress_at = now = time.monotonic()
+            exchange.first_at = exchange.first_at or now
+            exchange.activity.note_progress(now)
         if is_last:
             self._check_end(exchange, response)
         elif not exchange.reading.has_data and response.headers.get("content-type", "").lower().startswith("text/html"):
@@ -233,35 +317,41 @@ class ServerAnswers:
         Raises:
             Terminated: nobody waits for it any more.
         """
-        work = exchange.work
+        reading = exchange.reading
+        if is_last and reading.is_blank and expects_text(exchange.content):
+            reading.error_status = BAD_GATEWAY
+            exchange.attempt.failure = "its answers are empty"
+        written: dict[str, Any] = {"written": text.decode("utf-8", "replace")}
+        if exchange.is_native:
+            written[NATIVE] = True
+        self._send(exchange, written, is_last=is_last, is_keepalive=text is KEEPALIVE)
+
+    def _send(self, exchange: Exchange, content: dict[str, Any], *, is_last: bool, is_keepalive: bool = False) -> None:
+        attempt, work, reading = exchange.attempt, exchange.work, exchange.reading
         work.wait_until_taken()
         if work.is_cancelled:
             raise Terminated("the client no longer waits")
         work.ended_at = time.monotonic()
-        if is_last and exchange.reading.is_blank and expects_text(exchange.content):
-            exchange.reading.error_status = BAD_GATEWAY
-            exchange.attempt.failure = "its answers are empty"
-        if text is not KEEPALIVE:
-            self._move_on_error(exchange.attempt, exchange.reading.error_status)
-            exchange.attempt.is_final = True
-            if self.unanswered and (is_last or exchange.reading.has_text):
-                self.unanswered.pop(exchange.attempt.server, None)
-            if exchange.reading.answer_tokens and not exchange.reading.error_status:
-                self._pool.heard(exchange.attempt.turn)
-        native = {NATIVE: True} if exchange.is_native else {}
-        written = {"written": text.decode("utf-8", "replace"), **native}
-        ran = exchange.attempt.ran = measure_exchange(exchange)
+        if not is_keepalive:
+            self._move_on_error(attempt, reading.error_status)
+            attempt.is_final = True
+            if not is_last and reading.has_text and not reading.error_status:
+                self._pool.heard(attempt.turn)
+        # The gateway takes a token for progress. Only keepalives have this one, so it is never billed.
+        ran = attempt.ran = measure_exchange(exchange, int(is_keepalive and exchange.is_presumed))
         if is_last:
-            exchange.attempt.ending = ending_of_answer(ran)
+            attempt.ending = ending_of_answer(ran)
+            if not reading.error_status:
+                exchange.activity.note_progress(work.ended_at)
             self._on_last(work, ran)  # before the conversation's next question can come
-        self._writer.send(work, exchange.attempt.request, written, ran, is_last=is_last)
+        self._writer.send(work, attempt.request, content, ran, is_last=is_last)
 
 
 def _may_wait_for_end(exchange: Exchange) -> bool:
     """The first token never waits, and neither do errors or the tokens of further choices."""
     has_one_choice = exchange.reading.several is None
     is_flowing = exchange.attempt.ran.answer_tokens > 0 and not exchange.reading.error_status
-    return has_one_choice and is_flowing and exchange.heard_at < exchange.held_until
+    return has_one_choice and is_flowing and time.monotonic() < exchange.held_until
 
 
 def _read_body(response: ResponseReader, bytes_max: int) -> tuple[bytes, dict[str, Any]]:
@@ -276,6 +366,19 @@ def _read_body(response: ResponseReader, bytes_max: int) -> tuple[bytes, dict[st
     )
 
 
-def status_for_client(status: int) -> int:
+def _read_retry_after(header: str) -> int:
+    """Return the seconds of a ``Retry-After`` in either of its forms; 0 if there is none."""
+    if not header:
+        return 0
+    try:
+        wait_s = float(header) if header[0].isdigit() else parsedate_to_datetime(header).timestamp() - wall_s()
+    except ValueError:
+        return 0
+    return math.ceil(min(max(wait_s, 1), RETRY_AFTER_S_MAX))
+
+
+def status_for_client(attempt: Attempt, status: int) -> int:
     """A client cannot follow the server's redirection, and its own token is not why the server refuses this site."""
+    if status == NOT_IMPLEMENTED and not attempt.is_gone:  # the client wants another task than the model has
+        return BAD_REQUEST
     return BAD_GATEWAY if status in (401, 403) or status < BAD_REQUEST else status

@@ -23,7 +23,7 @@ from agent.drivers.system.open_files import raise_open_files
 from agent.serving.language.model_interface import SERVER_MODEL, UPSTREAM, language_signature
 from agent.wire.limits import UPSTREAM_CHARS_MAX
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused
-from agent.wire.worker_settings import UpstreamSettings
+from agent.wire.worker_settings import DEFAULT_TIMEOUTS, ServerTimeouts, UpstreamSettings
 from agent.workers.runtime.control_channel import ControlChannel, start_thread, unexpected
 from agent.workers.runtime.model_files import Source
 from agent.workers.upstream.model_server_requests import ServerRequests
@@ -43,8 +43,15 @@ class ModelServerWorker:
         self._control, self._requests_each = control, requests
         self.pool = ServerPool(urls, requests)
         self._requests: ServerRequests | None = None
+        self._timeouts = DEFAULT_TIMEOUTS
         self._links: list[list[int]] = []
         """Descriptors of the connections to the gateway that were made before the model was known."""
+
+    def set_timeouts(self, timeouts: ServerTimeouts) -> None:
+        """Use these from now on."""
+        self._timeouts = timeouts
+        if self._requests is not None:
+            self._requests.timeouts = timeouts
 
     def run(self) -> None:
         """Serve until the control process closes the channel."""
@@ -52,6 +59,7 @@ class ModelServerWorker:
             match message:
                 case LoadModel():
                     self._load(message, descriptors)
+                    self.set_timeouts(self._timeouts)
                 case AttachGateway():
                     self._links.append(descriptors)
                 case _:
@@ -93,7 +101,13 @@ def main() -> None:
     control = ControlChannel(BlockingChannel.from_descriptor(inherited_descriptor()))
     given = control.settings(UpstreamSettings)
     worker = ModelServerWorker(control, _urls(given), given.requests)
-    control.follow(given, lambda settings: worker.pool.use(_urls(settings)))
+    worker.set_timeouts(given.timeouts)
+
+    def apply(settings: UpstreamSettings) -> None:
+        worker.pool.use(_urls(settings))
+        worker.set_timeouts(settings.timeouts)
+
+    control.follow(given, apply)
     control.send_ready("model server", "none: not needed")
     worker.run()
 

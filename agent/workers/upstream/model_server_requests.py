@@ -1,14 +1,17 @@
 """Passes the gateway's requests on to a model server; ``model_server_answers`` passes its answers back.
 
-Each request has a thread, which leaves its stream to ``stream_loop``. One more thread ends requests that are over,
-by closing their connection, so that the server stops working on them. It also tells the gateway of requests that take
-long. If a server fails or hangs before its answer has begun, the request goes to another server of the upstream.
+Each request has a thread, which leaves its stream to ``stream_loop``. One more thread ends requests that are over or
+have timed out (``progress``), by closing their connection, so that the server stops working on them. It also tells the
+gateway of requests that take long. If a server fails or hangs before the client has got a token, the request goes to
+another server of the upstream.
 """
 
+import math
+import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 from http.client import HTTPException
@@ -17,40 +20,47 @@ from typing import Any, Final, NoReturn
 import orjson
 
 from agent.drivers.network.http_response_reader import ResponseReader
-from agent.drivers.network.model_server_client import OK, ModelServer
+from agent.drivers.network.model_server_client import OK, LacksModel, ModelServer, Software
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
+from agent.serving.error_responses import SERVER_ERROR, UNAVAILABLE
 from agent.serving.fair_queue import NO_SALT
 from agent.serving.language.answer_reading import AnswerReading, read_count
-from agent.serving.language.model_interface import UPSTREAM
+from agent.serving.language.model_interface import TAKES_BINARY, UPSTREAM
 from agent.serving.language.repeated_turns import has_repeated_turns, joined_turns
+from agent.serving.language.server_errors import ServerError, read_error_response
 from agent.serving.language.several_choices import SeveralChoices, may_have_several
 from agent.serving.language.tasks import EMBED
 from agent.serving.language.text_request import read_stop
-from agent.serving.language.token_estimates import estimate_prompt
 from agent.serving.language.translation.answer_blocks import KEEPALIVE
 from agent.serving.language.translation.routes import COUNT, NAME_STOP, ROUTES, read_original
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
 from agent.serving.request_endings import Ending, ending_of
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.wire.worker_settings import DEFAULT_TIMEOUTS
 from agent.workers.language.request_json import handle_requests
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import Work
+from agent.workers.upstream.answer_assembly import AS_STREAM, AnswerAssembly, is_plain_chat
 from agent.workers.upstream.answer_writing import AnswerWriter
-from agent.workers.upstream.cache_salt import CACHE_SALT, SaltSupport, add_salt
+from agent.workers.upstream.cache_salt import CACHE_SALT, TEST_REQUESTS, SaltSupport, add_salt
 from agent.workers.upstream.exchanges import (
     AnswerTooLarge,
     Attempt,
     Exchange,
     NotTaken,
+    ReportedError,
+    ServerActivity,
     ending_of_error,
+    measure_exchange,
     stats_of_failure,
 )
 from agent.workers.upstream.idle_connections import IdleConnections
 from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.model_server_answers import NOT_TAKEN, PATHS, ServerAnswers, status_for_client
-from agent.workers.upstream.request_copies import NO_ROUTE, ServerRequest, hedge_if_late, start_trials
+from agent.workers.upstream.progress import QUICK_S, find_timeout_at, is_at_work, needs_probe, start_probe
+from agent.workers.upstream.request_copies import ERROR_BYTES_MAX, NO_ROUTE, ServerRequest, hedge_if_late, start_trials
 from agent.workers.upstream.server_pool import ServerPool
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
@@ -61,7 +71,14 @@ CHECK_EVERY_S: Final = 0.05
 """Interval of the check for requests that are over."""
 CHECKS_PER_S_MAX: Final = 10_000
 """With thousands of requests, that interval grows."""
-ERROR_BYTES_MAX: Final = 64 << 10
+CHAT: Final = "/chat/completions"
+ENCODING_PATHS: Final = frozenset(PATHS.values())
+FEW_SLOTS: Final = (Software.OLLAMA, Software.LLAMA_CPP)
+"""Servers that run one or a few requests at a time. They get no probes, and stream whole answers where they can."""
+READ_SALTS: Final = (Software.VLLM, Software.SGLANG)
+IGNORES_SALT: Final = "this release of the model server ignores cache_salt there"
+LOG_EVERY_S: Final = 10.0
+"""A server that is down fails every request, which must not flood the log."""
 FAULTS: Final = frozenset({401, 502, 503})
 """Statuses that are grave failures of a server. A client could cause the others of ``NOT_TAKEN``."""
 OWN_TROUBLE: Final = frozenset({402, 407, 408, 424})
@@ -76,8 +93,6 @@ SERVERS_KNOWN_MAX: Final = 1024
 """Servers and paths whose ``StreamUsage`` is kept; addresses come and go."""
 UNANSWERED_MAX: Final = 3
 """A server is taken to hang once more requests in a row have ended without an answer. OpenAI's client tries thrice."""
-PROMPT_S_MAX: Final = 60.0
-"""The same if a stream has had no token for this long."""
 
 
 class _SaltRefused(Exception):
@@ -119,6 +134,10 @@ class ServerRequests:
         """Whether the operator runs the server. Any other gets no request in the client's API."""
         self._stream_usage = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: StreamUsage())
         self._salt_support = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: SaltSupport())
+        self._activity = lru_cache(SERVERS_KNOWN_MAX)(lambda _server: ServerActivity())
+        self.timeouts = DEFAULT_TIMEOUTS
+        """They may be replaced at any time."""
+        self._logged_at = -math.inf
         self._slots = slots
         self._leases: dict[int, Lease] = {}
         """By the id of their ``Work``."""
@@ -129,7 +148,12 @@ class ServerRequests:
         self._connections = IdleConnections()
         self.loop = StreamLoop(lambda works: handle_requests(works, signature, self._answer))
         self._answers = ServerAnswers(
-            pool, AnswerWriter(signature, site), self.loop, is_upstream=self._is_upstream, on_last=self._give_back_slot
+            pool,
+            model,
+            AnswerWriter(signature, site),
+            self.loop,
+            is_upstream=self._is_upstream,
+            on_last=self._give_back_slot,
         )
 
     def start(self) -> None:
@@ -138,7 +162,7 @@ class ServerRequests:
         start_thread("requests", self._watch)
 
     def _watch(self) -> NoReturn:
-        """End requests that are over, and tell the gateway of those that take long."""
+        """End requests that are over or have timed out, and tell the gateway of those that take long."""
         while True:
             self._has_work.wait()
             self._has_work.clear()
@@ -146,33 +170,65 @@ class ServerRequests:
                 time.sleep(max(CHECK_EVERY_S, len(self._running) / CHECKS_PER_S_MAX))
                 self._connections.close_old()
                 for exchange in tuple(self._running):
-                    if exchange.work.needs_keepalive or (exchange.held and time.monotonic() >= exchange.held_until):
-                        self._keep_alive(exchange)
-                    if exchange.work.is_over:
-                        exchange.connection.end()
-                    elif not exchange.attempt.is_final:
-                        self._hedge(exchange)
+                    self._check(exchange, time.monotonic())
 
-    def _hedge(self, exchange: Exchange) -> None:
+    def _check(self, exchange: Exchange, now: float) -> None:
+        work = exchange.work
+        is_slow_whole = not exchange.is_stream and now >= exchange.begun_at + QUICK_S
+        is_working = is_slow_whole and is_at_work(exchange, now)
+        has_news = is_working and not exchange.attempt.ran.answer_tokens
+        exchange.is_presumed |= is_working
+        if has_news or work.needs_keepalive or (exchange.held and now >= exchange.held_until):
+            self._keep_alive(exchange)
+        if work.is_over:
+            exchange.connection.end()
+            return
+        if work.is_paused and now >= work.sent_at + QUICK_S:  # nothing is read while the client does not read
+            exchange.progress_at = now
+        if now >= exchange.progress_at + QUICK_S:
+            self._check_silence(exchange, now)
+        if is_working or exchange.reading.has_text:
+            _stop_hedge(exchange)
+        elif not exchange.attempt.is_final:
+            self._hedge(exchange, now)
+
+    def _check_silence(self, exchange: Exchange, now: float) -> None:
+        if needs_probe(exchange, self._pool.places, now) and self._takes_probes(exchange.attempt.server):
+            start_probe(exchange, self._model)
+        if now < exchange.timeout_at:
+            return
+        exchange.timeout_at = find_timeout_at(exchange, self.timeouts, now)
+        if now >= exchange.timeout_at:
+            exchange.silent_s = now - exchange.progress_at
+            exchange.activity.timed_out_at = now
+            exchange.connection.end()
+
+    def _takes_probes(self, server: ModelServer) -> bool:
+        """Servers with few slots would give a probe one that has a conversation in its cache."""
+        listing = self._pool.listing(server)
+        return listing is not None and listing.software not in FEW_SLOTS
+
+    def _hedge(self, exchange: Exchange, now: float) -> None:
         """If a request is late, find out whether its server hangs, and end the connection then so that it moves on."""
         attempt = exchange.attempt
-        now = time.monotonic()
-        if attempt.sent is None or attempt.is_final or not attempt.may_move or now < exchange.hedge_at:
+        if attempt.sent is None or not attempt.may_move or now < exchange.hedge_at:
             return
 
         def leave() -> None:
             with exchange.writing:
-                if exchange in self._running and not attempt.is_final:
+                if exchange in self._running and not (attempt.is_final or exchange.reading.has_text):
                     exchange.connection.end()
 
-        if hedge_if_late(self._pool, attempt.turn, attempt.sent, exchange.work.deadline, leave):
+        if copy := hedge_if_late(self._pool, attempt.turn, attempt.sent, exchange.work.deadline, leave):
+            _stop_hedge(exchange)
+            exchange.hedge = copy
             exchange.hedge_at = now + HEDGE_BACKOFF * (now - attempt.turn.begun_at)
 
     def end_silent(self, server: ModelServer, since: float) -> None:
-        """End a server's connections so that their requests move on, except streams that have flowed since then."""
-        for exchange in tuple(self._running):
-            is_flowing = exchange.attempt.is_final and (exchange.heard_at >= since or exchange.work.is_paused)
-            if exchange.attempt.server == server and not is_flowing:
+        """End a server's connections so that their requests move on, except those that have had tokens since then."""
+        for exchange in tuple(self._activity(server).running):
+            is_flowing = exchange.reading.has_text and (exchange.progress_at >= since or exchange.work.is_paused)
+            if not is_flowing:
                 exchange.connection.end()
 
     def _keep_alive(self, exchange: Exchange) -> None:
@@ -190,42 +246,35 @@ class ServerRequests:
         if not self._has_work.is_set():
             self._has_work.set()
 
-    @contextmanager
-    def _exchange(self, attempt: Attempt, content: dict[str, Any], reading: AnswerReading) -> Iterator[Exchange]:
-        """Connect to the server until the request is answered or over.
-
-        Raises:
-            Terminated: the request is over.
-        """
-        work = attempt.work
-        if may_have_several(content):
-            reading.several = SeveralChoices(content)
+    def _run(self, exchange: Exchange, body: bytes, receive: Callable[[Exchange, ResponseReader], bool]) -> bool:
+        """Send the request, and return what ``receive`` makes of the response. The watch sees it meanwhile."""
+        attempt, work = exchange.attempt, exchange.work
+        work.begin_run(attempt.server.label)
+        exchange.activity.running.add(exchange)
+        self._running.add(exchange)
+        self._wake_watch()
         try:
-            with self._connections.lend(attempt.server) as connection:
-                exchange = Exchange(attempt, work, connection, content, reading)
-                work.begin_run(attempt.server.label)
-                self._running.add(exchange)
-                self._wake_watch()
-                try:
-                    yield exchange
-                except (Unreachable, OSError, HTTPException) as error:
-                    if not work.is_over and not isinstance(error, NotTaken):
-                        attempt.is_cut_off = True
-                        self._on_cut_off()
-                    raise
-                finally:
-                    with exchange.writing:
-                        self._running.remove(exchange)
-                        work.wait_until_taken()  # an error is written into the same slot
-                    work.mark_running(False)
-            self._wake_watch()  # it closes the idle connection
+            may_keep = not exchange.is_stream and exchange.assembly is None
+            return receive(exchange, exchange.connection.ask("POST", exchange.path, body, may_keep=may_keep))
         except (AtollError, OSError, HTTPException) as error:
-            if work.is_over:
-                raise Terminated("the request is over") from None
-            found = error if isinstance(error, AtollError) else attempt.server.unreachable(error)
-            if isinstance(found, Unreachable):
-                self._on_unreachable()
-            raise found from None
+            attempt.exchange = exchange
+            is_dropped = isinstance(error, Unreachable | OSError | HTTPException) and not isinstance(error, NotTaken)
+            if is_dropped and not work.is_over:
+                attempt.is_cut_off = True
+                self._on_cut_off()
+            if exchange.silent_s:
+                raise _timed_out(exchange) from None
+            raise
+        finally:
+            with exchange.writing:
+                self._running.remove(exchange)
+                work.wait_until_taken()  # an error is written into the same slot
+            exchange.activity.running.remove(exchange)
+            _stop_hedge(exchange)
+            work.mark_running(False)
+            if attempt.exchange is exchange:  # the gateway has not got the tokens that were held back
+                work.ended_at = 0.0
+                attempt.ran = measure_exchange(exchange)
 
     def _answer(self, work: Work, request: InferRequest, content: Any) -> None:
         if not isinstance(content, dict):
@@ -242,28 +291,48 @@ class ServerRequests:
             if not attempts:
                 raise
             ran = stats_of_failure(attempts)
-            if isinstance(error, Terminated) and work.run_at:
-                ran = self._estimate_given_up(attempts[-1], content, ran)
-            work.fail(error, ran)
+            if isinstance(error, Terminated):
+                work.fail(error, self._estimate_given_up(attempts[-1], ran))
+            else:
+                work.fail(self._redact(attempts[-1], error), ran)
         finally:
             self._give_back_slot(work, attempts[-1].ran if attempts else NOT_RUN)
 
-    def _estimate_given_up(self, attempt: Attempt, content: dict[str, Any], ran: RunStats) -> RunStats:
-        """Add the time and the prompt of a request whose client has left, unless its server seems to hang."""
-        work = attempt.work
-        run_s = time.monotonic() - work.run_at
-        if not ran.answer_tokens:
-            if len(self._answers.unanswered) >= SERVERS_KNOWN_MAX:
-                self._answers.unanswered.clear()
-            unanswered = self._answers.unanswered.get(attempt.server, 0) + 1
-            self._answers.unanswered[attempt.server] = unanswered
-            if unanswered > UNANSWERED_MAX or (content.get("stream") and run_s > PROMPT_S_MAX):
-                return ran
-        if attempt.ending is not Ending.STOPPED:
+    def _redact(self, attempt: Attempt, error: AtollError) -> AtollError:
+        """Return an error as the application may see it, and log a server's failure for the operator."""
+        if not isinstance(error, Unreachable | Refused):
+            return error
+        self._log(f"{error.what} (server: {attempt.server.label})")  # ``why`` may repeat the prompt
+        why = "" if isinstance(error, LacksModel) else error.why
+        what, why, mend = (self._answers.redact(attempt, text) for text in (error.what, why, error.mend))
+        return (Refused if isinstance(error, Refused) else Unreachable)(what, why=why, mend=mend)
+
+    def _log(self, text: str) -> None:
+        now = time.monotonic()
+        if now >= self._logged_at + LOG_EVERY_S:
+            self._logged_at = now
+            print(text, file=sys.stderr, flush=True)  # noqa: T201 - the model's log
+
+    def _estimate_given_up(self, attempt: Attempt, ran: RunStats) -> RunStats:
+        """Add the time and the prompt of a request that was cancelled or is late, unless its server seems to hang."""
+        exchange = attempt.exchange
+        if exchange is None or attempt.ending not in (Ending.STOPPED, Ending.HUNG):
             return ran
+        activity = exchange.activity
+        if not ran.answer_tokens and activity.progress_at < exchange.begun_at:
+            activity.unanswered += 1
+            # An answer ends the doubt, so a client cannot escape its bill by leaving early again and again.
+            if (
+                activity.unanswered >= UNANSWERED_MAX
+                and exchange.is_generation
+                and time.monotonic() >= activity.probe_at
+            ):
+                start_probe(exchange, self._model)
+            if activity.unanswered > UNANSWERED_MAX or activity.timed_out_at > activity.progress_at:
+                return ran
         if not (ran.prompt_tokens or ran.cached_tokens):
-            ran = replace(ran, prompt_tokens=estimate_prompt(content), is_estimate=True)
-        return replace(ran, run_us=round(run_s * 1e6))
+            ran = replace(ran, prompt_tokens=exchange.estimate_prompt(), is_estimate=True)
+        return replace(ran, run_us=attempt.ran.run_us)
 
     def _give_back_slot(self, work: Work, ran: RunStats) -> None:
         if self._slots is not None and (lease := self._leases.pop(id(work), None)):
@@ -273,6 +342,7 @@ class ServerRequests:
         """Ask one server after the other until one answers, and append each attempt."""
         application = work.ring.turn.cache_salt.hex()
         is_stream = content.get("stream") is True
+        takes_binary = content.pop(TAKES_BINARY, None) is True
         failures = 0
         last = None
         while failures < FAILURES_MAX:
@@ -280,7 +350,9 @@ class ServerRequests:
             if (turn := self._pool.take(earlier, application, content, is_stream=is_stream)) is None:
                 break
             tried = (*(attempt.server for attempt in attempts), turn.host)
-            attempt = Attempt(work, request, tried, turn, may_move=failures + 1 < FAILURES_MAX)
+            attempt = Attempt(
+                work, request, tried, turn, may_move=failures + 1 < FAILURES_MAX, takes_binary=takes_binary
+            )
             attempts.append(attempt)
             try:
                 self._try(attempt, dict(content))
@@ -302,24 +374,28 @@ class ServerRequests:
                     start_trials(self._pool, turn, attempt.sent)
                 return
             finally:
-                ending = Ending.FAILED if attempt.is_grave else attempt.ending
-                self._pool.give_back(turn, ending, attempt.failure, is_grave=attempt.is_grave)
-        raise last or self._pool.unreachable()
+                self._pool.give_back(turn, _ending_for_health(attempt), attempt.failure, is_grave=attempt.is_grave)
+        raise last or Unreachable("no model server has the model now", mend="atoll model status tells operators why")
 
     def _try(self, attempt: Attempt, content: dict[str, Any]) -> None:
         task = content.pop("task", "")
+        attempt.software = self._pool.vet(attempt.server).software if self._is_upstream else Software.LLAMA_CPP
         is_llama_cpp = not self._is_upstream
         if self._is_upstream and (original := read_original(task)) is not None:
             path, given, untranslated = original
             task = ROUTES[path].task(content)
             # Its Responses lack fields that clients need, and its Messages say end_turn at a stop sequence.
             needs_more = task == NAME_STOP or path == "/responses"
-            is_llama_cpp = needs_more and not untranslated and attempt.server.is_llama_cpp()
+            is_llama_cpp = needs_more and not untranslated and attempt.software is Software.LLAMA_CPP
             if not is_llama_cpp and self._ask_natively(attempt, path, given, untranslated):
                 return
+            if given.get(CACHE_SALT) is not None:
+                content[CACHE_SALT] = given[CACHE_SALT]
         if task == EMBED:
             check_token_ids(attempt.server, self._model, content.get("input"))
-        path = PATHS.get(str(task), "/chat/completions" if "messages" in content else "/completions")
+        path = PATHS.get(str(task), CHAT if "messages" in content else "/completions")
+        if path != CHAT and self._ignores_salt(attempt, path, content):  # there is no other route for such a request
+            self._log(f"applications share the prompt cache of {attempt.server.label} at {path}: {IGNORES_SALT}")
         stop = None
         if task == NAME_STOP and is_llama_cpp:
             stop = StopSequences(content, read_stop(content.get("stop")))
@@ -354,6 +430,14 @@ class ServerRequests:
 
     def _ask_natively(self, attempt: Attempt, path: str, given: dict[str, Any], untranslated: str) -> bool:
         """Ask in the client's API; return False if the translation is needed. ``untranslated``: why there is none."""
+        if self._ignores_salt(attempt, path, given):
+            if not untranslated:
+                return False
+            raise UsageError(
+                untranslated,
+                why=f"the model server's own /v1{path} is not used: it lacks that route, or ignores cache_salt there",
+                mend="an upgrade of the server keeps the prompt caches of applications apart",
+            )
         is_repeated = has_repeated_turns(given.get("messages") or given.get("input"))
         unless = NO_ROUTE | TEMPLATE_REFUSES if is_repeated and not untranslated else NO_ROUTE
         # It is tried each time: that costs a round trip, and the server may have been upgraded.
@@ -364,6 +448,14 @@ class ServerRequests:
             attempt.server.require(self._model)
             raise UsageError(untranslated)
         return False
+
+    def _ignores_salt(self, attempt: Attempt, path: str, content: dict[str, Any]) -> bool:
+        """Whether the request needs a salt that its server reads in a chat completion, but not at this path."""
+        if attempt.software not in READ_SALTS or path not in TEST_REQUESTS:
+            return False
+        if attempt.work.ring.turn.cache_salt == NO_SALT and content.get(CACHE_SALT) is None:
+            return False
+        return not self._salt_support(attempt.server, path).is_read(attempt.server, path, self._model)
 
     def _ask(self, attempt: Attempt, path: str, content: dict[str, Any], **options: Any) -> bool:
         """As ``_send``, with the tenant's cache salt if the server takes that."""
@@ -394,40 +486,97 @@ class ServerRequests:
         reading: AnswerReading | None = None,
         salt_support: SaltSupport | None = None,
     ) -> bool:
-        """Answer with what the server says; return False instead if its status is among ``unless``."""
+        """Answer with what the server says; return False instead if its status is among ``unless``.
+
+        Raises:
+            Terminated: the request is over.
+        """
         content["model"] = self._model
         reading = reading or AnswerReading()
-        attempt.sent = ServerRequest(path, orjson.dumps(content))
-        with self._exchange(attempt, content, reading) as exchange:
-            is_stream = content.get("stream") is True
-            response = exchange.connection.ask("POST", path, attempt.sent.body, may_keep=not is_stream)
+        if may_have_several(content):
+            reading.several = SeveralChoices(content)
+        body = orjson.dumps(content)
+        attempt.sent = ServerRequest(path, body)
+        is_stream = stop.is_stream if stop is not None else content.get("stream") is True
+        assembly = AnswerAssembly() if stop is not None and not is_stream else None
+        if attempt.software in FEW_SLOTS and path == CHAT and not is_count and is_plain_chat(content):
+            assembly = AnswerAssembly()
+            body = orjson.dumps(content | AS_STREAM)
+
+        def receive(exchange: Exchange, response: ResponseReader) -> bool:
             attempt.status = response.status
-            error = _check_salt(response, salt_support)
+            text = _check_salt(response, salt_support)
             if response.status in unless:
                 return False
-            said = f"the model server at {attempt.server.label} answers with status {response.status}"
             if response.status == OK:
-                self._answered_paths.add(path)
-            else:
-                attempt.is_gone = response.status in OWN_TROUBLE or self._is_gone(path, response.status)
-                attempt.failure = said
-                attempt.is_grave = response.status in FAULTS
-            if response.status in NOT_TAKEN and self._pool.has_other(attempt.tried):
-                attempt.ending = ending_of(status_for_client(response.status), is_broken=attempt.is_gone)
-                raise NotTaken(said)
-            exchange.is_native = is_native
-            if response.status != OK:
-                error = error or response.read(ERROR_BYTES_MAX)
-                if is_count and (counted := _report_prompt_length(error)):
-                    with exchange.writing:
-                        self._answers.write(exchange, counted)
-                else:
-                    self._answers.refuse(exchange, response.status, error)
-            elif is_stream:
+                self._pass_on(exchange, response, stop)
+                return True
+            error = read_error_response(response.status, text or response.read(ERROR_BYTES_MAX))
+            self._refuse(exchange, error, response.headers.get("retry-after", ""), is_count=is_count)
+            return True
+
+        work, server = attempt.work, attempt.server
+        try:
+            with self._connections.lend(server) as connection:
+                now = time.monotonic()
+                exchange = Exchange(
+                    attempt,
+                    work,
+                    connection,
+                    content,
+                    reading,
+                    path,
+                    self._activity(server),
+                    begun_at=now,
+                    progress_at=now,
+                    is_stream=is_stream,
+                    is_generation=path not in ENCODING_PATHS,
+                    is_native=is_native,
+                    assembly=assembly,
+                )
+                is_answered = self._run(exchange, body, receive)
+        except (AtollError, OSError, HTTPException) as error:
+            if work.is_over:
+                raise Terminated("the request is over") from None
+            found = error if isinstance(error, AtollError) else server.unreachable(error)
+            if isinstance(found, Unreachable):
+                self._on_unreachable()
+            raise found from None
+        self._wake_watch()  # it closes the idle connection
+        return is_answered
+
+    def _pass_on(self, exchange: Exchange, response: ResponseReader, stop: StopSequences | None) -> None:
+        """Pass on a response with status 200."""
+        self._answered_paths.add(exchange.path)
+        is_json = response.headers.get("content-type", "").lower().startswith("application/json")
+        if exchange.assembly is not None and is_json:  # the server has not streamed after all
+            exchange.assembly = None
+        try:
+            if exchange.is_stream or exchange.assembly is not None:
                 self._answers.pass_stream(exchange, response, stop)
             else:
-                self._answers.pass_whole(exchange, path, response)
-        return True
+                self._answers.pass_whole(exchange, response)
+        except ReportedError as reported:
+            error = reported.error
+            if exchange.reading.has_text and not error.is_overload:  # vLLM and TGI blame the request for any fault
+                error = ServerError(SERVER_ERROR, error.message)
+            self._refuse(exchange, error, "", is_count=False)
+
+    def _refuse(self, exchange: Exchange, error: ServerError, retry_after: str, *, is_count: bool) -> None:
+        """Answer with a server's error, or raise ``NotTaken`` if another server is to be asked."""
+        attempt, status = exchange.attempt, error.status
+        if is_count and (tokens := read_count(error.fields, "n_prompt_tokens")):  # llama.cpp: the prompt is too long
+            with exchange.writing:
+                self._answers.write(exchange, orjson.dumps({"usage": {"prompt_tokens": tokens}}))
+            return
+        is_overload = error.is_overload or (status == UNAVAILABLE and bool(retry_after))
+        attempt.is_gone = status in OWN_TROUBLE or self._is_gone(exchange.path, status)
+        attempt.failure = f"the model server at {attempt.server.label} answers with status {status}"
+        attempt.is_grave = status in FAULTS and not is_overload
+        if status in NOT_TAKEN and self._pool.has_other(attempt.tried):
+            attempt.ending = ending_of(status_for_client(attempt, status), is_broken=attempt.is_gone)
+            raise NotTaken(attempt.failure)
+        self._answers.refuse(exchange, error, retry_after)
 
     def _is_gone(self, path: str, status: int) -> bool:
         """The site chooses model and path. A client is to blame only if it wants another task than the model has."""
@@ -448,12 +597,25 @@ def _check_salt(response: ResponseReader, support: SaltSupport | None) -> bytes:
     return error
 
 
-def _report_prompt_length(error: bytes) -> bytes:
-    """Return a chat completion with the prompt's length, from llama.cpp's error for a prompt that is too long.
+def _ending_for_health(attempt: Attempt) -> Ending:
+    if attempt.is_grave:
+        return Ending.FAILED
+    is_given_up = attempt.ending in (Ending.STOPPED, Ending.HUNG)
+    if is_given_up and attempt.exchange is not None and is_at_work(attempt.exchange, time.monotonic()):
+        return Ending.INVALID  # the client has not waited for a long answer, which says nothing about the server
+    return attempt.ending
 
-    The result is empty for other errors.
-    """
-    with suppress(orjson.JSONDecodeError, AttributeError):
-        if tokens := read_count(orjson.loads(error).get("error"), "n_prompt_tokens"):
-            return orjson.dumps({"usage": {"prompt_tokens": tokens}})
-    return b""
+
+def _stop_hedge(exchange: Exchange) -> None:
+    if (hedge := exchange.hedge) is not None:
+        exchange.hedge = None
+        hedge.stop()
+
+
+def _timed_out(exchange: Exchange) -> Unreachable:
+    awaited = "further token" if exchange.reading.has_text else "token" if exchange.is_stream else "answer"
+    return Unreachable(
+        f"the model server at {exchange.attempt.server.label} hangs",
+        why=f"it has sent no {awaited} for {exchange.silent_s:.0f} s",
+        mend="ask again; if it is only slow, the site's operator can raise its timeouts",
+    )

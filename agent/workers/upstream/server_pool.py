@@ -9,7 +9,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, LacksModel, ModelServer
+from agent.drivers.network.model_server_client import (
+    LIST_TIMEOUT_S,
+    LacksModel,
+    Listing,
+    ModelServer,
+    RemoteModel,
+    Software,
+)
 from agent.drivers.system.open_files import fit_open_files
 from agent.foundation.errors import AtollError, Unreachable
 from agent.serving.outlier_detection import Attempt
@@ -42,6 +49,9 @@ class ServerPool:
         self._changed = threading.Condition()
         self._watched: dict[ModelServer, threading.Event] = {}
         """The servers that have a thread, which checks at once if its event is set."""
+        self.places = places
+        self._listings: dict[ModelServer, Listing] = {}
+        """From each watched server's latest check that has passed."""
         self._model = ""
         self._on_silent: Callable[[ModelServer, float], None] = lambda _server, _since: None
 
@@ -67,6 +77,25 @@ class ServerPool:
             if len(self._choice.listed) > 1 or tried:
                 self._changed.wait_for(lambda: self._choice.usable(tried) or not self._choice.is_checking, SILENT_S)
             return self._choice.take(earlier, time.monotonic(), application, is_stream=is_stream, prefixes=prefixes)
+
+    def listing(self, server: ModelServer) -> Listing | None:
+        """Return what a server has last said of itself."""
+        return self._listings.get(server)
+
+    def vet(self, server: ModelServer) -> Listing:
+        """Make sure that a server may get a request now, and return its listing.
+
+        Ollama is asked each time, because ``ollama cp`` can turn a local model into a cloud model at any moment.
+
+        Raises:
+            AtollError: it would pass the request on to a cloud service, or cannot be asked.
+        """
+        known = self._listings.get(server)
+        if known is None:
+            return server.require(self._model)
+        if known.software is Software.OLLAMA:
+            server.require_local(self._model, was_ollama=True)
+        return known
 
     def take_hedge(self, late: Turn, deadline: float) -> Turn | None:
         """As ``ServerChoice.take_hedge``."""
@@ -102,10 +131,9 @@ class ServerPool:
             if self._choice.health.troubled:
                 self._changed.notify_all()
 
-    def unreachable(self) -> Unreachable:
-        """Return the error that says why no server has the model."""
-        with self._changed:
-            faults = [state.fault for state in self._choice.listed.values() if state.fault]
+    def _unreachable(self) -> Unreachable:
+        """Return the error that tells operators why no server has the model."""
+        faults = [state.fault for state in self._choice.listed.values() if state.fault]
         return Unreachable("; ".join(faults) or "no model server answers")
 
     def next_report(
@@ -120,7 +148,7 @@ class ServerPool:
     def _report(self, loaded: ModelLoaded, requests: int) -> ModelLoaded | ModelRefused | None:
         choice = self._choice
         if not choice.usable():
-            return None if choice.is_checking else refusal(loaded.key, self.unreachable(), is_temporary=True)
+            return None if choice.is_checking else refusal(loaded.key, self._unreachable(), is_temporary=True)
         down = choice.down(time.monotonic()) if len(choice.listed) > 1 else {}
         places_max = fit_open_files(UPSTREAM_REQUESTS_MAX, LINK_REQUESTS)
         others = sorted(one.label for one, state in choice.listed.items() if state.lacks_model)
@@ -153,6 +181,7 @@ class ServerPool:
                 is_used, is_several = server in choice.states, len(choice.listed) > 1
                 if not is_used and server not in choice.by_url:
                     del self._watched[server]
+                    self._listings.pop(server, None)
                     return
             begun = time.monotonic()
             fault = self._check(server, SILENT_S if is_several else LIST_TIMEOUT_S) if is_used else None
@@ -164,8 +193,11 @@ class ServerPool:
     def _check(self, server: ModelServer, timeout_s: float) -> AtollError | None:
         fault = None
         try:
-            server.require(self._model, timeout_s)
+            self._listings[server] = server.require(self._model, timeout_s, self._listings.get(server))
         except AtollError as error:
+            if isinstance(error, RemoteModel):  # an only server still gets requests, each of which must be vetted
+                known = self._listings.get(server)
+                self._listings[server] = Listing(known.models if known else (), Software.OLLAMA)
             fault = error
         with self._changed:
             self._choice.checked(server, str(fault or ""), lacks_model=isinstance(fault, LacksModel))

@@ -12,6 +12,7 @@ from typing import Any
 import orjson
 
 from agent.workers.language.generation.generated_text import GeneratedText
+from agent.workers.upstream.answer_assembly import AS_STREAM
 
 
 class StopSequences:
@@ -20,10 +21,8 @@ class StopSequences:
     def __init__(self, request: dict[str, Any], stop: tuple[str, ...]) -> None:
         """Change the ``request`` into the one for the server."""
         self._text, self.is_stream = GeneratedText(stop), request.get("stream") is True
-        self._kept: list[dict[str, Any]] = []
-        """All events so far, for a client that wants no stream."""
         del request["stop"]
-        request |= {"stream": True, "stream_options": {"include_usage": True}, "timings_per_token": True}
+        request |= AS_STREAM | {"timings_per_token": True}
 
     @property
     def is_stopped(self) -> bool:
@@ -34,8 +33,6 @@ class StopSequences:
         """Take whole events; return them up to the stop sequence, and without what may be its beginning."""
         lines = (one for one in events.split(b"\n") if one.startswith(b"data: {"))
         found = [self._cut(orjson.loads(one.removeprefix(b"data: "))) for one in lines if not self.is_stopped]
-        if not self.is_stream:
-            self._kept += found
         return b"".join(b"data: %b\n\n" % orjson.dumps(one) for one in found)
 
     def _cut(self, event: dict[str, Any]) -> dict[str, Any]:
@@ -54,16 +51,3 @@ class StopSequences:
                     "completion_tokens": timings.get("predicted_n", 0),
                 }
         return event
-
-    def whole(self) -> bytes:
-        """Return the answer as one chat completion."""
-        choices = [one for event in self._kept for one in event.get("choices", ())]
-        deltas = [one["delta"] for one in choices]
-        message = {
-            "content": "".join(one["content"] for one in deltas),
-            "reasoning_content": "".join(one.get("reasoning_content") or "" for one in deltas),
-            "tool_calls": [call for one in deltas for call in one.get("tool_calls") or ()],
-        }
-        last = choices[-1] if choices else {}
-        ending = self._kept[-1] if self._kept else {}  # has the usage, or an error
-        return orjson.dumps({**ending, "choices": [{**last, "message": message}]})

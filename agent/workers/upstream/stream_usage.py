@@ -49,6 +49,13 @@ def ask_for_usage(request: dict[str, Any]) -> dict[str, Any]:
     return request | {"stream_options": options}
 
 
+def make_probe(path: str, model: str) -> dict[str, Any]:
+    """Return a request for one token: a completion if ``path`` is that route, and otherwise a chat."""
+    if path == "/completions":
+        return {"model": model, "max_tokens": 1, "prompt": "Hi"}
+    return {"model": model, "max_tokens": 1, "messages": [{"role": "user", "content": "Hi"}]}
+
+
 class StreamUsage:
     """What is known of one path of one server. Threads share it; a race costs at most an estimate or a question."""
 
@@ -77,11 +84,7 @@ class StreamUsage:
         self._probed.wait(self._probed_at + PROBE_WAIT_S - time.monotonic())
 
     def _send_probe(self, server: ModelServer, path: str, model: str) -> None:
-        request: dict[str, Any] = {"model": model, "stream": True, "max_tokens": 1}
-        if path == "/completions":
-            request["prompt"] = "Hi"
-        else:
-            request["messages"] = [{"role": "user", "content": "Hi"}]
+        request = make_probe(path, model) | {"stream": True}
         with suppress(AtollError, OSError, HTTPException), server.connect(PROBE_EVERY_S) as connection:
             response = connection.ask("POST", path, orjson.dumps(request))
             if response.status == OK:

@@ -18,6 +18,8 @@ class SmallModelServer:
     def __init__(self, *models, host="127.0.0.1", port=0):
         self.models, self.host, self.port = models, host, port
         self.owner = "library"
+        self.tags = None
+        """The models as Ollama lists them; None if it is no Ollama."""
         self.asked = []
         """(path, headers, body) of each request for a model."""
         self.pause = threading.Event()
@@ -69,6 +71,9 @@ class Handler(BaseHTTPRequestHandler):
         return self.server.socket.fileno() >= 0 and super().parse_request()
 
     def do_GET(self):
+        if self.path == "/api/tags" and self.server.small.tags is not None:
+            self.answer(200, {"models": self.server.small.tags})
+            return
         rows = [
             {"id": name, "object": "model", "created": 1725453316, "owned_by": self.server.small.owner}
             for name in self.server.small.models
@@ -115,11 +120,14 @@ class Handler(BaseHTTPRequestHandler):
             },
         )
 
-    def stream(self, body, words):
+    def begin_stream(self):
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream; charset=utf-8")
         self.send_header("Transfer-Encoding", "chunked")
         self.end_headers()
+
+    def stream(self, body, words):
+        self.begin_stream()
         start = {"id": "chatcmpl-e1b", "object": "chat.completion.chunk", "created": 1725453316, "model": body["model"]}
         for index, word in enumerate(words):
             delta = {"role": "assistant", "content": word + " "}
@@ -145,9 +153,8 @@ class Handler(BaseHTTPRequestHandler):
     def answer(self, status, content, headers=()):
         data = content if isinstance(content, bytes) else json.dumps(content).encode()
         self.send_response(status)
-        self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(data)))
-        for name, value in headers:
+        for name, value in {"Content-Type": "application/json", **dict(headers)}.items():
             self.send_header(name, value)
         self.end_headers()
         self.wfile.write(data)

@@ -56,7 +56,7 @@ class ResponsesAnswer(AnswerBlocks):
         """See the base class."""
         error = orjson.loads(openai_error(status, body))["error"]
         # The reference has the fields in the event itself, but OpenAI's clients raise only if there is ``error``.
-        self._emit("error", code=error["code"], message=error["message"], param=None, error=error)
+        self._emit("error", code=error["code"], message=error["message"], param=error["param"], error=error)
         if self._has_begun:
             failed = {"error": {"code": "server_error", "message": error["message"]}}
             self._emit("response.failed", response=self._response("failed") | failed)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.drivers.network.model_server_client import ModelServer, is_near, refusal
+from agent.drivers.network.model_server_client import ModelServer, is_near
 from agent.foundation.errors import AtollError, Unreachable
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 
@@ -61,29 +61,6 @@ def test_no_redirect_is_followed() -> None:
         with ModelServer(small.url).connect() as connection:
             assert connection.ask("POST", "/chat/completions", b"{}").status == 307
         assert other.asked == []
-
-
-@pytest.mark.parametrize(
-    ("content", "found"),
-    [
-        (b'{"error":{"message":"too long","type":"BadRequestError","param":null,"code":400}}', ("too long", "")),
-        (b'{"object":"error","message":"too long","type":"BadRequestError","code":400}', ("too long", "")),
-        (b'{"error":{"message":"too long","code":"context_length_exceeded"}}', ("too long", "context_length_exceeded")),
-        (
-            b'{"error":{"code":400,"message":"9 > 8","type":"exceed_context_size_error"}}',
-            ("9 > 8", "context_length_exceeded"),
-        ),
-        (
-            b'{"error":{"code":400,"message":"Its maximum context length is 8"}}',
-            ("Its maximum context length is 8", "context_length_exceeded"),
-        ),
-        (b'{"error":"too long"}', ("too long", "")),
-        (b"<h1>Bad Gateway</h1>", ("<h1>Bad Gateway</h1>", "")),
-        (b"", ("status 502", "")),
-    ],
-)
-def test_errors_are_read_in_all_their_forms(content, found) -> None:
-    assert refusal(502, content) == found
 
 
 def test_a_refusal_is_read_although_the_server_has_not_read_the_body(monkeypatch) -> None:

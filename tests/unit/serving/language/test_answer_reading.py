@@ -85,3 +85,23 @@ def test_an_event_that_resembles_the_former_one_counts_as_if_parsed(text, tokens
     events = form % b"a" + form % text
     assert reading.read_events(events) == events
     assert (reading.answer_tokens, reading.error_status) == (tokens, error_status)
+
+
+@pytest.mark.parametrize(
+    ("event", "is_token"),
+    [
+        ({"choices": [{"delta": {"role": "assistant", "content": ""}}], "usage": {"completion_tokens": 1}}, False),
+        ({"type": "message_start", "message": {"usage": {"input_tokens": 6, "output_tokens": 1}}}, False),
+        ({"type": "response.created", "response": {"output": []}}, False),
+        ({"type": "ping"}, False),
+        ('event: ping\ndata: {"at": 1}', False),
+        (": keep-alive", False),
+        ({"choices": [{"delta": {"reasoning": "hm"}}]}, True),
+        ({"choices": [{"delta": {"tool_calls": [{"index": 0, "id": "call_1"}]}}]}, True),
+        ({"choices": [{"delta": {"audio": {"data": "AAAA"}}}]}, True),
+        ({"type": "content_block_delta", "delta": {"type": "input_json_delta", "partial_json": "{"}}, True),
+        ({"token": {"text": "a"}}, True),
+    ],
+)
+def test_answer_tokens_rise_only_with_content(event, is_token):
+    assert read(event).answer_tokens == is_token

@@ -25,17 +25,20 @@ from tests.unit.workers.fake_gateway import TURN, text_request
 
 KEY = b"12345678"
 SLOTS = 16
+TOKEN = '{"choices": [{"delta": {"content": "a"}}]}'
 QUESTION = {"messages": [{"role": "user", "content": "one two three"}], "tools": [{"type": "x"}]}
 
 
 class Worker:
     """Plays the control process and the gateway."""
 
-    def __init__(self, *urls):
+    def __init__(self, *urls, requests=1, is_public=False):
         ours, theirs = pair()
         self.channel = BlockingChannel(ours)
         self.its_channel = BlockingChannel(theirs)
-        worker = ModelServerWorker(ControlChannel(self.its_channel), map(ModelServer, urls))
+        servers = [ModelServer(url, is_public=is_public) for url in urls]
+        worker = ModelServerWorker(ControlChannel(self.its_channel), servers, requests)
+        self.set_timeouts = worker.set_timeouts
         self.pool = worker.pool
         self.thread = threading.Thread(target=worker.run)
         self.thread.start()
@@ -66,6 +69,10 @@ class Worker:
             text_request(request), None, KEY, time.monotonic() + left_s, turn, text_until=text_until
         )
 
+    async def replies(self, **request):
+        async with aclosing(self.ask(**request)) as replies:
+            return [reply async for reply in replies]
+
     async def answer(self, **request):
         """Status and content of each answer."""
         async with aclosing(self.ask(**request)) as replies:
@@ -78,8 +85,8 @@ def content(reply):
 
 
 @asynccontextmanager
-async def answering(small, upstream="big/llama3.2:3b", urls=()):
-    worker = Worker(*(urls or [small.url]))
+async def answering(small, upstream="big/llama3.2:3b", urls=(), **options):
+    worker = Worker(*(urls or [small.url]), **options)
     try:
         yield worker, await worker.load(upstream)
     finally:
@@ -187,7 +194,8 @@ async def test_its_errors_keep_status_and_text(small, status, told, text, has_ru
     small.refusal = status, {"error": {"message": TOO_LONG, "type": "x", "code": "a_code"}}
     async with answering(small) as (worker, _), aclosing(worker.ask(**QUESTION)) as replies:
         reply = await anext(replies)
-        assert (reply.status, json.loads(reply.body)) == (told, {"error": text, "code": "a_code"})
+        fields = {"server_fields": {"type": "x"}} if status == told else {}
+        assert (reply.status, json.loads(reply.body)) == (told, {"error": text, "code": "a_code", **fields})
         assert bool(reply.ran.run_us) == has_run
 
 
@@ -225,14 +233,14 @@ async def test_a_stream_that_is_cut_off_ends_with_an_error(small, monkeypatch, i
         handler.send_header(*(("Transfer-Encoding", "chunked") if is_chunked else ("Connection", "close")))
         handler.end_headers()
         if is_chunked:
-            handler.event("{}")
+            handler.event(TOKEN)
         else:
-            handler.wfile.write(b"data: {}\n\n")
+            handler.wfile.write(f"data: {TOKEN}\n\n".encode())
 
     monkeypatch.setattr(Handler, "stream", stream)
     async with answering(small) as (worker, _):
         first, (status, found) = await worker.answer(**QUESTION, stream=True)
-        assert first == (200, {"written": "data: {}\n\n"})
+        assert first == (200, {"written": f"data: {TOKEN}\n\n"})
         assert status == 503
         assert "closed the connection before the end of its answer" in found["error"]
 

@@ -21,7 +21,7 @@ from agent.serving.outlier_detection import (
 from agent.workers.upstream import server_pool
 from tests.process.certificates import certificate
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
-from tests.unit.workers.upstream.test_model_server_requests import QUESTION, answering
+from tests.unit.workers.upstream.test_model_server_requests import QUESTION, TOKEN, answering
 
 MODEL = "llama3.2:3b"
 
@@ -162,8 +162,8 @@ async def test_a_request_leaves_a_server_that_hangs_but_lists_its_model(two, is_
         over.set()
 
 
-async def test_a_stream_moves_on_only_before_its_first_event(two) -> None:
-    events = []
+async def test_a_stream_moves_on_only_before_its_first_token(two) -> None:
+    events = ['{"choices": [{"delta": {"role": "assistant", "content": ""}}]}']
 
     def cut_off(handler):
         handler.send_response(200)
@@ -175,7 +175,7 @@ async def test_a_stream_moves_on_only_before_its_first_event(two) -> None:
     two[0].routes["/v1/chat/completions"] = cut_off
     async with with_both(two[0].url, two[1].url) as worker:
         assert await statuses(worker, 1, stream=True) == {200}
-    events.append("{}")
+    events.append(TOKEN)
     async with with_both(two[0].url, two[1].url) as worker:
         assert await statuses(worker, 1, stream=True) == {200, 503}
     assert [len(one.asked) for one in two] == [2, 1]
