@@ -61,12 +61,19 @@ class ResponseReader:
         rest = b"\r\n" if self.is_chunked else b""
         return self._is_persistent and self.has_ended and not self._is_broken and self._buffer == rest
 
+    @property
+    def awaits_body(self) -> bool:
+        """Whether a part of the body may still have to arrive."""
+        return self.bytes_left is None or len(self._buffer) < self.bytes_left
+
     def fileno(self) -> int:
         """Return the socket's descriptor."""
         return self._socket.fileno()
 
     def read(self, bytes_max: int) -> bytes:
         """Return the body, or its first ``bytes_max``. It may be shorter than announced."""
+        if not self.awaits_body:  # most answers come with their headers
+            return self._take()[:bytes_max]
         pieces = []
         size = 0
         while size < bytes_max and (piece := self.read_piece()):
@@ -114,10 +121,10 @@ class ResponseReader:
         if blank is None or status_line is None:
             raise BadStatusLine("its answer is not HTTP")
         self.status = int(status_line[2])
-        self.headers = {}
+        self.headers = headers = {}
         for line in self._buffer[: blank.start()].decode("latin-1").split("\n")[1:]:
             name, _, value = line.partition(":")
-            self.headers[name.lower()] = value.strip()
+            headers[name.lower()] = value.strip()
         self._is_persistent = status_line[1] != b"0" and "close" not in self.headers.get("connection", "").lower()
         self._buffer = self._buffer[blank.end() :]
 

@@ -22,7 +22,7 @@ from functools import cache, lru_cache
 from http.client import HTTPException, IncompleteRead, InvalidURL
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 from urllib.parse import urlsplit
 
 import orjson
@@ -122,9 +122,8 @@ def _connect_to(address: str, port: int) -> socket.socket:
     return connection
 
 
-@dataclass(frozen=True, slots=True)
-class ModelServer:
-    """Address of the server, and where its API key is."""
+class ModelServer(NamedTuple):
+    """Address of the server, and where its API key is. A tuple, because each request hashes it a dozen times."""
 
     url: str
     """With the path before ``/chat/completions``; without a path, ``/v1`` is meant."""
@@ -160,7 +159,7 @@ class ModelServer:
         for version in (4, 6):
             some = [one for one in found if ip_address(one).version == version]
             if len(some) > 1 and all(map(is_near, some)):
-                return [replace(self, address=one) for one in some[:UPSTREAM_SERVERS_MAX]]
+                return [self._replace(address=address) for address in some[:UPSTREAM_SERVERS_MAX]]
         return [self]
 
     def connect(self, timeout_s: float | None = None) -> "ServerConnection":
@@ -384,17 +383,21 @@ class ServerConnection:
 
     def _send(self, request: bytes) -> ResponseReader:
         # A server may refuse a request, and close the connection, before it has read the body.
-        with suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
+        try:  # noqa: SIM105 - for every request, and quicker than ``suppress``
             self._socket.sendall(request)
+        except (BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):
+            pass
         if not self._is_reused:
             return ResponseReader(self._socket)
         try:
-            # A server with Nagle's algorithm holds its body back until its headers are acknowledged.
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
-            return ResponseReader(self._socket)
+            response = ResponseReader(self._socket)
         except (ConnectionError, ssl.SSLEOFError):
             if self._is_ended:
                 raise
+        else:
+            if response.awaits_body:  # a server with Nagle's algorithm holds it back until its headers are acknowledged
+                self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+            return response
         self._reconnect()  # the server may have closed the idle connection while the request was on its way
         return self._send(request)
 

@@ -25,6 +25,7 @@ WITHOUT_CONTENT: Final = frozenset({"role", "type", "stop_reason", "stop_sequenc
 """The keys of a delta that a server may send before it has written anything, or after that."""
 KNOWN_KEYS: Final = frozenset({"choices", "type", "object", "delta", "usage", "timings", "message", "error"})
 """An event without any of them has an unknown form, and may be content."""
+UNUSUAL_KEYS: Final = frozenset({"error", "type", "timings"})
 _TEXT: Final = re.compile(rb'"(?:content|text|reasoning_content|reasoning|thinking)": ?"((?:[^"\\]|\\.)+)"')
 _TOKEN: Final = re.compile(rb'(?:[^"\\\n]|\\.)+')
 """The inside of one JSON string."""
@@ -105,8 +106,22 @@ class AnswerReading:
         """Read an answer that is no stream."""
         self.whole = content
         self.has_end = True
+        if self.several is None and self._read_usual(content):
+            return
         self.unreported_tokens += estimate_piece(content.get("content") or content.get("output"))
         self._read_object(content)
+
+    def _read_usual(self, content: dict[str, Any]) -> bool:
+        """Read a finished completion that reports its tokens, which then need no estimate; False for any other."""
+        match content:
+            case {"choices": [{"finish_reason": str(reason)}], "usage": {"completion_tokens": int(tokens)} as usage}:
+                if not 0 < tokens <= TOKENS_MAX or reason in BROKEN_OFF or not UNUSUAL_KEYS.isdisjoint(content):
+                    return False
+                self.finish_reason = reason
+                self.has_text = self.expects_end = True
+                self._read_usage(usage)
+                return True
+        return False
 
     def _read_event(self, event: bytes) -> bool:
         """Return whether the client gets the event. Most differ only in their token, and need no parsing."""

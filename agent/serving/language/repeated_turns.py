@@ -7,8 +7,9 @@ from typing import Any
 
 def has_repeated_turns(messages: Any) -> bool:
     """Whether ``joined_turns`` would change the messages, which may be any value."""
-    roles = map(_role, messages) if isinstance(messages, list | tuple) else ()
-    return any(one and one == other for one, other in pairwise(roles))
+    if not isinstance(messages, (list, tuple)) or len(messages) <= 1:
+        return False
+    return any(role and role == following for role, following in pairwise(map(_role, messages)))
 
 
 def joined_turns(messages: Sequence[Any]) -> list[Any]:

@@ -29,8 +29,9 @@ class Attempt:
 
     work: Work
     request: InferRequest
+    server: ModelServer
     tried: tuple[ModelServer, ...]
-    """The request's servers so far, the present one last."""
+    """The request's servers so far, ``server`` last."""
     turn: Turn
     may_move: bool
     """Whether the request may go to another server if this one answers with an error."""
@@ -54,11 +55,6 @@ class Attempt:
     """As sent with the latest piece of the answer, or as it was when the attempt broke off."""
     exchange: "Exchange | None" = None
     """The latest one, if it has broken off."""
-
-    @property
-    def server(self) -> ModelServer:
-        """The one that has the request now."""
-        return self.tried[-1]
 
 
 class AnswerTooLarge(Unreachable):
@@ -166,7 +162,8 @@ def ending_of_error(attempt: Attempt, error: AtollError) -> Ending:
 
 def measure_exchange(exchange: Exchange, answer_tokens_min: int = 0) -> RunStats:
     """Return how long the server has taken for how many tokens."""
-    run_us = exchange.work.stats().run_us
+    work = exchange.work
+    run_us = max(1, round(((work.ended_at or time.monotonic()) - work.run_at) * 1e6))
     reading = exchange.reading
     prompt = reading.prompt_tokens
     answer = max(reading.answer_tokens, answer_tokens_min)
@@ -174,7 +171,7 @@ def measure_exchange(exchange: Exchange, answer_tokens_min: int = 0) -> RunStats
     if lacks_prompt:
         prompt = exchange.estimate_prompt()
     if exchange.first_at:
-        prompt_us = round((exchange.first_at - exchange.work.run_at) * 1e6)
+        prompt_us = round((exchange.first_at - work.run_at) * 1e6)
     else:
         prompt_us = round(run_us * prompt / max(prompt + answer * ANSWER_TOKEN_COST, 1))
     return RunStats(

@@ -34,8 +34,10 @@ def is_hollow(path: str, request: dict[str, Any], answer: dict[str, Any]) -> boo
 
 def is_binary(path: str, response: ResponseReader) -> bool:
     """Whether it has vectors or scores in another form than JSON. The page of a proxy has not."""
+    if path not in ("/embeddings", "/rerank"):
+        return False
     kind = response.headers.get("content-type", "").lower()
-    return path in ("/embeddings", "/rerank") and kind.startswith("application/") and "json" not in kind
+    return kind.startswith("application/") and "json" not in kind
 
 
 def expects_text(request: dict[str, Any]) -> bool:

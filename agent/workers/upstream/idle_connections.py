@@ -2,8 +2,6 @@
 
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
 
 from agent.drivers.network.model_server_client import ModelServer, ServerConnection
@@ -24,14 +22,24 @@ class IdleConnections:
         """Whether ``close_old`` has to be called again."""
         return bool(self._idle)
 
-    @contextmanager
-    def lend(self, server: ModelServer) -> Iterator[ServerConnection]:
-        """Yield a connection for one request; errors as for ``ModelServer.connect``."""
-        with self._take(server) or server.connect() as connection:
-            yield connection
-            if _is_young(connection) and (kept := connection.detach()) is not None:
-                with self._lock:
-                    self._idle.setdefault(server, []).append(kept)
+    def take(self, server: ModelServer) -> ServerConnection:
+        """Return a connection for one request, which the caller closes; errors as for ``ModelServer.connect``."""
+        while True:
+            with self._lock:
+                connections = self._idle.get(server)
+                if not connections:
+                    break
+                connection = connections.pop()
+            if _is_young(connection) and connection.is_silent():
+                return connection
+            connection.close()
+        return server.connect()
+
+    def keep(self, server: ModelServer, connection: ServerConnection) -> None:
+        """Keep the socket of a request that is answered, if it can take another."""
+        if _is_young(connection) and (kept := connection.detach()) is not None:
+            with self._lock:
+                self._idle.setdefault(server, []).append(kept)
 
     def close_old(self) -> None:
         """Close the connections that will get no more requests."""
@@ -44,17 +52,6 @@ class IdleConnections:
                         self._idle.setdefault(server, []).append(connection)
                     else:
                         connection.close()
-
-    def _take(self, server: ModelServer) -> ServerConnection | None:
-        while True:
-            with self._lock:
-                connections = self._idle.get(server)
-                if not connections:
-                    return None
-                connection = connections.pop()
-            if _is_young(connection) and connection.is_silent():
-                return connection
-            connection.close()
 
 
 def _is_young(connection: ServerConnection) -> bool:

@@ -357,9 +357,12 @@ def _may_wait_for_end(exchange: Exchange) -> bool:
 def _read_body(response: ResponseReader, bytes_max: int) -> tuple[bytes, dict[str, Any]]:
     """Read an answer, and return it with its parsed content."""
     text = response.read(bytes_max)
-    with suppress(orjson.JSONDecodeError):
-        if isinstance(content := orjson.loads(text), dict):
-            return text, content
+    try:
+        content = orjson.loads(text)
+    except orjson.JSONDecodeError:
+        content = None
+    if isinstance(content, dict):
+        return text, content
     # ``read`` does not say whether the connection has ended early.
     raise (Unreachable if len(text) < bytes_max else AnswerTooLarge)(
         "the model server's answer is cut off or is not a JSON object", why=f"it has {len(text)} bytes"

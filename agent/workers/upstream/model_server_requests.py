@@ -61,7 +61,7 @@ from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.model_server_answers import NOT_TAKEN, PATHS, ServerAnswers, status_for_client
 from agent.workers.upstream.progress import QUICK_S, find_timeout_at, is_at_work, needs_probe, start_probe
 from agent.workers.upstream.request_copies import ERROR_BYTES_MAX, NO_ROUTE, ServerRequest, hedge_if_late, start_trials
-from agent.workers.upstream.server_pool import ServerPool
+from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
 from agent.workers.upstream.stream_loop import StreamLoop
@@ -345,13 +345,15 @@ class ServerRequests:
         takes_binary = content.pop(TAKES_BINARY, None) is True
         failures = 0
         last = None
+        earlier: tuple[Turn, ...] = ()
+        tried: tuple[ModelServer, ...] = ()
         while failures < FAILURES_MAX:
-            earlier = tuple(attempt.turn for attempt in attempts)
             if (turn := self._pool.take(earlier, application, content, is_stream=is_stream)) is None:
                 break
-            tried = (*(attempt.server for attempt in attempts), turn.host)
+            earlier += (turn,)
+            tried += (turn.host,)
             attempt = Attempt(
-                work, request, tried, turn, may_move=failures + 1 < FAILURES_MAX, takes_binary=takes_binary
+                work, request, turn.host, tried, turn, may_move=failures + 1 < FAILURES_MAX, takes_binary=takes_binary
             )
             attempts.append(attempt)
             try:
@@ -370,7 +372,7 @@ class ServerRequests:
                 attempt.ending = ending_of_error(attempt, error)
                 raise
             else:
-                if attempt.ending is Ending.ANSWERED and attempt.sent is not None:
+                if attempt.ending is Ending.ANSWERED and attempt.sent is not None and self._pool.has_several:
                     start_trials(self._pool, turn, attempt.sent)
                 return
             finally:
@@ -517,7 +519,7 @@ class ServerRequests:
 
         work, server = attempt.work, attempt.server
         try:
-            with self._connections.lend(server) as connection:
+            with self._connections.take(server) as connection:
                 now = time.monotonic()
                 exchange = Exchange(
                     attempt,
@@ -535,6 +537,7 @@ class ServerRequests:
                     assembly=assembly,
                 )
                 is_answered = self._run(exchange, body, receive)
+                self._connections.keep(server, connection)
         except (AtollError, OSError, HTTPException) as error:
             if work.is_over:
                 raise Terminated("the request is over") from None
@@ -548,9 +551,8 @@ class ServerRequests:
     def _pass_on(self, exchange: Exchange, response: ResponseReader, stop: StopSequences | None) -> None:
         """Pass on a response with status 200."""
         self._answered_paths.add(exchange.path)
-        is_json = response.headers.get("content-type", "").lower().startswith("application/json")
-        if exchange.assembly is not None and is_json:  # the server has not streamed after all
-            exchange.assembly = None
+        if exchange.assembly is not None and response.headers.get("content-type", "").startswith("application/json"):
+            exchange.assembly = None  # the server has not streamed after all
         try:
             if exchange.is_stream or exchange.assembly is not None:
                 self._answers.pass_stream(exchange, response, stop)

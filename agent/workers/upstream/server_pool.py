@@ -46,7 +46,8 @@ class ServerPool:
         """Check nothing before ``watch``. ``places``: the requests that each server handles at once."""
         self._choice = ServerChoice[ModelServer](places)
         self._choice.configure(urls)
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         self._watched: dict[ModelServer, threading.Event] = {}
         """The servers that have a thread, which checks at once if its event is set."""
         self.places = places
@@ -57,13 +58,13 @@ class ServerPool:
 
     def watch(self, model: str, on_silent: Callable[[ModelServer, float], None]) -> None:
         """Begin the checks. ``on_silent`` gets a server that stays down while others serve, and a recent time."""
-        with self._changed:
+        with self._lock:
             self._model, self._on_silent = model, on_silent
             self._follow()
 
     def use(self, urls: Iterable[ModelServer]) -> None:
         """Send further requests only to these servers."""
-        with self._changed:
+        with self._lock:
             self._choice.configure(urls)
             self._follow()
 
@@ -72,11 +73,16 @@ class ServerPool:
     ) -> Turn | None:
         """Return a request's turn at a server, which must be given back; None if no server is left."""
         tried = [turn.host for turn in earlier]
-        prefixes = find_prefixes(application, content) if len(self._choice.listed) > 1 else []
-        with self._changed:
-            if len(self._choice.listed) > 1 or tried:
+        prefixes = find_prefixes(application, content) if self.has_several else []
+        with self._lock:
+            if self.has_several or tried:
                 self._changed.wait_for(lambda: self._choice.usable(tried) or not self._choice.is_checking, SILENT_S)
             return self._choice.take(earlier, time.monotonic(), application, is_stream=is_stream, prefixes=prefixes)
+
+    @property
+    def has_several(self) -> bool:
+        """Whether there is more than one server."""
+        return len(self._choice.listed) > 1
 
     def listing(self, server: ModelServer) -> Listing | None:
         """Return what a server has last said of itself."""
@@ -99,32 +105,32 @@ class ServerPool:
 
     def take_hedge(self, late: Turn, deadline: float) -> Turn | None:
         """As ``ServerChoice.take_hedge``."""
-        with self._changed:
+        with self._lock:
             return self._choice.take_hedge(late, deadline, time.monotonic())
 
     def take_trials(self, answered: Turn) -> list[tuple[Turn, float]]:
         """As ``ServerChoice.take_trials``."""
-        with self._changed:
+        with self._lock:
             return self._choice.take_trials(answered, time.monotonic())
 
     def heard(self, turn: Turn) -> None:
         """Note a piece of an answer."""
-        with self._changed:
+        with self._lock:
             self._choice.health.heard(turn, time.monotonic())
 
     def has_other(self, tried: Collection[ModelServer]) -> bool:
         """Whether a further server has the model."""
-        with self._changed:
+        with self._lock:
             return bool(self._choice.usable(tried))
 
     def note_rejection(self, turn: Turn, why: str) -> bool:
         """As ``ServerChoice.note_rejection``."""
-        with self._changed:
+        with self._lock:
             return self._choice.note_rejection(turn, why)
 
     def give_back(self, turn: Turn, ending: Ending, why: str, *, is_grave: bool = False) -> None:
         """As ``ServerChoice.give_back``; after a grave failure, the server is checked at once."""
-        with self._changed:
+        with self._lock:
             self._choice.give_back(turn, ending, time.monotonic(), why, is_grave=is_grave)
             if is_grave and turn.host in self._watched:
                 self._watched[turn.host].set()
@@ -140,7 +146,7 @@ class ServerPool:
         self, loaded: ModelLoaded, requests: int, former: ModelLoaded | ModelRefused | None
     ) -> ModelLoaded | ModelRefused:
         """Wait until there is news for the control process. ``requests``: what each server handles at once."""
-        with self._changed:
+        with self._lock:
             while (found := self._report(loaded, requests)) is None or found == former:
                 self._changed.wait()
             return found
@@ -174,10 +180,10 @@ class ServerPool:
             if server in choice.by_url:
                 with suppress(OSError):  # the name server does not answer, so the known addresses stay
                     found = server.servers()
-                    with self._changed:
+                    with self._lock:
                         choice.resolved(server, found)
                         self._follow()
-            with self._changed:
+            with self._lock:
                 is_used, is_several = server in choice.states, len(choice.listed) > 1
                 if not is_used and server not in choice.by_url:
                     del self._watched[server]
@@ -199,7 +205,7 @@ class ServerPool:
                 known = self._listings.get(server)
                 self._listings[server] = Listing(known.models if known else (), Software.OLLAMA)
             fault = error
-        with self._changed:
+        with self._lock:
             self._choice.checked(server, str(fault or ""), lacks_model=isinstance(fault, LacksModel))
             self._changed.notify_all()
         return fault

@@ -27,8 +27,9 @@ def test_a_young_connection_is_reused_and_a_stale_one_replaced(monkeypatch, name
     idle = IdleConnections()
     with SmallModelServer() as small:
         for body in (b"1", b"2", b"3"):
-            with idle.lend(ModelServer(small.url)) as connection:
+            with idle.take(ModelServer(small.url)) as connection:
                 assert connection.ask("POST", "/embeddings", body, may_keep=True).read(9) == body
+                idle.keep(ModelServer(small.url), connection)
             connection.end()  # a late cancellation must not hit the next request
         monkeypatch.setattr(idle_connections, "REUSE_S", 0)
         idle.close_old()
