@@ -32,6 +32,8 @@ RTT_STEPS = 4
 """Steps per factor of two (19 % each), so that jitter of an idle network does not change the
 view."""
 
+UPSTREAM_NOT_READY = "its upstream model server does not serve it now; atoll model status at this site says why"
+
 
 def view_of(site: Site) -> ViewChange:
     """Everything that routing needs, as one change of an empty view; for commands, as it reads all members."""
@@ -74,7 +76,8 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
             site.site_models.can_answer(item.version.name, item.version.version)
             if item.version.name in site.placement.loadable
             else item.stage == "ready",
-            item.reason,
+            # Applications read this in errors, and an upstream's reason has its address and its other models.
+            UPSTREAM_NOT_READY if item.reason and item.version.kind.needs_upstream else item.reason,
             item.version.residency,
             item.metadata,
             item.service_us,

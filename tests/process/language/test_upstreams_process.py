@@ -70,4 +70,12 @@ def test_any_site_answers_with_the_nearest_server_that_works(servers: dict[str, 
         wait_for(lambda: can_call_all(munich), 30, of=sites)
         servers["munich"].stop()
         assert ask(munich, model="llama")[:2] == (200, "berlin")
-        servers["munich"].start()
+
+        servers["berlin"].stop()
+        ask(berlin)
+        wait_for(lambda: not ready(berlin), 20, of=sites)
+        for site in sites:
+            status, _, text = ask(site)
+            assert (status, "127.0.0.1" in text) == (503, False), text
+        for server in servers.values():
+            server.start()
