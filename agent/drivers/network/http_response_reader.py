@@ -121,10 +121,10 @@ class ResponseReader:
         if blank is None or status_line is None:
             raise BadStatusLine("its answer is not HTTP")
         self.status = int(status_line[2])
-        self.headers = headers = {}
+        self.headers = {}
         for line in self._buffer[: blank.start()].decode("latin-1").split("\n")[1:]:
             name, _, value = line.partition(":")
-            headers[name.lower()] = value.strip()
+            self.headers[name.lower()] = value.strip()
         self._is_persistent = status_line[1] != b"0" and "close" not in self.headers.get("connection", "").lower()
         self._buffer = self._buffer[blank.end() :]
 

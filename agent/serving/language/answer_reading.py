@@ -121,7 +121,8 @@ class AnswerReading:
                 self.has_text = self.expects_end = True
                 self._read_usage(usage)
                 return True
-        return False
+            case _:
+                return False
 
     def _read_event(self, event: bytes) -> bool:
         """Return whether the client gets the event. Most differ only in their token, and need no parsing."""

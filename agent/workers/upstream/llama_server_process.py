@@ -17,7 +17,6 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
@@ -48,18 +47,22 @@ _LEVEL: Final = re.compile(r"(?:[\d.]+ )?([DIWE]) ")
 """Begins a message: its time and level. Further lines of a message have neither."""
 
 
-@dataclass(frozen=True, slots=True)
 class SocketServer(ModelServer):
-    """A model server on a Unix socket."""
+    """A model server on a Unix socket, whose path is its ``address``."""
 
-    path: str = ""
+    __slots__ = ()
+
+    @property
+    def label(self) -> str:
+        """As ``ModelServer.label``."""
+        return self.url
 
     def connect(self, timeout_s: float | None = None) -> ServerConnection:
         """As ``ModelServer.connect``."""
         connected = socket.socket(socket.AF_UNIX)
         try:
             connected.settimeout(timeout_s)
-            connected.connect(self.path)
+            connected.connect(self.address)
         except OSError as error:
             connected.close()
             raise self.unreachable(error) from None
@@ -81,7 +84,7 @@ class LlamaServerProcess:
         self._settings = settings
         self._socket = os.open(os.devnull, os.O_PATH)
         """Stands for the socket of the latest server. Its number never changes, because other threads use it."""
-        self.server = SocketServer("http://llama-server", path=f"/proc/self/fd/{self._socket}")
+        self.server = SocketServer("http://llama-server", address=f"/proc/self/fd/{self._socket}")
         self._process: subprocess.Popen[bytes] | None = None
         self._has_ended = threading.Event()
         self._fault = ""

@@ -51,7 +51,7 @@ class ModelServerWorker:
         """Use these from now on."""
         self._timeouts = timeouts
         if self._requests is not None:
-            self._requests.timeouts = timeouts
+            self._requests.watch.timeouts = timeouts
 
     def run(self) -> None:
         """Serve until the control process closes the channel."""
@@ -75,7 +75,7 @@ class ModelServerWorker:
         self._requests = ServerRequests(self.pool, model, signature, message.site)
         metadata = signature.metadata().decode()
         loaded = ModelLoaded(message.key, (upstream,), metadata, ASSUMED_US)
-        self.pool.watch(model, self._requests.end_silent)
+        self.pool.watch(model, self._requests.watch.end_silent)
         start_thread("reports", self._report, loaded)
         self._requests.start()
 

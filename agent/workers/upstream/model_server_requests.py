@@ -1,21 +1,18 @@
 """Passes the gateway's requests on to a model server; ``model_server_answers`` passes its answers back.
 
-Each request has a thread, which leaves its stream to ``stream_loop``. One more thread ends requests that are over or
-have timed out (``progress``), by closing their connection, so that the server stops working on them. It also tells the
-gateway of requests that take long. If a server fails or hangs before the client has got a token, the request goes to
-another server of the upstream.
+Each request has a thread, which leaves its stream to ``stream_loop``. ``request_watch`` looks after them all. If a server
+fails or hangs before the client has got a token, the request goes to another server of the upstream.
 """
 
 import math
 import sys
-import threading
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 from http.client import HTTPException
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 import orjson
 
@@ -31,13 +28,11 @@ from agent.serving.language.server_errors import ServerError, read_error_respons
 from agent.serving.language.several_choices import SeveralChoices, may_have_several
 from agent.serving.language.tasks import EMBED
 from agent.serving.language.text_request import read_stop
-from agent.serving.language.translation.answer_blocks import KEEPALIVE
 from agent.serving.language.translation.routes import COUNT, NAME_STOP, ROUTES, read_original
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
 from agent.serving.request_endings import Ending, ending_of
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
-from agent.wire.worker_settings import DEFAULT_TIMEOUTS
 from agent.workers.language.request_json import handle_requests
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import Terminated
@@ -51,7 +46,6 @@ from agent.workers.upstream.exchanges import (
     Exchange,
     NotTaken,
     ReportedError,
-    ServerActivity,
     ending_of_error,
     measure_exchange,
     stats_of_failure,
@@ -59,22 +53,17 @@ from agent.workers.upstream.exchanges import (
 from agent.workers.upstream.idle_connections import IdleConnections
 from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.model_server_answers import NOT_TAKEN, PATHS, ServerAnswers, status_for_client
-from agent.workers.upstream.progress import QUICK_S, find_timeout_at, is_at_work, needs_probe, start_probe
-from agent.workers.upstream.request_copies import ERROR_BYTES_MAX, NO_ROUTE, ServerRequest, hedge_if_late, start_trials
+from agent.workers.upstream.progress import is_at_work, start_probe
+from agent.workers.upstream.request_copies import ERROR_BYTES_MAX, NO_ROUTE, ServerRequest, start_trials
+from agent.workers.upstream.request_watch import FEW_SLOTS, SERVERS_KNOWN_MAX, RequestWatch
 from agent.workers.upstream.server_pool import ServerPool, Turn
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
 from agent.workers.upstream.stream_loop import StreamLoop
 from agent.workers.upstream.stream_usage import FIRST_REJECTIONS, StreamUsage, ask_for_usage, lacks_usage
 
-CHECK_EVERY_S: Final = 0.05
-"""Interval of the check for requests that are over."""
-CHECKS_PER_S_MAX: Final = 10_000
-"""With thousands of requests, that interval grows."""
 CHAT: Final = "/chat/completions"
 ENCODING_PATHS: Final = frozenset(PATHS.values())
-FEW_SLOTS: Final = (Software.OLLAMA, Software.LLAMA_CPP)
-"""Servers that run one or a few requests at a time. They get no probes, and stream whole answers where they can."""
 READ_SALTS: Final = (Software.VLLM, Software.SGLANG)
 IGNORES_SALT: Final = "this release of the model server ignores cache_salt there"
 LOG_EVERY_S: Final = 10.0
@@ -85,12 +74,8 @@ OWN_TROUBLE: Final = frozenset({402, 407, 408, 424})
 """Statuses below 500 for a server's own trouble: no credit, a proxy's refusal, a time-out, a broken backend."""
 FAILURES_MAX: Final = 3
 """A request fails once this many servers have failed while they ran it, because it may be what makes them fail."""
-HEDGE_BACKOFF: Final = 4
-"""If a hedge was no quicker, the next follows after this many times the request's wait so far."""
 TEMPLATE_REFUSES: Final = frozenset({400, 500})
 """Statuses with which servers tell that the chat template has raised an error."""
-SERVERS_KNOWN_MAX: Final = 1024
-"""Servers and paths whose ``StreamUsage`` is kept; addresses come and go."""
 UNANSWERED_MAX: Final = 3
 """A server is taken to hang once more requests in a row have ended without an answer. OpenAI's client tries thrice."""
 
@@ -134,17 +119,11 @@ class ServerRequests:
         """Whether the operator runs the server. Any other gets no request in the client's API."""
         self._stream_usage = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: StreamUsage())
         self._salt_support = lru_cache(SERVERS_KNOWN_MAX)(lambda _server, _path: SaltSupport())
-        self._activity = lru_cache(SERVERS_KNOWN_MAX)(lambda _server: ServerActivity())
-        self.timeouts = DEFAULT_TIMEOUTS
-        """They may be replaced at any time."""
         self._logged_at = -math.inf
         self._slots = slots
         self._leases: dict[int, Lease] = {}
         """By the id of their ``Work``."""
         self._answered_paths: set[str] = set()
-        self._running: set[Exchange] = set()
-        self._has_work = threading.Event()
-        """Set when a request begins or ends."""
         self._connections = IdleConnections()
         self.loop = StreamLoop(lambda works: handle_requests(works, signature, self._answer))
         self._answers = ServerAnswers(
@@ -155,104 +134,18 @@ class ServerRequests:
             is_upstream=self._is_upstream,
             on_last=self._give_back_slot,
         )
+        self.watch = RequestWatch(pool, model, self._answers, self._connections)
 
     def start(self) -> None:
         """Answer the requests of the connections that are attached to ``loop``."""
         start_thread("streams", self.loop.run)
-        start_thread("requests", self._watch)
-
-    def _watch(self) -> NoReturn:
-        """End requests that are over or have timed out, and tell the gateway of those that take long."""
-        while True:
-            self._has_work.wait()
-            self._has_work.clear()
-            while self._running or self._connections:
-                time.sleep(max(CHECK_EVERY_S, len(self._running) / CHECKS_PER_S_MAX))
-                self._connections.close_old()
-                for exchange in tuple(self._running):
-                    self._check(exchange, time.monotonic())
-
-    def _check(self, exchange: Exchange, now: float) -> None:
-        work = exchange.work
-        is_slow_whole = not exchange.is_stream and now >= exchange.begun_at + QUICK_S
-        is_working = is_slow_whole and is_at_work(exchange, now)
-        has_news = is_working and not exchange.attempt.ran.answer_tokens
-        exchange.is_presumed |= is_working
-        if has_news or work.needs_keepalive or (exchange.held and now >= exchange.held_until):
-            self._keep_alive(exchange)
-        if work.is_over:
-            exchange.connection.end()
-            return
-        if work.is_paused and now >= work.sent_at + QUICK_S:  # nothing is read while the client does not read
-            exchange.progress_at = now
-        if now >= exchange.progress_at + QUICK_S:
-            self._check_silence(exchange, now)
-        if is_working or exchange.reading.has_text:
-            _stop_hedge(exchange)
-        elif not exchange.attempt.is_final:
-            self._hedge(exchange, now)
-
-    def _check_silence(self, exchange: Exchange, now: float) -> None:
-        if needs_probe(exchange, self._pool.places, now) and self._takes_probes(exchange.attempt.server):
-            start_probe(exchange, self._model)
-        if now < exchange.timeout_at:
-            return
-        exchange.timeout_at = find_timeout_at(exchange, self.timeouts, now)
-        if now >= exchange.timeout_at:
-            exchange.silent_s = now - exchange.progress_at
-            exchange.activity.timed_out_at = now
-            exchange.connection.end()
-
-    def _takes_probes(self, server: ModelServer) -> bool:
-        """Servers with few slots would give a probe one that has a conversation in its cache."""
-        listing = self._pool.listing(server)
-        return listing is not None and listing.software not in FEW_SLOTS
-
-    def _hedge(self, exchange: Exchange, now: float) -> None:
-        """If a request is late, find out whether its server hangs, and end the connection then so that it moves on."""
-        attempt = exchange.attempt
-        if attempt.sent is None or not attempt.may_move or now < exchange.hedge_at:
-            return
-
-        def leave() -> None:
-            with exchange.writing:
-                if exchange in self._running and not (attempt.is_final or exchange.reading.has_text):
-                    exchange.connection.end()
-
-        if copy := hedge_if_late(self._pool, attempt.turn, attempt.sent, exchange.work.deadline, leave):
-            _stop_hedge(exchange)
-            exchange.hedge = copy
-            exchange.hedge_at = now + HEDGE_BACKOFF * (now - attempt.turn.begun_at)
-
-    def end_silent(self, server: ModelServer, since: float) -> None:
-        """End a server's connections so that their requests move on, except those that have had tokens since then."""
-        for exchange in tuple(self._activity(server).running):
-            is_flowing = exchange.reading.has_text and (exchange.progress_at >= since or exchange.work.is_paused)
-            if not is_flowing:
-                exchange.connection.end()
-
-    def _keep_alive(self, exchange: Exchange) -> None:
-        if not exchange.writing.acquire(blocking=False):  # it is being answered
-            return
-        try:
-            if exchange in self._running and not exchange.work.is_answered and not exchange.work.is_paused:
-                with suppress(Terminated):  # its connection is closed next
-                    self._answers.write(exchange, exchange.held or KEEPALIVE, is_last=False)
-                    exchange.held = b""
-        finally:
-            exchange.writing.release()
-
-    def _wake_watch(self) -> None:
-        if not self._has_work.is_set():
-            self._has_work.set()
+        start_thread("requests", self.watch.run)
 
     def _run(self, exchange: Exchange, body: bytes, receive: Callable[[Exchange, ResponseReader], bool]) -> bool:
         """Send the request, and return what ``receive`` makes of the response. The watch sees it meanwhile."""
         attempt, work = exchange.attempt, exchange.work
         work.begin_run(attempt.server.label)
-        exchange.activity.running.add(exchange)
-        self._running.add(exchange)
-        self._wake_watch()
+        self.watch.add(exchange)
         try:
             may_keep = not exchange.is_stream and exchange.assembly is None
             return receive(exchange, exchange.connection.ask("POST", exchange.path, body, may_keep=may_keep))
@@ -266,11 +159,7 @@ class ServerRequests:
                 raise _timed_out(exchange) from None
             raise
         finally:
-            with exchange.writing:
-                self._running.remove(exchange)
-                work.wait_until_taken()  # an error is written into the same slot
-            exchange.activity.running.remove(exchange)
-            _stop_hedge(exchange)
+            self.watch.remove(exchange)
             work.mark_running(False)
             if attempt.exchange is exchange:  # the gateway has not got the tokens that were held back
                 work.ended_at = 0.0
@@ -528,7 +417,7 @@ class ServerRequests:
                     content,
                     reading,
                     path,
-                    self._activity(server),
+                    self.watch.activity(server),
                     begun_at=now,
                     progress_at=now,
                     is_stream=is_stream,
@@ -545,7 +434,7 @@ class ServerRequests:
             if isinstance(found, Unreachable):
                 self._on_unreachable()
             raise found from None
-        self._wake_watch()  # it closes the idle connection
+        self.watch.wake()  # it closes the idle connection
         return is_answered
 
     def _pass_on(self, exchange: Exchange, response: ResponseReader, stop: StopSequences | None) -> None:
@@ -606,12 +495,6 @@ def _ending_for_health(attempt: Attempt) -> Ending:
     if is_given_up and attempt.exchange is not None and is_at_work(attempt.exchange, time.monotonic()):
         return Ending.INVALID  # the client has not waited for a long answer, which says nothing about the server
     return attempt.ending
-
-
-def _stop_hedge(exchange: Exchange) -> None:
-    if (hedge := exchange.hedge) is not None:
-        exchange.hedge = None
-        hedge.stop()
 
 
 def _timed_out(exchange: Exchange) -> Unreachable:

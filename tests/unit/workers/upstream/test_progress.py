@@ -9,7 +9,8 @@ from queue import SimpleQueue
 import pytest
 
 from agent.wire.worker_settings import ServerTimeouts
-from agent.workers.upstream import model_server_requests
+from agent.workers.runtime.request_state import Work
+from agent.workers.upstream import request_watch
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.virtual_time import until
 from tests.unit.workers.upstream.test_model_server_requests import TOKEN, answering, content
@@ -69,7 +70,7 @@ class SlowServer(SmallModelServer):
 
 @pytest.fixture
 def server(monkeypatch):
-    monkeypatch.setattr(model_server_requests, "CHECK_EVERY_S", 0.002)
+    monkeypatch.setattr(request_watch, "CHECK_EVERY_S", 0.002)
     with SlowServer() as found:
         yield found
 
@@ -176,7 +177,7 @@ async def test_a_client_that_does_not_read_is_no_hang_of_the_server(server, wait
 
 
 async def test_a_stream_that_times_out_before_its_first_token_moves_to_another_server(server, wait, monkeypatch):
-    monkeypatch.setattr(model_server_requests, "hedge_if_late", lambda *_: None)
+    monkeypatch.setattr(request_watch, "hedge_if_late", lambda *_: None)
     with SmallModelServer(MODEL) as other:
         async with running(server, chat(stream=True), urls=[server.url, other.url]) as (worker, replies, task):
             server.send(ROLE)
@@ -236,14 +237,14 @@ async def test_a_request_that_reaches_its_deadline_reports_its_work(server, wait
     server.tags = [] if is_ollama else None
     async with answering(server) as (worker, _):
         ran = []
-        worker_answer = model_server_requests.Work.answer
+        worker_answer = Work.answer
 
         def note(work, *arguments, **options):
             ran.append(arguments[3])
             worker_answer(work, *arguments, **options)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(model_server_requests.Work, "answer", note)
+            patch.setattr(Work, "answer", note)
             task = asyncio.create_task(worker.replies(**chat("slow" * 100, stream=is_stream, left_s=0.9)))
             await until(lambda: server.slow)
             if tokens:
