@@ -1,7 +1,7 @@
 """Passes the gateway's requests on to a model server; ``model_server_answers`` passes its answers back.
 
-Each request has a thread, which leaves its stream to ``stream_loop``. ``request_watch`` looks after them all. If a server
-fails or hangs before the client has got a token, the request goes to another server of the upstream.
+Each request has a thread, which leaves its stream to ``stream_loop``. ``request_watch`` looks after them all. If a
+server fails or hangs before the client has got a token, the request goes to another server of the upstream.
 """
 
 import math
