@@ -97,10 +97,14 @@ class Shop:
     @contextmanager
     def waiting(self, path="/v1/completions", body=None, calls=1):
         """Leave after the block, which begins when the model server has the request."""
-        expected = len(self.server.asked) + calls
+        expected = self.count_asked() + calls
         with self.send(path, body or {"model": "big", "prompt": "a prompt of six tokens"}):
-            wait_for(lambda: len(self.server.asked) == expected, 30)
+            wait_for(lambda: self.count_asked() == expected, 30)
             yield
+
+    def count_asked(self):
+        """Without the probes that a server gets when it seems to hang."""
+        return sum(body.get("prompt") != "Hi" for _, _, body in self.server.asked)
 
     def read_complete_limits(self):
         found = self.ask("/v2/limits")[1]
