@@ -61,12 +61,19 @@ class ResponseReader:
         rest = b"\r\n" if self.is_chunked else b""
         return self._is_persistent and self.has_ended and not self._is_broken and self._buffer == rest
 
+    @property
+    def awaits_body(self) -> bool:
+        """Whether a part of the body may still have to arrive."""
+        return self.bytes_left is None or len(self._buffer) < self.bytes_left
+
     def fileno(self) -> int:
         """Return the socket's descriptor."""
         return self._socket.fileno()
 
     def read(self, bytes_max: int) -> bytes:
         """Return the body, or its first ``bytes_max``. It may be shorter than announced."""
+        if not self.awaits_body:  # most answers come with their headers
+            return self._take()[:bytes_max]
         pieces = []
         size = 0
         while size < bytes_max and (piece := self.read_piece()):

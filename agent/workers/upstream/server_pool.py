@@ -9,7 +9,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, LacksModel, ModelServer
+from agent.drivers.network.model_server_client import (
+    LIST_TIMEOUT_S,
+    LacksModel,
+    Listing,
+    ModelServer,
+    RemoteModel,
+    Software,
+)
 from agent.drivers.system.open_files import fit_open_files
 from agent.foundation.errors import AtollError, Unreachable
 from agent.serving.outlier_detection import Attempt
@@ -39,21 +46,25 @@ class ServerPool:
         """Check nothing before ``watch``. ``places``: the requests that each server handles at once."""
         self._choice = ServerChoice[ModelServer](places)
         self._choice.configure(urls)
-        self._changed = threading.Condition()
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
         self._watched: dict[ModelServer, threading.Event] = {}
         """The servers that have a thread, which checks at once if its event is set."""
+        self.places = places
+        self._listings: dict[ModelServer, Listing] = {}
+        """From each watched server's latest check that has passed."""
         self._model = ""
         self._on_silent: Callable[[ModelServer, float], None] = lambda _server, _since: None
 
     def watch(self, model: str, on_silent: Callable[[ModelServer, float], None]) -> None:
         """Begin the checks. ``on_silent`` gets a server that stays down while others serve, and a recent time."""
-        with self._changed:
+        with self._lock:
             self._model, self._on_silent = model, on_silent
             self._follow()
 
     def use(self, urls: Iterable[ModelServer]) -> None:
         """Send further requests only to these servers."""
-        with self._changed:
+        with self._lock:
             self._choice.configure(urls)
             self._follow()
 
@@ -62,57 +73,80 @@ class ServerPool:
     ) -> Turn | None:
         """Return a request's turn at a server, which must be given back; None if no server is left."""
         tried = [turn.host for turn in earlier]
-        prefixes = find_prefixes(application, content) if len(self._choice.listed) > 1 else []
-        with self._changed:
-            if len(self._choice.listed) > 1 or tried:
+        prefixes = find_prefixes(application, content) if self.has_several else []
+        with self._lock:
+            if self.has_several or tried:
                 self._changed.wait_for(lambda: self._choice.usable(tried) or not self._choice.is_checking, SILENT_S)
             return self._choice.take(earlier, time.monotonic(), application, is_stream=is_stream, prefixes=prefixes)
 
+    @property
+    def has_several(self) -> bool:
+        """Whether there is more than one server."""
+        return len(self._choice.listed) > 1
+
+    def listing(self, server: ModelServer) -> Listing | None:
+        """Return what a server has last said of itself."""
+        return self._listings.get(server)
+
+    def vet(self, server: ModelServer) -> Listing:
+        """Make sure that a server may get a request now, and return its listing.
+
+        Ollama is asked each time, because ``ollama cp`` can turn a local model into a cloud model at any moment.
+
+        Raises:
+            AtollError: it would pass the request on to a cloud service, or cannot be asked.
+        """
+        known = self._listings.get(server)
+        if known is None:
+            return server.require(self._model)
+        if known.software is Software.OLLAMA:
+            server.require_local(self._model, was_ollama=True)
+        return known
+
     def take_hedge(self, late: Turn, deadline: float) -> Turn | None:
         """As ``ServerChoice.take_hedge``."""
-        with self._changed:
+        with self._lock:
             return self._choice.take_hedge(late, deadline, time.monotonic())
 
     def take_trials(self, answered: Turn) -> list[tuple[Turn, float]]:
         """As ``ServerChoice.take_trials``."""
-        with self._changed:
+        with self._lock:
             return self._choice.take_trials(answered, time.monotonic())
 
     def heard(self, turn: Turn) -> None:
         """Note a piece of an answer."""
-        with self._changed:
+        with self._lock:
             self._choice.health.heard(turn, time.monotonic())
 
     def has_other(self, tried: Collection[ModelServer]) -> bool:
         """Whether a further server has the model."""
-        with self._changed:
+        with self._lock:
             return bool(self._choice.usable(tried))
 
     def note_rejection(self, turn: Turn, why: str) -> bool:
         """As ``ServerChoice.note_rejection``."""
-        with self._changed:
+        with self._lock:
             return self._choice.note_rejection(turn, why)
 
     def give_back(self, turn: Turn, ending: Ending, why: str, *, is_grave: bool = False) -> None:
         """As ``ServerChoice.give_back``; after a grave failure, the server is checked at once."""
-        with self._changed:
+        with self._lock:
             self._choice.give_back(turn, ending, time.monotonic(), why, is_grave=is_grave)
             if is_grave and turn.host in self._watched:
                 self._watched[turn.host].set()
             if self._choice.health.troubled:
                 self._changed.notify_all()
 
-    def unreachable(self) -> Unreachable:
-        """Return the error that says why no server has the model."""
-        with self._changed:
-            faults = [state.fault for state in self._choice.listed.values() if state.fault]
+    def _unreachable(self) -> Unreachable:
+        """Return the error that tells operators why no server has the model."""
+        faults = [state.fault for state in self._choice.listed.values() if state.fault]
         return Unreachable("; ".join(faults) or "no model server answers")
 
     def next_report(
         self, loaded: ModelLoaded, requests: int, former: ModelLoaded | ModelRefused | None
     ) -> ModelLoaded | ModelRefused:
         """Wait until there is news for the control process. ``requests``: what each server handles at once."""
-        with self._changed:
+        with self._lock:
             while (found := self._report(loaded, requests)) is None or found == former:
                 self._changed.wait()
             return found
@@ -120,7 +154,7 @@ class ServerPool:
     def _report(self, loaded: ModelLoaded, requests: int) -> ModelLoaded | ModelRefused | None:
         choice = self._choice
         if not choice.usable():
-            return None if choice.is_checking else refusal(loaded.key, self.unreachable(), is_temporary=True)
+            return None if choice.is_checking else refusal(loaded.key, self._unreachable(), is_temporary=True)
         down = choice.down(time.monotonic()) if len(choice.listed) > 1 else {}
         places_max = fit_open_files(UPSTREAM_REQUESTS_MAX, LINK_REQUESTS)
         others = sorted(one.label for one, state in choice.listed.items() if state.lacks_model)
@@ -146,13 +180,14 @@ class ServerPool:
             if server in choice.by_url:
                 with suppress(OSError):  # the name server does not answer, so the known addresses stay
                     found = server.servers()
-                    with self._changed:
+                    with self._lock:
                         choice.resolved(server, found)
                         self._follow()
-            with self._changed:
+            with self._lock:
                 is_used, is_several = server in choice.states, len(choice.listed) > 1
                 if not is_used and server not in choice.by_url:
                     del self._watched[server]
+                    self._listings.pop(server, None)
                     return
             begun = time.monotonic()
             fault = self._check(server, SILENT_S if is_several else LIST_TIMEOUT_S) if is_used else None
@@ -164,10 +199,13 @@ class ServerPool:
     def _check(self, server: ModelServer, timeout_s: float) -> AtollError | None:
         fault = None
         try:
-            server.require(self._model, timeout_s)
+            self._listings[server] = server.require(self._model, timeout_s, self._listings.get(server))
         except AtollError as error:
+            if isinstance(error, RemoteModel):  # an only server still gets requests, each of which must be vetted
+                known = self._listings.get(server)
+                self._listings[server] = Listing(known.models if known else (), Software.OLLAMA)
             fault = error
-        with self._changed:
+        with self._lock:
             self._choice.checked(server, str(fault or ""), lacks_model=isinstance(fault, LacksModel))
             self._changed.notify_all()
         return fault
