@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 from aiohttp.hdrs import CONNECTION
-from aiohttp.typedefs import Handler, Middleware
 
 from agent.foundation.errors import Busy
 
@@ -38,6 +37,8 @@ class Shutdown:
         self.refusing = asyncio.Event()
         """Set when new requests are refused."""
         self._begun = asyncio.Event()
+        self._is_begun = False
+        """The same as a plain value, which every request reads."""
         self._within_s = 0.0
         self._is_followed = False
         """Whether another gateway starts at once.
@@ -55,7 +56,7 @@ class Shutdown:
     @property
     def is_begun(self) -> bool:
         """Whether the site is stopping."""
-        return self._begun.is_set()
+        return self._is_begun
 
     def begin(self, within_s: float, *, is_followed: bool = False) -> None:
         """Stop the site; requests in progress have ``within_s`` more seconds.
@@ -66,6 +67,7 @@ class Shutdown:
         if is_followed:
             for leave in self.leave_connections:
                 leave()
+        self._is_begun = True
         self._begun.set()
 
     def request(self, *, has_begun: bool = False) -> AbstractContextManager[None]:
@@ -80,7 +82,7 @@ class Shutdown:
 
     def enter(self, *, has_begun: bool) -> asyncio.Task[object]:
         """Begin the block of ``request``; return the task for ``leave``."""
-        if self._time_is_up.is_set() or (self.refusing.is_set() and not has_begun and not self._is_followed):
+        if self.refusing.is_set() and (self._time_is_up.is_set() or not (has_begun or self._is_followed)):
             raise self.refusal()
         task = asyncio.current_task()
         assert task is not None, "called in a coroutine"
@@ -91,7 +93,7 @@ class Shutdown:
         """End the block of ``request``, which has raised ``error``."""
         if blocks := self._under_way.pop(task) - 1:
             self._under_way[task] = blocks
-        elif not self._under_way:
+        elif self._is_begun and not self._under_way:
             self._none_left.set()
         if isinstance(error, asyncio.CancelledError) and self._time_is_up.is_set() and task.cancelling():
             task.uncancel()
@@ -124,21 +126,9 @@ class Shutdown:
             return False
         return True
 
-    def count_requests(self) -> Middleware:
-        """Return middleware that counts HTTP requests; health checks are answered until the end."""
-
-        @web.middleware
-        async def count(request: web.Request, handler: Handler) -> web.StreamResponse:
-            if request.path.startswith(HEALTH):
-                return await handler(request)
-            with self.request():
-                return await handler(request)
-
-        return count
-
-    async def close_after(self, _: web.Request, response: web.StreamResponse) -> None:
+    def close_after(self, response: web.StreamResponse) -> None:
         """Close the connection after this response if the site is stopping."""
-        if self.is_begun:
+        if self._is_begun:
             response.force_close()
             response.headers[CONNECTION] = "close"
 

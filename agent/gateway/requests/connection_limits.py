@@ -167,23 +167,34 @@ class ConnectionLimits:
             if not any(map(_unsent, (*self._active, *self._idle))):
                 return
 
+    def begin_request(self, connection: Connection, request: web.Request) -> bool:
+        """Record that a request is in progress until ``end_request``; True if it must ``wait_to_start``."""
+        is_new = self._idle.pop(connection, None) is None and self._new.pop(connection, None) is not None
+        self._active[connection] = (monotonic_s(), request)
+        return is_new and len(self._active) > CROWD_MIN
+
+    async def wait_to_start(self) -> None:
+        """Wait for a turn of the loop in which fewer than ``STARTS_PER_TURN`` requests have begun."""
+        async with self._starting:
+            await asyncio.sleep(0)
+
+    def end_request(self, connection: Connection) -> None:
+        """Record that the connection's request is answered."""
+        if self._active.pop(connection, None) is not None:
+            self._idle[connection] = monotonic_s()
+
     def middleware(self) -> Middleware:
         """Return middleware that records which connections have a request in progress."""
 
         @web.middleware
         async def track(request: web.Request, handler: Handler) -> web.StreamResponse:
-            one = cast("Connection", request.protocol)
-            is_new = self._new.pop(one, None) is not None
-            self._idle.pop(one, None)
-            self._active[one] = (monotonic_s(), request)
+            connection = cast("Connection", request.protocol)
             try:
-                if is_new and len(self._active) > CROWD_MIN:
-                    async with self._starting:
-                        await asyncio.sleep(0)
+                if self.begin_request(connection, request):
+                    await self.wait_to_start()
                 return await handler(request)
             finally:
-                if self._active.pop(one, None) is not None:
-                    self._idle[one] = monotonic_s()
+                self.end_request(connection)
 
         return track
 

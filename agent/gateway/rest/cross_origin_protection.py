@@ -10,7 +10,7 @@ Pages that this machine itself serves may also read the answers. Browsers ask fo
 Source: RFC 9110 section 7.2 (Host), RFC 6454 section 7 (Origin); WHATWG Fetch, section 3.3 (CORS protocol).
 """
 
-from collections.abc import Collection
+from collections.abc import Awaitable, Collection
 from functools import lru_cache
 from ipaddress import ip_address
 from urllib.parse import urlsplit
@@ -24,6 +24,7 @@ from aiohttp.hdrs import (
     ACCESS_CONTROL_MAX_AGE,
     ACCESS_CONTROL_REQUEST_HEADERS,
     ACCESS_CONTROL_REQUEST_METHOD,
+    HOST,
     METH_OPTIONS,
     ORIGIN,
     VARY,
@@ -96,30 +97,33 @@ def may_read(origin: str, names: Collection[str]) -> bool:
 
 
 def local_names_only(names: Collection[str]) -> Middleware:
-    """Return the check as middleware for the applications' port."""
+    """Return the check of the applications' port, for ``HttpFront``."""
     lower = frozenset(name.lower() for name in names)
     check = lru_cache(REMEMBERED_MAX)(lambda host, origin: check_names(host, origin, lower))
 
-    @web.middleware
-    async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
+    def guard(request: web.Request, handler: Handler) -> Awaitable[web.StreamResponse]:
         headers = request.headers
         origin = headers.get(ORIGIN)
-        check(headers.get("Host"), origin)
+        check(headers.get(HOST), origin)
         if origin is not None and may_read(origin, lower):
             request[PAGE] = origin
             if request.method == METH_OPTIONS and ACCESS_CONTROL_REQUEST_METHOD in headers:
-                allowed = {
-                    ACCESS_CONTROL_ALLOW_METHODS: "GET, POST",
-                    ACCESS_CONTROL_ALLOW_HEADERS: headers.get(ACCESS_CONTROL_REQUEST_HEADERS, ""),
-                    ACCESS_CONTROL_MAX_AGE: str(PREFLIGHT_S),
-                }
-                return web.Response(status=204, headers=allowed)
-        return await handler(request)
+                return _answer_preflight(request)
+        return handler(request)
 
     return guard
 
 
-async def let_page_read(request: web.Request, response: web.StreamResponse) -> None:
+async def _answer_preflight(request: web.Request) -> web.StreamResponse:
+    allowed = {
+        ACCESS_CONTROL_ALLOW_METHODS: "GET, POST",
+        ACCESS_CONTROL_ALLOW_HEADERS: request.headers.get(ACCESS_CONTROL_REQUEST_HEADERS, ""),
+        ACCESS_CONTROL_MAX_AGE: str(PREFLIGHT_S),
+    }
+    return web.Response(status=204, headers=allowed)
+
+
+def let_page_read(request: web.Request, response: web.StreamResponse) -> None:
     """Tell the browser that the page may read the response, before its headers are sent."""
     if (origin := request.get(PAGE)) is not None:
         response.headers[ACCESS_CONTROL_ALLOW_ORIGIN] = origin

@@ -9,9 +9,9 @@ connections until their handshake is done.
 import asyncio
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 
-from aiohttp import HttpVersion11, web
+from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from agent.drivers.network.connection_pool import close_refused
@@ -24,9 +24,9 @@ from agent.gateway.core.peer_calls import Callers
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.requests.authorization import APPLICATION
 from agent.gateway.requests.connection_limits import Connection, ConnectionLimits
-from agent.gateway.rest.cross_origin_protection import let_page_read, local_names_only
-from agent.gateway.rest.open_inference_http import CALLER, RELAY, errors_as_json
-from agent.serving.error_responses import error_body
+from agent.gateway.rest.cross_origin_protection import local_names_only
+from agent.gateway.rest.http_front import HttpFront, OnResponse
+from agent.gateway.rest.open_inference_http import CALLER, RELAY
 from agent.wire.gateway_control_messages import Adopt
 
 IDLE_TIMEOUT_S = 30.0
@@ -37,8 +37,6 @@ CLOSE_S = 0.5
 """Time for handlers that still run when the port closes; ``shutdown`` has waited for them before."""
 FLUSH_S = 1.0
 """Time for clients to read their responses when the port closes."""
-
-OnResponse = Callable[[web.Request, web.StreamResponse], Awaitable[None]]
 
 
 class Port:
@@ -81,7 +79,7 @@ class Listener(Port):
     """A listening port and the web application behind it."""
 
     def __init__(
-        self, runner: web.AppRunner, listening: asyncio.Server | HandshakeGate, connections: ConnectionLimits
+        self, runner: web.ServerRunner, listening: asyncio.Server | HandshakeGate, connections: ConnectionLimits
     ) -> None:
         """Use ``open_listener`` or ``open_members_listener``."""
         super().__init__(listening)
@@ -201,38 +199,17 @@ async def open_members_listener(
 
 async def _build_application(
     routes: Sequence[web.RouteDef], check_caller: Middleware, shutdown: Shutdown, *on_response: OnResponse
-) -> tuple[web.AppRunner, Callable[[], asyncio.Protocol], ConnectionLimits]:
+) -> tuple[web.ServerRunner, Callable[[], asyncio.Protocol], ConnectionLimits]:
     """Return the web application's runner, a factory for its connections, and their limits."""
-    connections = ConnectionLimits()
-    application = web.Application(
-        middlewares=[connections.middleware(), errors_as_json, shutdown.count_requests(), check_caller]
-    )
-    application.on_response_prepare.extend((shutdown.close_after, let_page_read, *on_response))
-    application.add_routes(
-        web.route(route.method, route.path, route.handler, **route.kwargs, expect_handler=_expect) for route in routes
-    )
-    runner = web.AppRunner(application, access_log=None, handler_cancellation=True, shutdown_timeout=CLOSE_S)
+    front = HttpFront(routes, check_caller, shutdown, on_response)
+    connections, handlers = front.connections, front.server
+    runner = web.ServerRunner(handlers, shutdown_timeout=CLOSE_S)
     await runner.setup()
-    handlers = runner.server
-    assert handlers is not None
 
     def accept() -> asyncio.Protocol:
         return Connection(connections, handlers, keepalive_timeout=IDLE_TIMEOUT_S, lingering_time=1.0, max_headers=64)
 
     return runner, accept, connections
-
-
-async def _expect(request: web.Request) -> web.Response | None:
-    """Answer ``Expect: 100-continue``, the only expectation that HTTP defines (RFC 9110, section 10.1.1)."""
-    expected = request.headers["Expect"]
-    if request.version < HttpVersion11:
-        return None
-    if expected.lower() != "100-continue":
-        text = f"Expect: {expected!r:.80} is not supported, only 100-continue"
-        return web.Response(status=417, body=error_body(text), content_type="application/json")
-    await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-    request.writer.output_size = 0  # the response itself has not begun
-    return None
 
 
 def _members_only(callers: Callers, relay_of: Callable[[asyncio.BaseProtocol], SiteId | None]) -> Middleware:
