@@ -14,8 +14,6 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from math import ceil
 
-from agent.serving.request import InferRequest
-
 ROWS_MAX = 64
 """Rows of one batch: each request waits for all of them."""
 RUN_US_MAX = 100_000
@@ -29,17 +27,7 @@ TRY_AGAIN_RUNS = 500
 """A batch size that did not pay is tried again after this many runs: the load of the machine may have changed."""
 FORMS_MAX = 64
 """Input shapes remembered for one model; the least recently used is dropped."""
-
-
-def rows_of(request: InferRequest) -> int:
-    """Return the common number of rows of all inputs; 0 if they differ (such a request runs alone)."""
-    rows = {tensor.model_shape[0] if tensor.model_shape else 0 for tensor in request.inputs}
-    return rows.pop() if len(rows) == 1 else 0
-
-
-def form_of(request: InferRequest) -> Hashable:
-    """Return the input shapes without rows; requests with equal forms can be joined."""
-    return frozenset((tensor.spec.name, tensor.model_shape[1:]) for tensor in request.inputs)
+_FIRST_TRY_ROWS = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +47,9 @@ class BatchSettings:
     def taken(self, waiting: int, best: int) -> int:
         """Return how many of ``waiting`` requests run together; ``best`` is the learned size."""
         count = min(waiting, best)
-        return max((one for one in self.preferred if one <= count), default=count)
+        if not self.preferred:
+            return count
+        return max((size for size in self.preferred if size <= count), default=count)
 
     def is_enough(self, waiting: int, best: int) -> bool:
         """Whether to stop waiting for more requests."""
@@ -73,34 +63,31 @@ class BatchSizes:
         """``rows_max`` 1 turns batching off."""
         self._rows_max, self._is_on_gpu = rows_max, is_on_gpu
         self._forms: OrderedDict[Hashable, _Costs] = OrderedDict()
-
-    @property
-    def may_join(self) -> bool:
+        self.may_join = rows_max > 1
         """Whether batching is on."""
-        return self._rows_max > 1
+        self.most = min(rows_max, _FIRST_TRY_ROWS)
+        """Largest number of rows of any form to run together now."""
 
     def rows_max(self, form: Hashable) -> int:
         """Return how many rows of ``form`` to run together now."""
         costs = self._forms.get(form)
-        return min(self._rows_max, 2 if costs is None else costs.rows_max())
-
-    @property
-    def most(self) -> int:
-        """Largest number of rows of any form to run together now."""
-        if not self.may_join:
-            return 1
-        most = max((costs.rows_max() for costs in self._forms.values()), default=2)
-        return min(self._rows_max, most)
+        return min(self._rows_max, _FIRST_TRY_ROWS if costs is None else costs.rows_max)
 
     def record(self, form: Hashable, rows: int, run_us: int) -> None:
         """Record that ``rows`` of ``form`` took ``run_us`` microseconds together."""
         if not self.may_join or rows < 1:
             return
-        costs = self._forms.setdefault(form, _Costs(is_on_gpu=self._is_on_gpu))
+        costs = self._forms.get(form)
+        former_rows_max = 0 if costs is None else costs.rows_max
+        if costs is None:
+            costs = self._forms[form] = _Costs(is_on_gpu=self._is_on_gpu)
         self._forms.move_to_end(form)
         if len(self._forms) > FORMS_MAX:
             self._forms.popitem(last=False)
         costs.record(rows, run_us)
+        if costs.rows_max != former_rows_max:
+            known = list(self._forms.values())  # a copy, because other runners record meanwhile
+            self.most = min(self._rows_max, max((other.rows_max for other in known), default=costs.rows_max))
 
 
 class _Costs:
@@ -111,8 +98,9 @@ class _Costs:
         self._seen_rows: set[int] = set()
         self._row_us: dict[int, float] = {}
         self._runs = 0
+        self.rows_max = 1
 
-    def rows_max(self) -> int:
+    def _best_rows(self) -> int:
         """Double the size while that makes rows cheaper; try the first size without a measurement."""
         rows = 1
         while rows < ROWS_MAX:
@@ -135,7 +123,8 @@ class _Costs:
         self._row_us[step] = row_us if known is None else known + SMOOTHING * (row_us - known)
         self._runs += 1
         if self._runs % TRY_AGAIN_RUNS == 0:
-            self._row_us.pop(2 * self.rows_max(), None)
+            self._row_us.pop(2 * self._best_rows(), None)
+        self.rows_max = self._best_rows()
 
 
 def share(waiting: int, *, runners: int, rows_max: int) -> int:
@@ -151,6 +140,10 @@ def groups(requests: Sequence[tuple[Hashable, int]], sizes: BatchSizes) -> list[
     """
     found: list[list[int]] = []
     open_group: dict[Hashable, tuple[list[int], int]] = {}
+    if requests and requests.count(requests[0]) == len(requests):  # the usual case
+        form, rows = requests[0]
+        if 0 < rows * len(requests) <= sizes.rows_max(form):
+            return [list(range(len(requests)))]
     for index, (form, rows) in enumerate(requests):
         rows_max = sizes.rows_max(form)
         if not 0 < rows < rows_max:

@@ -157,7 +157,7 @@ class FairQueue(Generic[Item]):
 
     def __iter__(self) -> Iterator[Item]:
         """Iterate over waiting requests: applications by tag, each one's lines by priority."""
-        for application in sorted(self._applications.values(), key=lambda one: one.tag):
+        for application in sorted(self._applications.values(), key=_TAG):
             for line in application.lines:
                 for _, item in line.waiting:
                     yield item
@@ -198,15 +198,16 @@ class FairQueue(Generic[Item]):
     def charge_unqueued(self, turn: QueueTurn) -> None:
         """Charge a request that runs at once, without having been in the queue."""
         application, line = self._places(turn)
-        application.tag = max(application.tag, self._now)
-        line.tag = max(line.tag, application.now)
-        application.waiting += 1
-        self._waiting += 1
-        self._charge_next(turn, application, line)
+        self._now = application.tag = max(application.tag, self._now)
+        application.now = line.tag = max(line.tag, application.now)
+        _charge(application, line, turn, turn.cost_us)
 
     def remove(self, turn: QueueTurn, item: Item) -> bool:
         """Remove a request without a charge; False if it was not there."""
         application, line = self._places(turn)
+        return self._remove(application, line, item)
+
+    def _remove(self, application: _Application[Item], line: _Line[Item], item: Item) -> bool:
         for place, (_, other) in enumerate(line.waiting):
             if other is item:
                 del line.waiting[place]
@@ -218,19 +219,21 @@ class FairQueue(Generic[Item]):
         """Return the waiting requests of one priority that match, by the applications' tags."""
         return [
             (turn, item)
-            for application in sorted(self._applications.values(), key=lambda one: one.tag)
+            for application in sorted(self._applications.values(), key=_TAG)
             for turn, item in application.lines[priority].waiting
             if matches(item)
         ]
 
     def take(self, turn: QueueTurn, item: Item) -> None:
         """Take a request out of turn to join a batch, and charge its application."""
-        if self.remove(turn, item):
-            _charge(*self._places(turn), turn, turn.cost_us)
+        application, line = self._places(turn)
+        if self._remove(application, line, item):
+            _charge(application, line, turn, turn.cost_us)
 
     def settle(self, turn: QueueTurn, ran_us: int) -> None:
         """Correct the charge to the real cost ``ran_us``; 0 if the request did not run."""
-        _charge(*self._places(turn), turn, ran_us - turn.cost_us)
+        application, line = self._places(turn)
+        _charge(application, line, turn, ran_us - turn.cost_us)
 
     def clear_debts(self) -> None:
         """Clear all debts; call this when no request waits or runs.

@@ -11,8 +11,9 @@ The three forms of a body (Triton, ``docs/protocol/extension_binary_data.md``):
   the body itself, without a length prefix.
 """
 
+from collections.abc import Hashable
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from math import prod
 from typing import Any
 
@@ -39,7 +40,7 @@ ELEMENTS_MAX = (1 << 31) - 1
 tensor library can build."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class InputTensor:
     """One valid input: either ``data`` (JSON values) or ``size`` bytes at ``start`` of the body."""
 
@@ -53,14 +54,14 @@ class InputTensor:
     is_text: bool = False
     """True if the bytes are a single BYTES element without length prefix."""
 
-    @property
+    @cached_property
     def model_shape(self) -> tuple[int, ...]:
         """``shape`` without the trailing dimension of 1 that clients may add to scalars."""
         is_padded = not self.spec.is_any_shape and self.shape[len(self.spec.shape) :] == (1,)
         return self.shape[:-1] if is_padded else self.shape
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class WantedOutput:
     """One requested output, and whether it is returned in binary."""
 
@@ -69,21 +70,47 @@ class WantedOutput:
     classes: int = 0
     """Number of top classes to return as text; 0 = return the tensor."""
 
-    @property
+    @cached_property
     def datatype(self) -> Datatype:
         """Datatype of the returned data."""
         return DATATYPES["BYTES"] if self.classes else self.spec.datatype
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class InferRequest:
-    """A valid request for the model."""
+    """A valid request for the model. ``RequestParser`` reuses it, so what follows from it is computed once."""
 
     inputs: tuple[InputTensor, ...]
     outputs: tuple[WantedOutput, ...]
     id: str | None = None
     timeout_us: int | None = None
     parameters: dict[str, Any] = field(default_factory=dict)
+
+    @cached_property
+    def rows(self) -> int:
+        """The common number of rows of all inputs; 0 if they differ (such a request runs alone)."""
+        rows = {tensor.model_shape[0] if tensor.model_shape else 0 for tensor in self.inputs}
+        return rows.pop() if len(rows) == 1 else 0
+
+    @cached_property
+    def form(self) -> Hashable:
+        """The input shapes without rows; requests with equal forms can be joined."""
+        return frozenset((tensor.spec.name, tensor.model_shape[1:]) for tensor in self.inputs)
+
+    @cached_property
+    def input_names(self) -> list[str]:
+        """The names of ``inputs``."""
+        return [tensor.spec.name for tensor in self.inputs]
+
+    @cached_property
+    def output_names(self) -> list[str]:
+        """The names of ``outputs``."""
+        return [output.spec.name for output in self.outputs]
+
+    @cached_property
+    def wants_classes(self) -> bool:
+        """Whether any output is to be returned as its top classes."""
+        return any(output.classes for output in self.outputs)
 
 
 @lru_cache(REMEMBERED_MAX)  # asked three times for a request

@@ -2,6 +2,8 @@
 
 The body of a request lies in a slot of the shared memory, the message names the slot, and the answer is written
 to the same slot. Each message is one packet of an ``AF_UNIX SOCK_SEQPACKET`` pair, so it arrives whole.
+Messages about short runs of the shared model workers may be joined in one packet, because a system call and a wake-up
+for each would take longer than the runs.
 Deadlines use the machine's monotonic clock, which both processes share.
 
 A worker that runs the code of a model has a second pair and a second memory, over which the code calls other models
@@ -9,10 +11,11 @@ through the gateway.
 """
 
 import struct
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from agent.foundation.errors import Malformed
-from agent.foundation.read_only_dataclass import read_only
+from agent.foundation.read_only_dataclass import copy_with, read_only
 from agent.serving.called_models import CalledModel
 from agent.serving.fair_queue import Priority, QueueTurn
 
@@ -23,12 +26,19 @@ _ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I I I ? H")
 _MORE = struct.Struct("<BxxxxxxxQd")
 _CALL = struct.Struct("<BxHHxx Q I I I Q ?")
 _US_MAX = 0xFFFFFFFF
+_TIMES = ("compute_us", "queue_us", "run_us", "input_us", "output_us", "prompt_us")
 SERVER_BYTES_MAX = 112
 """A longer name of a model server loses its beginning: the end tells the servers of one URL apart."""
 RING_BYTES_MAX = 192
 """No message is longer."""
+JOINED_MAX = 64
+"""Messages in one packet: the requests of the largest batch."""
+PACKET_BYTES_MAX = 1 + JOINED_MAX * max(_INFER.size, _ANSWER.size)
 
 _INFER_TAG, _ANSWER_TAG, _MORE_TAG, _CALL_TAG = 1, 3, 4, 5
+_JOINED = b"\x06"
+"""Begins a packet of several requests, or of several answers without the name of a server."""
+_JOINED_SIZES = {_JOINED + bytes([_INFER_TAG]): _INFER.size, _JOINED + bytes([_ANSWER_TAG]): _ANSWER.size}
 _IS_FIRST, _IS_PART = 1, 2
 
 
@@ -155,6 +165,8 @@ class AnswerRing:
         """The ring as bytes."""
         header = -1 if self.json_bytes is None else self.json_bytes
         ran = self.ran
+        if (ran.compute_us | ran.queue_us | ran.run_us | ran.input_us | ran.output_us | ran.prompt_us) > _US_MAX:
+            ran = copy_with(ran, **{name: min(getattr(ran, name), _US_MAX) for name in _TIMES})
         packet = _ANSWER.pack(
             _ANSWER_TAG,
             (_IS_FIRST if ran.is_first else 0) | (0 if self.is_last else _IS_PART),
@@ -164,15 +176,15 @@ class AnswerRing:
             header,
             self.number,
             self.body_bytes,
-            min(ran.compute_us, _US_MAX),
-            min(ran.queue_us, _US_MAX),
-            min(ran.run_us, _US_MAX),
-            min(ran.input_us, _US_MAX),
-            min(ran.output_us, _US_MAX),
+            ran.compute_us,
+            ran.queue_us,
+            ran.run_us,
+            ran.input_us,
+            ran.output_us,
             ran.rows,
             ran.rows_together,
             ran.prompt_tokens,
-            min(ran.prompt_us, _US_MAX),
+            ran.prompt_us,
             ran.answer_tokens,
             ran.cached_tokens,
             ran.is_estimate,
@@ -234,8 +246,21 @@ class CallRing:
 Ring = InferRing | AnswerRing | MoreRing | CallRing
 
 
+def join_rings(packed: Sequence[bytes]) -> bytes:
+    """Return one packet for up to ``JOINED_MAX`` requests, or answers that name no server."""
+    return packed[0] if len(packed) == 1 else _JOINED + b"".join(packed)
+
+
+def unpack_rings(packet: bytes) -> list[Ring]:
+    """Decode a packet of one or several messages; errors as for ``unpack_ring``."""
+    size = _JOINED_SIZES.get(packet[:2])
+    if size is None:
+        return [unpack_ring(packet)]
+    return [unpack_ring(packet[start : start + size]) for start in range(len(_JOINED), len(packet), size)]
+
+
 def unpack_ring(data: bytes) -> Ring:
-    """Decode one packet.
+    """Decode one message.
 
     Raises:
         Malformed: unknown size or tag; the two processes have different versions.
@@ -277,17 +302,56 @@ def unpack_ring(data: bytes) -> Ring:
             is_call,
         )
     if tag == _ANSWER_TAG and len(data) >= _ANSWER.size:
-        _, marks, slot, status, together, header, *rest = _ANSWER.unpack_from(data)
-        number, body_bytes, compute_us, queue_us, run_us, *more = rest
-        server = data[_ANSWER.size :]
-        more += (server.decode("ascii", "replace") if server else "", compute_us)
-        ran = RunStats(queue_us, run_us, together, bool(marks & _IS_FIRST), *more)
-        return AnswerRing(
-            number, slot, status, None if header < 0 else header, body_bytes, ran, is_last=not marks & _IS_PART
-        )
+        return _unpack_answer(data)
     if tag == _MORE_TAG and len(data) == _MORE.size:
         return MoreRing(*_MORE.unpack(data)[1:])
     if tag == _CALL_TAG and len(data) == _CALL.size:
         _, slot, name_bytes, number, *rest = _CALL.unpack(data)
         return CallRing(number, slot, name_bytes, *rest)
     raise Malformed(f"doorbell packet of {len(data)} bytes with tag {tag}")
+
+
+def _unpack_answer(data: bytes) -> AnswerRing:
+    (
+        _,
+        marks,
+        slot,
+        status,
+        together,
+        header,
+        number,
+        body_bytes,
+        compute_us,
+        queue_us,
+        run_us,
+        input_us,
+        output_us,
+        rows,
+        rows_together,
+        prompt_tokens,
+        prompt_us,
+        answer_tokens,
+        cached_tokens,
+        is_estimate,
+        error_status,
+    ) = _ANSWER.unpack_from(data)
+    server = data[_ANSWER.size :]
+    ran = RunStats(
+        queue_us,
+        run_us,
+        together,
+        marks & _IS_FIRST != 0,
+        input_us,
+        output_us,
+        rows,
+        rows_together,
+        prompt_tokens,
+        prompt_us,
+        answer_tokens,
+        cached_tokens,
+        is_estimate,
+        error_status,
+        server.decode("ascii", "replace") if server else "",
+        compute_us,
+    )
+    return AnswerRing(number, slot, status, None if header < 0 else header, body_bytes, ran, not marks & _IS_PART)

@@ -337,7 +337,7 @@ class ControlChannel:
             raise Malformed("a worker needs a doorbell and memory, and a dedicated one two of each")
         doorbell, slots = socket.socket(fileno=descriptors[0]), SharedSlots(descriptors[1])
         if not message.is_dedicated:
-            self._state.attach(WorkerLink(message.index, doorbell, slots))
+            self._state.attach(WorkerLink(message.index, doorbell, slots, joins_rings=True))
             return
         link = WorkerLink(message.index, doorbell, slots, GRACE_S)
         doorbell, slots = socket.socket(fileno=descriptors[2]), SharedSlots(descriptors[3])

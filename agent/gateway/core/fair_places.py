@@ -54,6 +54,18 @@ class FairPlaces(Generic[Place]):
         """Whether places are free, but only for other flows."""
         return bool(self._free) and not self._may_hold(turn.application, turn.priority)
 
+    def has_place(self, turn: QueueTurn) -> bool:
+        """Whether a place is free for this request. Then no waiting request is allowed to take it."""
+        self._is_shared |= turn.is_shared
+        return bool(self._free) and self._may_hold(turn.application, turn.priority)
+
+    def take_free(self, turn: QueueTurn) -> Place:
+        """Take the place that ``has_place`` has found."""
+        self._waiting.charge_unqueued(turn)
+        flow = _flow(turn.application, turn.priority)
+        self._held[flow] = self._held.get(flow, 0) + 1
+        return self._free.popleft()
+
     async def take(self, turn: QueueTurn, deadline: float) -> Place:
         """Wait for a place until ``deadline`` (monotonic seconds).
 
@@ -61,12 +73,8 @@ class FairPlaces(Generic[Place]):
             DeadlineExceeded: there was none in time.
             Exception: what ``fail`` was given.
         """
-        self._is_shared |= turn.is_shared
-        if self._free and self._may_hold(turn.application, turn.priority):
-            # no waiting request is allowed to take this place
-            self._waiting.charge_unqueued(turn)
-            add_count(self._held, _flow(turn.application, turn.priority), 1)
-            return self._free.popleft()
+        if self.has_place(turn):
+            return self.take_free(turn)
         waiter: asyncio.Future[Place] = asyncio.get_running_loop().create_future()
         self._waiting.push(turn, waiter)
         try:
@@ -92,7 +100,8 @@ class FairPlaces(Generic[Place]):
         add_count(self._held, _flow(turn.application, turn.priority), -1)
         if not is_removed:
             self._free.appendleft(place)  # the next request takes it, as its memory is still there
-        self._assign()
+        if self._waiting:
+            self._assign()
         if not (self._held or self._waiting):
             self._waiting.clear_debts()
 

@@ -5,6 +5,8 @@ there. When the worker ends, all its requests fail at once and the memory is rel
 
 The code of a model may give several answers to a request. It writes each one when the gateway has taken the former out
 of the slot.
+
+Short requests that arrive in the same turn of the loop are announced in one packet, and so run as one batch.
 """
 
 import asyncio
@@ -25,13 +27,15 @@ from agent.gateway.core.inference_dataclasses import extended_deadline
 from agent.serving.error_responses import OK, TooLarge, deadline_exceeded
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.shared_memory_doorbell import (
+    JOINED_MAX,
     NOT_RUN,
-    RING_BYTES_MAX,
+    PACKET_BYTES_MAX,
     AnswerRing,
     InferRing,
     MoreRing,
     RunStats,
-    unpack_ring,
+    join_rings,
+    unpack_rings,
 )
 
 CAUSE_TIMEOUT_S = 0.2
@@ -39,6 +43,10 @@ CAUSE_TIMEOUT_S = 0.2
 within ten times that, and a late response is better than a 503."""
 GRACE_S = 2.0
 """Time after the deadline for the worker to answer; it ends itself if native code does not stop."""
+JOINED_US_MAX = 500
+"""Expected run time of the requests in one packet. One thread runs them all, so more work goes to another thread."""
+JOINED_BODY_BYTES_MAX = 16 << 10
+"""A larger request is announced at once, so that the worker begins while the gateway copies the next one."""
 
 
 _log = logging.getLogger(__name__)
@@ -89,10 +97,19 @@ class _Call:
 class WorkerLink:
     """The gateway's end of the connection; exists as long as the worker process."""
 
-    def __init__(self, index: int, doorbell: socket.socket, slots: SharedSlots, grace_s: float = GRACE_S) -> None:
+    def __init__(
+        self,
+        index: int,
+        doorbell: socket.socket,
+        slots: SharedSlots,
+        grace_s: float = GRACE_S,
+        *,
+        joins_rings: bool = False,
+    ) -> None:
         """Take ownership of ``doorbell`` and ``slots``; needs a running loop.
 
-        ``grace_s``: how long after the deadline the worker may still answer.
+        ``grace_s``: how long after the deadline the worker may still answer. ``joins_rings``: it takes packets of
+        several requests.
         """
         doorbell.setblocking(False)
         self.index = index
@@ -116,6 +133,12 @@ class WorkerLink:
 
         Timers are slow to create, and nearly all calls end long before theirs.
         """
+        self._joins_rings = joins_rings
+        self._unsent: list[bytes] = []
+        """Requests that are announced at the next turn of the loop."""
+        self._unsent_us = 0
+        self._expects_others = False
+        """Whether requests have overlapped lately. A single client's request is announced without waiting a turn."""
         self._is_closed = False
         self._is_blameless: asyncio.Future[bool] = self._loop.create_future()
         self._loop.add_reader(doorbell.fileno(), self._read_doorbell)
@@ -128,7 +151,7 @@ class WorkerLink:
     @property
     def runners(self) -> int:
         """How many requests the worker runs at once; 1 until it has reported that."""
-        return 1 if self._is_closed else max(1, self._slots.runners)
+        return 1 if self._is_closed else self._slots.runners or 1
 
     @property
     def has_room(self) -> bool:
@@ -294,13 +317,16 @@ class WorkerLink:
             )
         if self._is_closed:
             raise WorkerGone
-        received_at = received_at or monotonic_s()
-        slot = await self._places.take(turn, deadline)
-        if self._is_closed:  # just after the slot became free
-            raise WorkerGone
+        arrived_at = monotonic_s()
+        if self._places.has_place(turn):
+            slot, now = self._places.take_free(turn), arrived_at
+        else:
+            slot, now = await self._places.take(turn, deadline), monotonic_s()
+            if self._is_closed:  # just after the slot became free
+                raise WorkerGone
         self._slots.slot(slot)[offset : offset + len(body)] = body
         self._number += 1
-        late_at = max(deadline, monotonic_s()) + self._grace_s
+        late_at = max(deadline, now) + self._grace_s
         call = _Call(self._number, self._loop.create_future(), slot, len(body), turn, late_at)
         ring = InferRing(
             call.number,
@@ -310,16 +336,38 @@ class WorkerLink:
             header_bytes,
             key,
             deadline,
-            received_at,
+            received_at or arrived_at,
             turn,
             takes_several,
             is_quiet,
             is_call,
         )
-        self._send(ring.pack())
+        if self._joins_rings and turn.cost_us < JOINED_US_MAX and len(body) <= JOINED_BODY_BYTES_MAX:
+            self._send_with_others(ring.pack(), turn.cost_us)
+        else:
+            self._send(ring.pack())
         self._calls[call.number] = call
-        self._check_by(late_at)
+        if late_at < self._timer_at:
+            self._check_by(late_at)
         return call
+
+    def _send_with_others(self, packed: bytes, cost_us: int) -> None:
+        if not (self._calls or self._expects_others):
+            self._send(packed)
+            return
+        if len(self._unsent) >= JOINED_MAX or self._unsent_us + cost_us > JOINED_US_MAX:
+            self._send_unsent()
+        if not self._unsent:
+            self._loop.call_soon(self._send_unsent)
+        self._unsent.append(packed)
+        self._unsent_us += cost_us
+
+    def _send_unsent(self) -> None:
+        unsent, self._unsent, self._unsent_us = self._unsent, [], 0
+        self._expects_others = len(self._calls) > 1
+        if unsent:
+            with contextlib.suppress(WorkerGone):  # the closed doorbell fails the requests
+                self._send(join_rings(unsent))
 
     def _check_by(self, due_at: float) -> None:
         if due_at < self._timer_at:
@@ -374,9 +422,10 @@ class WorkerLink:
 
     def _read_doorbell(self) -> None:
         """Read all messages that have arrived. A turn of the loop per message would add a tenth to a small request."""
-        for _ in range(max(1, len(self._calls))):  # each call has one message at a time
+        expected = max(1, len(self._calls) - len(self._unsent))  # each call has one message at a time
+        while expected > 0:
             try:
-                packet = self._doorbell.recv(RING_BYTES_MAX)
+                packet = self._doorbell.recv(PACKET_BYTES_MAX)
             except BlockingIOError:
                 return
             except OSError:
@@ -384,26 +433,28 @@ class WorkerLink:
             if not packet:
                 self.close()
                 return
-            self._receive(packet)
+            expected -= self._receive(packet)
 
-    def _receive(self, packet: bytes) -> None:
+    def _receive(self, packet: bytes) -> int:
+        """Handle a packet, and return the number of its messages."""
         try:
-            ring = unpack_ring(packet)
+            rings = unpack_rings(packet)
         except Malformed as error:
             _log.warning("worker %d sent an invalid message: %s", self.index, error)
-            return
-        call = self._calls.get(ring.number) if isinstance(ring, AnswerRing) else None
-        if call is None or not isinstance(ring, AnswerRing):
-            _log.warning("worker %d answered a request that it does not have", self.index)
-            return
-        self._answered(call, ring)
+            return 1
+        for ring in rings:
+            if isinstance(ring, AnswerRing) and (call := self._calls.get(ring.number)) is not None:
+                self._answered(call, ring)
+            else:
+                _log.warning("worker %d answered a request that it does not have", self.index)
+        return len(rings)
 
     def _answered(self, call: _Call, ring: AnswerRing) -> None:
         is_awaited = not call.answered.done()
         if is_awaited:
             answer, target = self._slots.slot(call.slot)[: ring.body_bytes], call.answer_to
             if target is None or ring.status != OK or len(answer) > len(target):
-                body = bytes(answer)
+                body = answer.tobytes()
             else:
                 body = target[: len(answer)]  # type: ignore[assignment]
                 target[: len(answer)] = answer

@@ -1,7 +1,7 @@
 """Symbolic tensor shapes, which track the dimension that holds the rows of a batch.
 
 In a batch only the number of rows differs from running each request alone; all other dimensions are equal
-(``serving.batch_selection.form_of``). So a size is a number, an unknown, or one of these times the number of rows; and
+(``InferRequest.form``). So a size is a number, an unknown, or one of these times the number of rows; and
 a tensor is one of three things:
 
 - *shared*: independent of the requests' rows, like a weight;

@@ -93,7 +93,7 @@ def run_together(
 
     Args:
         session: a model with independent rows.
-        requests: with equal ``form_of``.
+        requests: with equal ``form``.
         inputs: for each request its arrays, in the order of its inputs.
         options: ``RunOptions``.
 
@@ -104,17 +104,23 @@ def run_together(
     Raises:
         UsageError, RunFailed, Terminated: as ``ModelSession.run``.
     """
-    parts = [
-        {tensor.spec.name: array for tensor, array in zip(request.inputs, arrays, strict=True)}
-        for request, arrays in zip(requests, inputs, strict=True)
-    ]
-    names = list(dict.fromkeys(o.spec.name for request in requests for o in request.outputs))
-    found = dict(zip(names, session.run_named(names, _joined(parts), options), strict=True))
-    rows = [len(next(iter(part.values()))) for part in parts]
-    if any(len(array) != sum(rows) for array in found.values()):
+    first = requests[0]
+    names, input_names = first.output_names, first.input_names
+    ordered = list(inputs)
+    for index, request in enumerate(requests):
+        if request is first:  # the parser returns one object for equal descriptions
+            continue
+        names = list(dict.fromkeys(names + request.output_names))
+        arrays = dict(zip(request.input_names, inputs[index], strict=True))
+        ordered[index] = [arrays[name] for name in input_names]
+    feeds = dict(zip(input_names, map(np.concatenate, zip(*ordered, strict=True)), strict=True))
+    found = dict(zip(names, session.run_named(names, feeds, options), strict=True))
+    rows = len(feeds[input_names[0]])
+    if any(len(array) != rows for array in found.values()):
         return None
-    ends = np.cumsum(rows)
-    return [
-        [found[output.spec.name][end - count : end] for output in request.outputs]
-        for request, count, end in zip(requests, rows, ends, strict=True)
-    ]
+    outputs, start = [], 0
+    for request in requests:
+        end = start + request.rows
+        outputs.append([found[name][start:end] for name in request.output_names])
+        start = end
+    return outputs

@@ -4,6 +4,10 @@ An idle runner reads requests directly from the doorbell socket; the kernel give
 other runners are busy, a runner that finishes reads what has arrived meanwhile and takes the next request by
 ``serving.fair_queue``.
 
+The gateway joins requests that it expects to be short in one packet, so one runner gets them all. If that runner's
+request takes long after all, the others are *stranded* while idle runners wait at the socket. The watchdog then starts
+a thread for them.
+
 If the operator allows a batching delay, only one runner at a time reads and waits (Schmidt et al. 2000,
 "Leader/Followers"). It stops waiting as soon as a request for another model arrives.
 
@@ -49,9 +53,9 @@ class GpuInbox:
         with self._arrived:
             return bool(self._arrived.wait_for(lambda: self._works, seconds))
 
-    def receive(self, *, is_waiting: bool = True) -> Work | None:
-        """Return the next request; None if there is none and ``is_waiting`` is False."""
-        return self._works.popleft() if self.has_message(None if is_waiting else 0) else None
+    def receive_all(self, *, is_waiting: bool = True) -> list[Work]:
+        """Return the next request; none if there is none and ``is_waiting`` is False."""
+        return [self._works.popleft()] if self.has_message(None if is_waiting else 0) else []
 
 
 class WorkQueue:
@@ -86,9 +90,7 @@ class WorkQueue:
         """
         with self._lock:
             self._idle += 1
-            for work in done:
-                if work.is_answered:  # else it waits until its model is reloaded
-                    self._fetched.settle(work.ring.turn, work.run_us)
+            self._settle(done)
         with self._leading:
             first = self._first()
             if first is None:
@@ -102,6 +104,23 @@ class WorkQueue:
             self._idle -= 1
         return found
 
+    @property
+    def has_stranded(self) -> bool:
+        """Whether requests wait in the queue although a runner waits at the socket."""
+        return self._at_socket > 0 and len(self._fetched) > 0
+
+    def take_stranded(self, done: Sequence[Work] = ()) -> list[Work]:
+        """As ``take``, for a thread that is no runner: one request, or none if none is stranded."""
+        with self._lock:
+            self._settle(done)
+            found = self._fetched.pop() if self.has_stranded else None
+        return [] if found is None else [found[1]]
+
+    def _settle(self, done: Sequence[Work]) -> None:
+        for work in done:
+            if work.is_answered:  # else it waits until its model is reloaded
+                self._fetched.settle(work.ring.turn, work.run_us)
+
     def _first(self) -> Work | None:
         with self._lock:
             self._fetch()
@@ -111,17 +130,24 @@ class WorkQueue:
             self._at_socket += 1
             if self._idle == self._runners:
                 self._fetched.clear_debts()
-        work = self._link.receive()
+        works = self._link.receive_all()
         with self._lock:
             self._at_socket -= 1
-            if work is not None:
-                self._fetched.charge_unqueued(work.ring.turn)
-        return work
+            if len(works) == 1 and not self._fetched:
+                self._fetched.charge_unqueued(works[0].ring.turn)
+                return works[0]
+            self._push(works)
+            found = self._fetched.pop()
+        return None if found is None else found[1]
 
     def _fetch(self) -> None:
         if self._at_socket == 0:
-            while (work := self._link.receive(is_waiting=False)) is not None:
-                self._fetched.push(work.ring.turn, work)
+            while works := self._link.receive_all(is_waiting=False):
+                self._push(works)
+
+    def _push(self, works: Sequence[Work]) -> None:
+        for work in works:
+            self._fetched.push(work.ring.turn, work)
 
     def _await_batch(self, first: Work, most: int) -> None:
         """Wait until the batch is full, its delay is over, or another request waits."""
@@ -143,10 +169,12 @@ class WorkQueue:
         """Take the requests that join the first one's batch."""
         with self._lock:
             self._fetch()
+            if not self._fetched:
+                return []
             matching = self._matching(first)
             available = 1 + len(matching)
             if not self._batching.delay_s:  # after a delay this runner takes them all
-                available = share(available, runners=self._runners, rows_max=most)
+                available = share(available, runners=self._runners - self._at_socket, rows_max=most)
             count = self._batching.taken(available, most) - 1
             left_us = self._jump_us_max if len(self._fetched) > len(matching) else None
             taken: list[Work] = []

@@ -31,7 +31,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import groupby
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import numpy as np
 
@@ -40,12 +40,12 @@ from agent.drivers.system.extras import site_advice
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, UsageError
 from agent.serving.admission import flow_requests_max
-from agent.serving.batch_selection import BatchSettings, BatchSizes, form_of, groups, rows_of
+from agent.serving.batch_selection import BatchSettings, BatchSizes, groups
 from agent.serving.error_responses import MemoryShortage
 from agent.serving.onnx.parallel_run_choice import ParallelChoice
 from agent.serving.onnx.ultralytics_signature import ANSWER
 from agent.serving.request import InferRequest, RequestParser
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.serving.shared_memory_doorbell import JOINED_MAX, NOT_RUN, RunStats, join_rings
 from agent.workers.onnx.batch_safety import run_together
 from agent.workers.onnx.request_queue import GpuInbox, WorkQueue
 from agent.workers.runtime.exceptions import RunFailed, Terminated
@@ -67,6 +67,8 @@ LARGE_BYTES = 2 << 20
 """Above this size, memory is returned to the system when the model has been idle for ``IDLE_S``."""
 IDLE_S = 2.0
 TRIM_EVERY_S = 1.0
+RUN_OVERHEAD_US = 60
+"""What a run costs outside the model: the queue, the watchdog, a packet and a wake-up. A batch pays it once."""
 FEW_ELEMENTS = 4096
 """The size of a smaller answer is not checked before the run, which would slow small requests."""
 
@@ -87,6 +89,7 @@ class ScheduledModel:
     parser: RequestParser = field(init=False)
     row_elements: int = field(init=False)
     """Of the answer for one row, as far as the shapes say."""
+    takes_batches: bool = field(init=False)
     parallel: ModelSession | None = None
     """The second session, with several threads for each run."""
     asks_at: float = math.inf
@@ -99,6 +102,7 @@ class ScheduledModel:
     def __post_init__(self) -> None:
         """Create the parser for the model's signature."""
         self.parser = RequestParser(self.session.signature)
+        self.takes_batches = self.session.signature.takes_batches
         self.row_elements = sum(least_elements(spec, 1) for spec in self.session.signature.outputs)
 
     def drop_parallel(self) -> None:
@@ -113,15 +117,10 @@ class _Prepared:
     work: Work
     request: InferRequest
     inputs: list[Array]
+    shape: tuple[Hashable, int]
+    """Its form and its rows, as ``serving.batch_selection`` counts them."""
     read_output: Callable[[Array], bytes] | None = None
     """Makes the answer to a request with a picture."""
-
-    @property
-    def shape(self) -> tuple[Hashable, int]:
-        """Its form and its rows, as ``serving.batch_selection`` counts them."""
-        if self.read_output is None:
-            return form_of(self.request), rows_of(self.request)
-        return self.inputs[0].shape, len(self.inputs[0])
 
 
 class Runner:
@@ -153,6 +152,8 @@ class Runner:
         self._unused_options: list[Any] = []
         """``RunOptions`` of runs that have ended by themselves, at most one for each thread."""
         self._runs: set[Run] = set()
+        self._queues: WeakSet[WorkQueue] = WeakSet()
+        """One for each attached gateway."""
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
         self._next_check = math.inf
@@ -172,6 +173,8 @@ class Runner:
         slots.runners = self._runners(slots)
         link = GatewayConnection(doorbell, slots, listeners=self.threads)
         waiting = WorkQueue(link, self.threads, self._rows_max, self._batching)
+        with self._lock:
+            self._queues.add(waiting)
         for number in range(self.threads):
             self._start(partial(self._serve, link, waiting), f"runner-{number}")
 
@@ -215,6 +218,11 @@ class Runner:
             self._run_works(works)
         link.leave()
 
+    def _serve_stranded(self, waiting: WorkQueue) -> None:
+        works: list[Work] = []
+        while works := waiting.take_stranded(works):
+            self._run_works(works)
+
     def _run_works(self, works: list[Work]) -> None:
         self._permits.get()
         try:
@@ -257,7 +265,7 @@ class Runner:
         for work in works:
             begun = time.monotonic()
             try:
-                if work.is_over:
+                if begun >= work.deadline or work.is_cancelled:
                     raise Terminated("too late to begin")
                 ready.append(self._prepare(work, loaded))
                 work.input_us = round((time.monotonic() - begun) * 1e6)
@@ -275,12 +283,13 @@ class Runner:
             with _handling_picture(work, loaded.session):
                 loaded.pictures = loaded.pictures or _picture_preparation(loaded.session)
                 tensor, read_output = loaded.pictures(request, body)
-            return _Prepared(work, request, [tensor], read_output)
-        if loaded.session.signature.takes_batches:
-            work.rows = max(1, rows_of(request))
+            return _Prepared(work, request, [tensor], (tensor.shape, len(tensor)), read_output)
+        if loaded.takes_batches:
+            work.rows = request.rows or 1
         if work.rows * loaded.row_elements > FEW_ELEMENTS:
-            check_answer_size(request, rows_of(request) if loaded.sizes.may_join else 0, len(work.slot))
-        return _Prepared(work, request, [array_of(tensor, body) for tensor in request.inputs])
+            check_answer_size(request, request.rows if loaded.sizes.may_join else 0, len(work.slot))
+        inputs = [array_of(tensor, body) for tensor in request.inputs]
+        return _Prepared(work, request, inputs, (request.form, request.rows))
 
     def _run_alone(self, loaded: ScheduledModel, one: _Prepared) -> None:
         def run(session: ModelSession, options: Any) -> list[Array]:
@@ -296,7 +305,7 @@ class Runner:
         self._answer(loaded, one, found, RunStats(run_us=run_us, rows_together=one.work.rows))
         # Pictures on the CPU are not batched, so that each runner decodes its own.
         if loaded.sizes.may_join and (loaded.is_on_gpu or one.read_output is None):
-            loaded.sizes.record(*one.shape, cost_us)
+            loaded.sizes.record(*one.shape, cost_us + RUN_OVERHEAD_US)
 
     def _run_together(self, loaded: ScheduledModel, members: Sequence[_Prepared]) -> bool:
         """Run requests as a batch; False if they have to run one by one.
@@ -317,13 +326,9 @@ class Runner:
         if found is None:  # its rows are not independent after all
             loaded.sizes = BatchSizes(1)
             return False
-        loaded.sizes.record(members[0].shape[0], sum(len(member.inputs[0]) for member in members), cost_us)
-        rows = sum(one.work.rows for one in members)
-        shared = RunStats(run_us=run_us, together=len(members), rows_together=rows)
-        for one, outputs in zip(members, found, strict=True):
-            if not one.work.is_answered:
-                self._answer(loaded, one, outputs, shared)
-                shared = replace(shared, is_first=False)
+        form, rows = members[0].shape[0], sum([member.shape[1] for member in members])
+        loaded.sizes.record(form, rows, cost_us + RUN_OVERHEAD_US)
+        self._answer_all(loaded, members, found, run_us)
         return True
 
     def _run(self, loaded: ScheduledModel, members: Sequence[_Prepared], run: _Compute) -> tuple[Any, int, int]:
@@ -405,7 +410,31 @@ class Runner:
             return run_options()
 
     # --- answers ---------------------------------------------------------------------------------
-    def _answer(self, loaded: ScheduledModel, one: _Prepared, outputs: Sequence[Array], ran: RunStats) -> None:
+    def _answer_all(
+        self, loaded: ScheduledModel, members: Sequence[_Prepared], found: Sequence[Sequence[Array]], run_us: int
+    ) -> None:
+        """Answer a batch. Small answers are announced in one packet; a large one would keep the others waiting."""
+        link, together = members[0].work.link, len(members)
+        rows = sum([member.work.rows for member in members])
+        is_small = together <= JOINED_MAX and together * sum([array.size for array in found[0]]) <= FEW_ELEMENTS
+        held: list[bytes] = []
+        ran = RunStats(run_us=run_us, together=together, rows_together=rows)
+        further = RunStats(run_us=run_us, together=together, rows_together=rows, is_first=False)
+        for member, outputs in zip(members, found, strict=True):
+            if not member.work.is_answered:
+                self._answer(loaded, member, outputs, ran, held if is_small and member.work.link is link else None)
+                ran = further
+        if held:
+            link.send(join_rings(held))
+
+    def _answer(
+        self,
+        loaded: ScheduledModel,
+        one: _Prepared,
+        outputs: Sequence[Array],
+        ran: RunStats,
+        held: list[bytes] | None = None,
+    ) -> None:
         session = loaded.session
         try:
             if one.read_output is not None:
@@ -414,11 +443,12 @@ class Runner:
                 if not loaded.is_on_gpu:  # the picture has occupied the runner before and after the run, too
                     run_us = one.work.input_us + round((time.monotonic() - one.work.run_at) * 1e6)
                     ran = replace(ran, run_us=run_us)
-            given = [
-                session.classified(output, wanted) if wanted.classes else output
-                for wanted, output in zip(one.request.outputs, outputs, strict=True)
-            ]
-            send_answer(one.work, one.request, given, session.signature, loaded.site, ran)
+            if one.request.wants_classes:
+                outputs = [
+                    session.classified(output, wanted) if wanted.classes else output
+                    for wanted, output in zip(one.request.outputs, outputs, strict=True)
+                ]
+            send_answer(one.work, one.request, outputs, session.signature, loaded.site, ran, held=held)
         except (AtollError, MemoryError) as error:
             one.work.fail(error, ran)
         self._trim_after(one.work)
@@ -488,6 +518,10 @@ class Runner:
         if self._runs:
             self._lingers_until = now + LINGER_S
         next_check = now + CANCEL_CHECK_S if now < self._lingers_until else math.inf
+        if any(0 < run.works[0].run_at <= now - CANCEL_CHECK_S for run in self._runs):
+            for waiting in self._queues:
+                if waiting.has_stranded:  # each thread takes a request, and the slots limit those
+                    self._start(partial(self._serve_stranded, waiting), "stranded")
         for link in {work.link for run in self._runs for work in run.works}:
             link.check_closed()
         for run in self._runs:

@@ -16,13 +16,14 @@ from agent.serving.error_responses import DeadlineExceeded, MemoryShortage, erro
 from agent.serving.request import InferRequest, RequestParser
 from agent.serving.shared_memory_doorbell import (
     NOT_RUN,
-    RING_BYTES_MAX,
+    PACKET_BYTES_MAX,
     AnswerRing,
     InferRing,
     MoreRing,
     Ring,
     RunStats,
     unpack_ring,
+    unpack_rings,
 )
 from agent.workers.runtime.busy_time import TimeShare, get_busy_time
 from agent.workers.runtime.exceptions import Terminated
@@ -82,8 +83,17 @@ class GatewayConnection:
                 ring = self._next(flags)
         except BlockingIOError:
             return None
-        if ring is None:
-            return None
+        return None if ring is None else self._accept(ring)
+
+    def receive_all(self, *, is_waiting: bool = True) -> "list[Work]":
+        """As ``receive``, for a worker that gives one answer to each request and takes packets of several."""
+        try:
+            packet = self._read_packet(0 if is_waiting else socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return []
+        return list(map(self._accept, unpack_rings(packet))) if packet else []
+
+    def _accept(self, ring: Ring) -> "Work":
         if not isinstance(ring, InferRing):
             raise Malformed("the gateway sent a response instead of a request")
         if ring.slot >= self.slots.slots or ring.offset + ring.body_bytes > self.slots.slot_bytes:
@@ -105,14 +115,18 @@ class GatewayConnection:
 
     def _next(self, flags: int = 0) -> Ring | None:
         """Return the next message; None if the gateway has closed."""
+        packet = self._read_packet(flags)
+        return unpack_ring(packet) if packet else None
+
+    def _read_packet(self, flags: int) -> bytes:
         try:
-            packet = self.doorbell.recv(RING_BYTES_MAX, flags)
+            packet = self.doorbell.recv(PACKET_BYTES_MAX, flags)
         except BlockingIOError:
             raise
         except OSError:
             packet = b""
         self.is_over = self.is_over or not packet
-        return unpack_ring(packet) if packet else None
+        return packet
 
     def wait_for_more(self, number: int) -> None:
         """Wait until the gateway has taken an answer to request ``number`` that was not the last one, or has closed.
@@ -134,10 +148,10 @@ class GatewayConnection:
         if watch.poll(0):
             self.is_over = True
 
-    def answer(self, ring: AnswerRing) -> None:
-        """Send the answer; errors are ignored, since the gateway may have closed."""
+    def send(self, packet: bytes) -> None:
+        """Send one or several answers; errors are ignored, since the gateway may have closed."""
         try:  # noqa: SIM105 - for every request, and quicker than ``suppress``
-            self.doorbell.send(ring.pack())
+            self.doorbell.send(packet)
         except OSError:
             pass
 
@@ -245,9 +259,19 @@ class Work:
         self.answer(200, None, 0, self.stats(), is_last=False)
 
     def answer(
-        self, status: int, json_bytes: int | None, body_bytes: int, ran: RunStats, *, is_last: bool = True
+        self,
+        status: int,
+        json_bytes: int | None,
+        body_bytes: int,
+        ran: RunStats,
+        *,
+        is_last: bool = True,
+        held: list[bytes] | None = None,
     ) -> None:
-        """Tell the gateway that an answer lies in the slot; with the last one, the slot is the gateway's again."""
+        """Tell the gateway that an answer lies in the slot; with the last one, the slot is the gateway's again.
+
+        ``held``: the message is added to this list instead, and the caller sends it together with others.
+        """
         ring, link = self.ring, self.link
         self.run_us = ran.run_us // ran.together
         now = time.monotonic()
@@ -283,8 +307,12 @@ class Work:
             link.pending.pop(ring.number, None)
         else:
             self.is_paused, self.sent_at = True, now
-        link.answer(AnswerRing(ring.number, ring.slot, status, json_bytes, body_bytes, ran, is_last))
-        if is_last:
+        packed = AnswerRing(ring.number, ring.slot, status, json_bytes, body_bytes, ran, is_last).pack()
+        if held is None:
+            link.send(packed)
+        else:
+            held.append(packed)
+        if is_last and link.is_over:
             link.close_if_idle()
 
     def fail(self, error: AtollError | MemoryError, ran: RunStats | None = None) -> None:

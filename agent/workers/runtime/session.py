@@ -161,9 +161,7 @@ class ModelSession:
             MemoryShortage: the run lacks memory.
             Terminated: ``options.terminate`` was set during the run.
         """
-        names = [output.spec.name for output in request.outputs]
-        feeds = {tensor.spec.name: array for tensor, array in zip(request.inputs, inputs, strict=True)}
-        found = self.run_named(names, feeds, options)
+        found = self.run_named(request.output_names, dict(zip(request.input_names, inputs, strict=True)), options)
         # An output may be one of the inputs, which lie in the slot that the answer overwrites.
         for given in inputs:
             for index, array in enumerate(found):

@@ -81,7 +81,7 @@ def array_of(tensor: InputTensor, body: memoryview) -> Array:
             array = np.empty(len(elements), dtype=object)
             array[:] = [_text(one, tensor, index) for index, one in enumerate(elements)]
             return array.reshape(tensor.model_shape)
-        array = np.frombuffer(content, numpy_type(datatype)).reshape(tensor.model_shape)
+        array = np.ndarray(tensor.model_shape, _DTYPES[datatype.name], content)
         if datatype.kind == "bool" and content and int(array.view(np.uint8).max()) > 1:
             raise UsageError(f"a value of input {tensor.spec.name!r} is neither 0 nor 1 (BOOL)")
         return array if array.flags.aligned else array.copy()
@@ -175,14 +175,15 @@ def send_answer(
     ran: RunStats,
     *,
     is_last: bool = True,
+    held: list[bytes] | None = None,
 ) -> None:
-    """Write an answer, or a piece of it, into the request's slot and tell the gateway.
+    """Write an answer, or a piece of it, into the request's slot and tell the gateway; see ``Work.answer``.
 
     Raises:
         UsageError, AnswerTooLarge: as ``write_answer``; nothing was sent.
     """
     length = write_answer(work.slot, request, outputs, model=signature.name, version=signature.version, served_by=site)
-    work.answer(200, length.json_bytes, length.body_bytes, ran, is_last=is_last)
+    work.answer(200, length.json_bytes, length.body_bytes, ran, is_last=is_last, held=held)
 
 
 def write_answer(
@@ -197,7 +198,7 @@ def write_answer(
     described: list[dict[str, Any]] = []
     parts: list[memoryview] = []
     for wanted, array in zip(request.outputs, outputs, strict=True):
-        entry: dict[str, Any] = {"name": wanted.spec.name, "datatype": wanted.datatype.name, "shape": list(array.shape)}
+        entry: dict[str, Any] = {"name": wanted.spec.name, "datatype": wanted.datatype.name, "shape": array.shape}
         if wanted.is_binary:
             parts.append(binary_form(array, wanted.datatype))
             entry["parameters"] = {"binary_data_size": parts[-1].nbytes}
@@ -210,11 +211,12 @@ def write_answer(
     content["parameters"] = {"served_by": served_by}
     content["outputs"] = described
     text = orjson.dumps(content, option=orjson.OPT_SERIALIZE_NUMPY)
-    total = len(text) + sum(part.nbytes for part in parts)
+    total = at = len(text)
+    for part in parts:
+        total += part.nbytes
     if total > len(slot):
         raise _too_large(str(total), len(slot))
-    slot[: len(text)] = text
-    at = len(text)
+    slot[:at] = text
     for part in parts:
         slot[at : at + part.nbytes] = part
         at += part.nbytes
@@ -269,7 +271,7 @@ def _json_form(array: Array, wanted: WantedOutput) -> Any:
             f"output {wanted.spec.name!r} is {datatype.name}, which has no JSON form",
             mend="ask for it with binary_data: true",
         )
-    flat = np.ascontiguousarray(array.reshape(-1))
+    flat = array.ravel()  # contiguous, as orjson needs it
     if datatype.kind == "bytes":  # the code of a model may return ``bytes``
         return [str(one, "utf-8") if isinstance(one, bytes) else one for one in flat.tolist()]
     if datatype.kind == "float" and not _are_finite(flat):

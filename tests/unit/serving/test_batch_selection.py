@@ -1,16 +1,6 @@
 """Requests are batched only if their shapes agree, and only while it pays."""
 
-from agent.serving.batch_selection import (
-    FORMS_MAX,
-    ROWS_MAX,
-    TRY_AGAIN_RUNS,
-    BatchSettings,
-    BatchSizes,
-    form_of,
-    groups,
-    rows_of,
-    share,
-)
+from agent.serving.batch_selection import FORMS_MAX, ROWS_MAX, TRY_AGAIN_RUNS, BatchSettings, BatchSizes, groups, share
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import FREE, TensorSpec
 from agent.serving.request import InferRequest, InputTensor
@@ -36,20 +26,20 @@ def learned(costs_us: dict[int, int]) -> BatchSizes:
 
 
 def test_rows_are_those_on_which_all_inputs_agree() -> None:
-    assert rows_of(request((2, 5), (2, 7))) == 2
-    assert rows_of(request((2, 5), (3, 5))) == 0
-    assert rows_of(request(())) == 0
-    assert form_of(request((2, 5))) == form_of(request((9, 5))) != form_of(request((2, 6)))
+    assert request((2, 5), (2, 7)).rows == 2
+    assert request((2, 5), (3, 5)).rows == 0
+    assert request(()).rows == 0
+    assert request((2, 5)).form == request((9, 5)).form != request((2, 6)).form
 
 
 def test_groups_keep_the_order_and_never_mix_forms_or_exceed_the_rows() -> None:
     sizes = BatchSizes()
     for tail in (5, 6):
-        form = form_of(request((1, tail)))
+        form = request((1, tail)).form
         for rows, row_us in ((1, 100), (2, 60), (4, 100)):
             sizes.record(form, rows, rows * row_us)
     waiting = [request(s) for s in ((1, 5), (1, 6), (1, 5), (1, 5), (2, 6), (0, 5), (1, 6), (1, 7))]
-    shapes = [(form_of(request), rows_of(request)) for request in waiting]
+    shapes = [(request.form, request.rows) for request in waiting]
     assert groups(shapes, sizes) == [[0, 2], [1, 6], [3], [4], [5], [7]]
     assert groups(shapes, BatchSizes(1)) == [[index] for index in range(len(waiting))]
 

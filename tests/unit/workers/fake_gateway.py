@@ -3,10 +3,18 @@
 import json
 import os
 import time
+from contextlib import contextmanager
 
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
+from agent.serving.shared_memory_doorbell import (
+    PACKET_BYTES_MAX,
+    AnswerRing,
+    InferRing,
+    MoreRing,
+    join_rings,
+    unpack_rings,
+)
 from agent.workers.runtime.request_state import GatewayConnection
 
 TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
@@ -26,6 +34,9 @@ class FakeGateway:
         self.doorbell.settimeout(30)
         self.link = GatewayConnection(theirs, SharedSlots(os.dup(self.slots.fileno())), listeners=1)
         self.number, self.is_quiet = 0, False
+        self.unsent = None
+        """A list, in ``joined``."""
+        self.unread = []
 
     def __enter__(self):
         return self
@@ -42,12 +53,24 @@ class FakeGateway:
         ring = InferRing(
             self.number, slot, 0, len(body), None, key, now + left_s, now, TURN, takes_several, self.is_quiet
         )
-        self.doorbell.send(ring.pack())
+        if self.unsent is None:
+            self.doorbell.send(ring.pack())
+        else:
+            self.unsent.append(ring.pack())
         return self.number
+
+    @contextmanager
+    def joined(self):
+        """Send the block's requests in one packet."""
+        self.unsent = []
+        yield
+        self.doorbell.send(join_rings(self.unsent))
+        self.unsent = None
 
     def answer(self):
         """Return the next answer and its JSON; None if it is empty."""
-        ring = unpack_ring(self.doorbell.recv(RING_BYTES_MAX))
+        self.unread = self.unread or unpack_rings(self.doorbell.recv(PACKET_BYTES_MAX))
+        ring = self.unread.pop(0)
         assert isinstance(ring, AnswerRing)
         return ring, json.loads(bytes(self.slots.slot(ring.slot)[: ring.body_bytes]) or "null")
 

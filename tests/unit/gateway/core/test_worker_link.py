@@ -14,7 +14,17 @@ from agent.gateway.core import worker_link
 from agent.gateway.core.worker_link import WorkerGone, WorkerLink
 from agent.serving.error_responses import DeadlineExceeded, TooLarge
 from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, RunStats, unpack_ring
+from agent.serving.shared_memory_doorbell import (
+    PACKET_BYTES_MAX,
+    RING_BYTES_MAX,
+    AnswerRing,
+    InferRing,
+    MoreRing,
+    RunStats,
+    join_rings,
+    unpack_ring,
+    unpack_rings,
+)
 
 KEY = b"12345678"
 TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
@@ -23,11 +33,11 @@ TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
 class Script:
     """The worker's side, step by step."""
 
-    def __init__(self, slots: int = 2, grace_s: float = worker_link.GRACE_S) -> None:
+    def __init__(self, slots: int = 2, grace_s: float = worker_link.GRACE_S, *, joins_rings=False) -> None:
         self.slots = SharedSlots.create(slots, 8192)
         ours, self.doorbell = doorbell_pair()
         self.doorbell.setblocking(False)
-        self.link = WorkerLink(0, ours, SharedSlots(os.dup(self.slots.fileno())), grace_s)
+        self.link = WorkerLink(0, ours, SharedSlots(os.dup(self.slots.fileno())), grace_s, joins_rings=joins_rings)
 
     async def __aenter__(self) -> Self:
         return self
@@ -79,6 +89,27 @@ async def test_a_body_reaches_the_worker_and_its_answer_the_caller() -> None:
         reply = await asked
         assert (reply.status, reply.body, reply.ran) == (400, b"done", RunStats(5, 7))  # type: ignore[attr-defined]
         assert script.link.busy == 0
+
+
+@pytest.mark.parametrize(("cost_us", "sizes"), [(10, [1, 4]), (200, [1, 2, 2]), (1000, [1, 1, 1, 1, 1])])
+async def test_short_requests_of_one_turn_share_a_packet(cost_us, sizes) -> None:
+    async with Script(slots=8, joins_rings=True) as script:
+        tasks = [script.infer(b"%d" % number, turn=TURN._replace(cost_us=cost_us)) for number in range(5)]
+        loop = asyncio.get_running_loop()
+        packets = [unpack_rings(await loop.sock_recv(script.doorbell, PACKET_BYTES_MAX)) for _ in sizes]
+        assert [len(rings) for rings in packets] == sizes
+        answers = [AnswerRing(ring.number, ring.slot, 200, None, 1).pack() for rings in packets for ring in rings]
+        script.doorbell.send(join_rings(answers))
+        assert [reply.body for reply in await asyncio.gather(*tasks)] == [b"0", b"1", b"2", b"3", b"4"]
+
+
+async def test_requests_that_are_not_announced_yet_fail_with_the_worker() -> None:
+    async with Script(slots=8, joins_rings=True) as script:
+        tasks = [script.infer(b"1", turn=TURN._replace(cost_us=10)) for _ in range(3)]
+        await asyncio.sleep(0)
+        script.doorbell.close()
+        errors = await asyncio.gather(*tasks, return_exceptions=True)
+        assert [type(error) for error in errors] == [WorkerGone] * 3
 
 
 async def test_more_requests_than_slots_wait_in_order() -> None:

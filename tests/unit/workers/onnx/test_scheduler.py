@@ -125,6 +125,24 @@ def test_a_run_is_stopped_at_its_deadline_and_the_next_one_is_not(gateway: Gatew
     assert gateway.answer()[0].status == 200
 
 
+def test_an_idle_thread_takes_requests_that_came_in_one_packet_with_a_long_one(virtual_clock) -> None:
+    runner = Runner(2, exit_process=lambda _: None)
+    content = parser.parse_model(MODEL).SerializeToString()
+    runner.models[KEY] = ScheduledModel(ModelSession(content, "endless", "1", ()), "berlin")
+    with Gateway(runner) as gateway:
+        (waiting,) = runner._queues
+        block_until(lambda: waiting._at_socket == 2)
+        with gateway.joined():
+            endless = gateway.ring(10**9)
+            short = [gateway.ring(3, slot=1), gateway.ring(3, slot=2)]
+        block_until(lambda: any(run.works[0].run_at for run in tuple(runner._runs)))
+        virtual_clock.advance(0.1)
+        assert sorted(gateway.answer()[0].number for _ in short) == short
+        gateway.slots.cancel(0, endless)
+        virtual_clock.advance(0.1)
+        assert gateway.answer()[0].number == endless
+
+
 def test_a_requests_own_timeout_counts(gateway: Gateway, virtual_clock) -> None:
     gateway.ring(10**9, parameters={"timeout": 100_000})
     block_until(lambda: gateway.runner._runs)
