@@ -43,7 +43,7 @@ CAUSE_TIMEOUT_S = 0.2
 within ten times that, and a late response is better than a 503."""
 GRACE_S = 2.0
 """Time after the deadline for the worker to answer; it ends itself if native code does not stop."""
-JOINED_US_MAX = 500
+JOINED_US_MAX = 1000
 """Expected run time of the requests in one packet. One thread runs them all, so more work goes to another thread."""
 JOINED_BODY_BYTES_MAX = 16 << 10
 """A larger request is announced at once, so that the worker begins while the gateway copies the next one."""

@@ -335,17 +335,16 @@ class Runner:
         """Call ``run`` with one of the model's sessions.
 
         Returns:
-            Its result, its duration, and its duration on one thread, in microseconds.
+            Its result, its duration, and its cost for the choice of batch sizes, in microseconds. On the CPU the cost
+            is the time on one idle core: a run that had to wait for a core must not make its batch size look bad.
         """
         works, size = [], 0
         for one in members:
             works.append(one.work)
             for array in one.inputs:
                 size += array.nbytes
-        if not works[-1].ring.is_quiet:
-            found, run_us = self._run_watched(loaded.session, works, size, run)
-            return found, run_us, run_us
-        if (session := self._parallel_session(loaded, size)) is not None:
+        is_quiet = works[-1].ring.is_quiet
+        if is_quiet and (session := self._parallel_session(loaded, size)) is not None:
             self._parallel.append(session)
             try:
                 found, run_us = self._run_watched(session, works, size, run)
@@ -354,12 +353,14 @@ class Runner:
             return found, run_us, loaded.choice.record_parallel(size, run_us, works[0].ended_at)
         cpu_s = time.thread_time()
         found, run_us = self._run_watched(loaded.session, works, size, run)
-        loaded.choice.record_single(size, (time.thread_time() - cpu_s) * 1e6)
-        now = works[0].ended_at
-        if now >= loaded.asks_at and loaded.choice.is_worthwhile(size, now):
-            loaded.asks_at = math.inf
-            self.on_slow(works[0].ring.key)
-        return found, run_us, run_us
+        cpu_us = (time.thread_time() - cpu_s) * 1e6
+        if is_quiet:
+            loaded.choice.record_single(size, cpu_us)
+            now = works[0].ended_at
+            if now >= loaded.asks_at and loaded.choice.is_worthwhile(size, now):
+                loaded.asks_at = math.inf
+                self.on_slow(works[0].ring.key)
+        return found, run_us, round(cpu_us) if loaded.session.computes_in_caller else run_us
 
     def _parallel_session(self, loaded: ScheduledModel, size: int) -> ModelSession | None:
         """Return the second session if a run should use it.

@@ -130,6 +130,8 @@ class ModelSession:
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
         self.uses_cuda = self.providers[0] in (CUDA_PROVIDER, TENSORRT_PROVIDER)
         self.device = Device.CPU if self.providers[0] == CPU_PROVIDER else find_device(self._session)
+        self.computes_in_caller = self.providers[0] == CPU_PROVIDER and threads_per_run == 1
+        """Whether the CPU time of the thread that calls ``run`` is all that a run costs."""
         self.needs_cpu = False
         """Set by ``open_session`` if a working GPU has no kernels for the model's work."""
         self.signature = Signature(

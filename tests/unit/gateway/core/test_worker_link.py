@@ -91,7 +91,7 @@ async def test_a_body_reaches_the_worker_and_its_answer_the_caller() -> None:
         assert script.link.busy == 0
 
 
-@pytest.mark.parametrize(("cost_us", "sizes"), [(10, [1, 4]), (200, [1, 2, 2]), (1000, [1, 1, 1, 1, 1])])
+@pytest.mark.parametrize(("cost_us", "sizes"), [(10, [1, 4]), (400, [1, 2, 2]), (1000, [1, 1, 1, 1, 1])])
 async def test_short_requests_of_one_turn_share_a_packet(cost_us, sizes) -> None:
     async with Script(slots=8, joins_rings=True) as script:
         tasks = [script.infer(b"%d" % number, turn=TURN._replace(cost_us=cost_us)) for number in range(5)]
