@@ -64,6 +64,8 @@ SETTLED_S_MAX, SETTLED_STEP_S = 20.0, 0.05
 REJOIN_S = 15.0
 """Time for a restarted site to find the others, which may have restarted with it."""
 
+YOUNG_OBJECTS_MAX = 5000
+"""New objects that start a search for cycles. Ten requests in progress would reach Python's default of 700."""
 SWITCH_INTERVAL_S = 0.00005
 """Longest time that the loop keeps the interpreter when the journal's thread needs it (Python's default: 5 ms)."""
 
@@ -274,6 +276,7 @@ def main() -> int:
     exit_with_parent()
     raise_open_files()
     memory_tuning.keep_free(KEPT_FREE_BYTES)
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     logging.basicConfig(level=logging.INFO, format="gateway: %(levelname)s: %(message)s")
     harmless_exceptions.ignore_answers_at_shutdown()

@@ -73,6 +73,10 @@ class Allowance:
         self.zone = zone
         self.pace = WIRED
         self.meters: dict[Limit, Meter] = {}
+        self._rates: list[Meter] = []
+        self._request_meters: list[Meter] = []
+        """Those that do not count tokens."""
+        self._request_rate: Meter | None = None
         self.granted_at = -NEVER
         self.is_recounted = False
         """As in the last grant."""
@@ -114,6 +118,9 @@ class Allowance:
         self.meters = {limit: self.meters.get(limit) or Meter(limit, size) for limit, size in limits.items()}
         for limit, meter in self.meters.items():
             meter.size = limits[limit]
+        self._rates = [meter for meter in self.meters.values() if meter.is_rate]
+        self._request_meters = [meter for meter in self.meters.values() if not meter.counts_tokens]
+        self._request_rate = self.meters.get(Limit.REQUESTS_PER_MINUTE)
         self.hold(0, 0)
         self._turn(now)
 
@@ -137,13 +144,11 @@ class Allowance:
         self.advance(now)
         self._demand += 1
         refusal = None
-        for meter in self.meters.values():
-            if tokens is None and meter.counts_tokens:
-                continue
+        for meter in self._request_meters if tokens is None else self.meters.values():
             if meter.is_quota and meter.used >= meter.size:
                 self._demand -= 1
                 return self._refuse_used_up(meter, now)
-            scale = self._places_scale if meter.limit is Limit.REQUESTS_AT_ONCE else self._scale
+            scale = self._places_scale if meter.counts_places else self._scale
             if meter.find_room(scale) < 1 or (not self._share and self._needs_first_grant(meter)):
                 found = self._refuse(meter, now)
                 if refusal is None or found.retry_after_s > refusal.retry_after_s:
@@ -153,8 +158,8 @@ class Allowance:
             return refusal
 
         self._admitted += 1
-        if Limit.REQUESTS_PER_MINUTE in self.meters:
-            self.meters[Limit.REQUESTS_PER_MINUTE].charge(1, self._scale)
+        if self._request_rate is not None:
+            self._request_rate.charge(1, self._scale)
             self._pending_since = min(self._pending_since, now)
         self.hold(1, tokens or 0)
         return None
@@ -164,11 +169,15 @@ class Allowance:
         self.advance(now)
         for meter in self.meters.values():
             if meter.counts_tokens:
-                meter.charge(billed_tokens, self._scale)
+                if billed_tokens:
+                    meter.charge(billed_tokens, self._scale)
             elif meter.is_quota:
                 meter.charge(billed_requests, self._scale)
-            rest = max(0.0, meter.size - meter.used)
-            if meter.is_quota and meter.pending * self._scale > UNPACED_PART * rest:
+            if (
+                meter.is_quota
+                and meter.pending
+                and meter.pending * self._scale > UNPACED_PART * (meter.size - meter.used)
+            ):
                 self._urgent_left = max(1.0, self._urgent_left)
         self._last_tokens = billed_tokens or self._last_tokens
         self._pending_since = min(self._pending_since, now)
@@ -184,7 +193,8 @@ class Allowance:
                 meter.held = self._running_tokens
             elif not meter.is_rate:
                 meter.held = self._running
-            self._is_urgent = self._is_urgent or meter.has_news(self._scale)
+            if (meter.pending or meter.held != meter.held_reported) and meter.has_news(self._scale):
+                self._is_urgent = True
 
     def check_call(self, spent: int, now: float) -> Refusal | None:
         """Say whether a running request's code may call a model; ``spent``: the tokens of its calls so far.
@@ -236,8 +246,8 @@ class Allowance:
 
     def advance(self, now: float) -> None:
         """Bring the meters to this time."""
-        for meter in self.meters.values():
-            if meter.is_rate:
+        for meter in self._rates:
+            if meter.used or meter.assumed:
                 meter.drain(now - self._advanced_at)
         self._advanced_at = now
         if now >= self._turns_at:

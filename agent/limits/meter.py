@@ -22,6 +22,7 @@ class Meter:
         self.is_quota = limit in QUOTAS
         self.is_rate = limit in RATES
         self.counts_tokens = limit in OF_TOKENS
+        self.counts_places = limit is Limit.REQUESTS_AT_ONCE
         self.period = 0
         self.used = 0.0
         """What the fleet has used for certain."""
@@ -49,7 +50,8 @@ class Meter:
     def has_news(self, scale: float) -> bool:
         """Whether the other sites should soon know what has changed here."""
         change = self.pending + abs(self.held - self.held_reported)
-        return change > 0 and change * scale >= NEWS_PART * self.left
+        # ``left`` is written out: a property's call would double the time, for each meter and request.
+        return change > 0 and change * scale >= NEWS_PART * (self.size - self.used - self.held - self.held_elsewhere)
 
     def charge(self, amount: int, scale: float) -> None:
         """Count use at this site."""
@@ -64,8 +66,8 @@ class Meter:
         if self.assumed > self.size:
             self.used = min(self.used, find_fullest(self.size))
             self.assumed = min(self.assumed, find_fullest(self.size))
-        self.used = max(0.0, self.used - drained)
-        self.assumed = max(0.0, self.assumed - drained)
+        self.used = self.used - drained if self.used > drained else 0.0
+        self.assumed = self.assumed - drained if self.assumed > drained else 0.0
 
     def turn(self, period: int) -> None:
         """Go on in this day or month."""

@@ -7,7 +7,9 @@ from agent.limits.allowance import Allowance, Refusal
 from agent.limits.meter import Meter
 from agent.limits.terms import MINUTE_S, QUOTAS, find_end, format_limit
 from agent.serving.error_responses import OverLimit, QuotaUsedUp, ShareUsedUp
-from agent.wire.limit_messages import Limit
+
+_REQUEST_HEADERS = ("x-ratelimit-limit-requests", "x-ratelimit-remaining-requests", "x-ratelimit-reset-requests")
+_TOKEN_HEADERS = ("x-ratelimit-limit-tokens", "x-ratelimit-remaining-tokens", "x-ratelimit-reset-tokens")
 
 
 def write_headers(allowance: Allowance, now: float, refusing: Meter | None = None) -> dict[str, str]:
@@ -15,23 +17,26 @@ def write_headers(allowance: Allowance, now: float, refusing: Meter | None = Non
 
     The limit that is ``refusing`` the request has nothing left for this site, whatever other sites may still have.
     """
-    nearest: dict[str, Meter] = {}
+    nearest: dict[bool, tuple[float, Meter]] = {}
+    """By ``counts_tokens``, with what is left."""
     for meter in allowance.meters.values():
-        unit = "tokens" if meter.counts_tokens else "requests"
-        if meter.limit is not Limit.REQUESTS_AT_ONCE and (unit not in nearest or meter.left < nearest[unit].left):
-            nearest[unit] = meter
-    if refusing is not None and refusing.limit is not Limit.REQUESTS_AT_ONCE:
-        nearest["tokens" if refusing.counts_tokens else "requests"] = refusing
+        if not meter.counts_places:
+            left = meter.left
+            if meter.counts_tokens not in nearest or left < nearest[meter.counts_tokens][0]:
+                nearest[meter.counts_tokens] = left, meter
+    if refusing is not None and not refusing.counts_places:
+        nearest[refusing.counts_tokens] = 0, refusing
 
     headers = {}
-    for unit, meter in nearest.items():
+    for left, meter in nearest.values():
         if meter.is_rate:
             reset_s = meter.used * MINUTE_S / meter.size
         else:
             reset_s = find_end(meter.limit, meter.period, allowance.zone) - allowance.clock_offset_s - now
-        headers[f"x-ratelimit-limit-{unit}"] = str(meter.size)
-        headers[f"x-ratelimit-remaining-{unit}"] = "0" if meter is refusing else str(max(0, int(meter.left)))
-        headers[f"x-ratelimit-reset-{unit}"] = f"{max(0, math.ceil(reset_s))}s"
+        size_name, left_name, reset_name = _TOKEN_HEADERS if meter.counts_tokens else _REQUEST_HEADERS
+        headers[size_name] = f"{meter.size}"
+        headers[left_name] = f"{int(left)}" if left > 0 else "0"
+        headers[reset_name] = f"{math.ceil(reset_s)}s" if reset_s > 0 else "0s"
     return headers
 
 

@@ -17,9 +17,9 @@ from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import sqrt
-from typing import NamedTuple
 
 from agent.foundation.errors import Busy
+from agent.foundation.read_only_dataclass import read_only
 from agent.serving.fair_queue import APPLICATIONS_MAX, DEFAULT_WEIGHT, PRIORITY_WEIGHTS, Priority, QueueTurn
 from agent.serving.run_times import RunTimes
 from agent.serving.tenants import Tenants, has_room
@@ -39,7 +39,8 @@ class QueueTooLong(Busy):
     """The wait exceeds ``queue_max_s`` but not the request's deadline."""
 
 
-class Ticket(NamedTuple):
+@read_only
+class Ticket:
     """An admitted request; pass it to ``release`` when the request ends."""
 
     key: bytes
@@ -169,14 +170,50 @@ class Admission:
             QueueTooLong: only a request with ``is_patient`` may wait that long.
             Busy: the wait is too long; ``retry_after_s`` says when to try again.
         """
-        name, share = self._share(self._tenants.find_queue(application, tenant))
+        name = self._tenants.find_queue(application, tenant)
+        share = self._shares.get(name)
+        if share is None:
+            name, share = self._share(name)
         deviation_us = 0.0
         if service_us is None:
             times = self.run_times.get(key)
             service_us, deviation_us = (SERVICE_US_UNKNOWN, 0.0) if times is None else times.expected_us(size)
+        if self._in_flight and not self._has_ample_room(left_s, service_us):
+            self._check_wait(
+                name, share, priority, max(runners, 1), left_s, service_us, deviation_us, is_patient=is_patient
+            )
+        self._count(share, priority, 1, service_us)
+        self._by_model[key] += 1
+        self._longest_us = max(self._longest_us, service_us)
+        salt = share.salt if name == tenant and share.salt else self._tenants.make_salt(tenant)
+        turn = QueueTurn(share.number, share.weight, priority, service_us, salt, self._tenants.are_several)
+        return Ticket(key, name, turn, self._in_flight == 1, size)
+
+    def _has_ample_room(self, left_s: float, service_us: int) -> bool:
+        """Whether ``_check_wait`` would pass even if all admitted work ran first, on one runner.
+
+        No wait is longer than that work, and no margin is longer than the wait.
+        """
+        work_s = self._work_us / 1e6
+        is_short = work_s <= self.queue_max_s and 2 * work_s + service_us / 1e6 < left_s
+        return is_short and self._in_flight < self._flow_max
+
+    def _check_wait(
+        self,
+        name: str,
+        share: _Share,
+        priority: Priority,
+        runners: int,
+        left_s: float,
+        service_us: int,
+        deviation_us: float,
+        *,
+        is_patient: bool,
+    ) -> None:
+        """Raise as ``admit`` does, for a request that finds others admitted."""
         wait_s = rest_s = 0.0
-        if self._in_flight >= max(runners, 1) and not self._has_kept_runner(share, runners):
-            wait_s = self._ahead_us(share, priority) / max(runners, 1) / 1e6
+        if self._in_flight >= runners and not self._has_kept_runner(share, runners):
+            wait_s = self._ahead_us(share, priority) / runners / 1e6
             if self.keeps_runners and self._tenants.are_several:  # its own requests cannot use the kept ones
                 wait_s = max(wait_s, share.ahead_us(priority) / flow_requests_max(runners) / 1e6)
             rest_s = self._work_us / self._in_flight / (runners + 1) / 1e6
@@ -189,9 +226,8 @@ class Admission:
         is_full = held >= self._flow_max
         if self._in_flight >= self._waiting_max:
             is_full = not has_room(self._in_flight, share.in_flight, self._waiting_max)
-        is_late = self._in_flight > 0 and max(wait_s, rest_s) > spare_s
-        is_long = self._in_flight > 0 and wait_s > self.queue_max_s
-        if is_full or is_late or (is_long and not is_patient):
+        is_late = max(wait_s, rest_s) > spare_s
+        if is_full or is_late or (wait_s > self.queue_max_s and not is_patient):
             limit_s = spare_s if is_late else self.queue_max_s
             raise (Busy if is_full or is_late else QueueTooLong)(
                 "the site is busy",
@@ -201,12 +237,6 @@ class Admission:
                 mend="try again later",
                 retry_after_s=max(wait_s - min(self.queue_max_s, limit_s) / 2, RETRY_AFTER_S_MIN),
             )
-        self._count(share, priority, 1, service_us)
-        self._by_model[key] += 1
-        self._longest_us = max(self._longest_us, service_us)
-        salt = share.salt if name == tenant and share.salt else self._tenants.make_salt(tenant)
-        turn = QueueTurn(share.number, share.weight, priority, service_us, salt, self._tenants.are_several)
-        return Ticket(key, name, turn, self._in_flight == 1, size)
 
     def release(self, ticket: Ticket, run_us: int | None = None, now_s: float = 0.0) -> None:
         """Remove a finished request; ``run_us`` is its measured run time if the model ran."""
@@ -243,10 +273,7 @@ class Admission:
         return sum(min(other.in_flight, most) for other in (*self._shares.values(), self._others)) < runners
 
     def _share(self, tenant: str) -> tuple[str, _Share]:
-        """Return the name and share under which a tenant is counted."""
-        share = self._shares.get(tenant)
-        if share is not None:
-            return tenant, share
+        """Return the name and share under which a tenant without a share is counted."""
         if len(self._shares) >= APPLICATIONS_MAX:
             self._shares = {name: other for name, other in self._shares.items() if other.in_flight}
         if tenant == OTHERS or (len(self._shares) >= APPLICATIONS_MAX and self._tenants.is_unknown(tenant)):

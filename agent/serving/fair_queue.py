@@ -20,9 +20,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import IntEnum
 from operator import attrgetter
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
 
 from agent.foundation.errors import UsageError
+from agent.foundation.read_only_dataclass import read_only
 
 APPLICATIONS_MAX = 64
 """Beyond this many applications, idle ones are forgotten, and further names without a token have one share together."""
@@ -109,7 +110,8 @@ def read_share(text: str) -> tuple[str, int]:
     return found[1], int(found[2])
 
 
-class QueueTurn(NamedTuple):
+@read_only
+class QueueTurn:
     """The properties of a request that decide its place in the queue."""
 
     application: int

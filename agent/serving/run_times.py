@@ -7,6 +7,7 @@ for routing, which ignores an outlier but follows a lasting change at once.
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from math import exp2
 from typing import Final
 
@@ -25,6 +26,7 @@ SIZE_CLASSES: Final = 80
 """Enough for a terabyte."""
 
 
+@lru_cache(SIZE_CLASSES)  # clients send the same sizes again and again
 def size_class(body_bytes: int, header: str | None = None) -> int:
     """Return the size class of a request; ``header``: its ``Inference-Header-Content-Length``.
 

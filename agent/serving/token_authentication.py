@@ -44,6 +44,7 @@ MAKE_ONE: Final = "the site's operator makes one: atoll app token create NAME --
 _TOKEN = re.compile(r"atoll_[A-Za-z0-9_-]{43}")
 _START_BYTES = 8
 _EXPECTED = "Authorization: Bearer atoll_..."
+_NO_TOKEN_GIVEN = f"no token was given; send {_EXPECTED}"
 
 
 def infer(model: str) -> str:
@@ -114,8 +115,10 @@ class Application:
             needs = self._narrow(needs)
         if has is None or not has.isdisjoint(needs):
             return
-        if EVERY_MODEL in has and any(need.startswith("infer:") for need in needs):
-            return
+        if EVERY_MODEL in has:
+            for need in needs:
+                if need.startswith("infer:"):
+                    return
         wanted = " or ".join(need[:80] for need in needs)
         raise ScopeLacking(
             f"the token {self.name!r} lacks the scope {wanted}",
@@ -181,18 +184,18 @@ class TokenAuthenticator:
             Busy: the token may be one that is held back.
         """
         if not authorizations:
-            return self._without_token(f"no token was given; send {_EXPECTED}")
+            return self._without_token(_NO_TOKEN_GIVEN)
         if len(authorizations) > 1:
             raise _invalid("malformed", "the request has several Authorization headers")
         scheme, _, text = authorizations[0].partition(" ")
         if scheme.lower() != "bearer":
             return self._without_token(f"another kind of Authorization was given; send {_EXPECTED}")
         text = text.strip(" ")
-        if not _TOKEN.fullmatch(text):
-            raise _invalid("malformed", "what was sent is not an Atoll token, which is atoll_ and 43 characters")
-        digest = _hash(text)
+        digest = _hash(text) if text.isascii() else b""
         token, application = self._by_start.get(digest[:_START_BYTES], (None, _NO_TOKEN))
         if token is None or not hmac.compare_digest(token.hash, digest):
+            if not _TOKEN.fullmatch(text):
+                raise _invalid("malformed", "what was sent is not an Atoll token, which is atoll_ and 43 characters")
             if self.awaits_witnesses:
                 raise witnesses_awaited()
             why = "it was revoked, belongs to another site or a suspended or removed application, or is mistyped"

@@ -103,7 +103,8 @@ class SharedSlots:
     @property
     def runners(self) -> int:
         """Number of requests that the worker runs at once; 0 until it has attached."""
-        return int(_RUNNERS.unpack_from(self._map, _RUNNERS_AT)[0])
+        count: int = _RUNNERS.unpack_from(self._map, _RUNNERS_AT)[0]
+        return count
 
     @runners.setter
     def runners(self, count: int) -> None:

@@ -115,10 +115,10 @@ class ApplicationLimits:
     def admit(self, application: str, model: KnownModel) -> Permit:
         """Begin a request of an application in ``entries``, or raise ``OverLimit``. ``finish`` must follow."""
         allowance = self._allowances.get(application) or self._open(application)
-        tokens = None
-        if model.kind.takes_text:
+        tokens, kind = None, model.kind
+        if kind.takes_text:
             tokens = max(ANSWER_TOKENS_MIN, self._longest.get((application, model.name), 0))
-        elif model.kind.calls_models:
+        elif kind.calls_models:
             tokens = self._longest.get((application, model.name), 0)
         now = monotonic_s()
         refusal = allowance.admit(tokens, now)

@@ -1,7 +1,7 @@
 """Counts the requests that have ended since the last report for the site's history."""
 
 from bisect import bisect_left
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable
 
 from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR
@@ -19,7 +19,7 @@ class HistoryCounts:
     def __init__(self, now: float) -> None:
         """``now``: monotonic seconds."""
         self._since = now
-        self._counts: dict[str, tuple[Counter[int], Counter[int]]] = {}
+        self._counts: dict[str, tuple[defaultdict[int, int], defaultdict[int, int]]] = {}
         """Own and received requests of each model, by bucket or kind of error."""
         self._origins: dict[tuple[str, ...], Origin] = {}
         self._known_labels: set[tuple[str, ...]] = set()
@@ -45,7 +45,7 @@ class HistoryCounts:
         if counts is None:
             if len(self._counts) >= ENDED_MODELS_MAX - 1 and model != WHOLE_SITE:
                 return
-            counts = self._counts[model] = (Counter(), Counter())
+            counts = self._counts[model] = (defaultdict(int), defaultdict(int))
         if status < CLIENT_ERROR:
             counts[is_received][bisect_left(BOUNDS_S, took_s, 0, _LAST)] += 1
         else:
@@ -61,7 +61,7 @@ class HistoryCounts:
         return RequestsEnded(round(1000 * took_s), tuple(models), tuple(origins.values()))
 
 
-def _summed(counts: Counter[int]) -> Requests:
+def _summed(counts: defaultdict[int, int]) -> Requests:
     if not counts:
         return NO_REQUESTS
     first = min((bucket for bucket in counts if bucket >= 0), default=0)

@@ -23,6 +23,7 @@ from agent.serving.error_responses import (
     CALL_LIMITED,
     CANCELLED,
     CLIENT_ERROR,
+    OK,
     SERVER_ERROR,
     UNAVAILABLE,
     RequestLost,
@@ -297,6 +298,14 @@ class Measurement:
         outcome.took_s = monotonic_s() - outcome.begun_s
         if error is not None:
             self._note_exception(error)
+        if outcome.status == OK:
+            outcome.ending = Ending.ANSWERED
+        else:
+            self._find_ending()
+        self._record(outcome)
+
+    def _find_ending(self) -> None:
+        outcome = self.outcome
         outcome.ending = ending_of(outcome.status, is_broken=outcome.status >= CLIENT_ERROR and outcome.is_broken)
         if outcome.status < SERVER_ERROR and outcome.ending is Ending.FAILED:
             outcome.blames_input = outcome.status == CLIENT_ERROR
@@ -309,7 +318,6 @@ class Measurement:
                 outcome.is_cut_short = outcome.took_s >= self._time_out_s()
             elif outcome.has_begun and outcome.usage.answer_tokens:
                 outcome.is_cut_short = self._has_used_all_time()
-        self._record(outcome)
 
     def _has_used_all_time(self) -> bool:
         """A time-out that comes sooner is for a model that has fallen silent."""

@@ -13,7 +13,7 @@ from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.control_channel import ControlChannel
-from agent.gateway.core.failed_and_slow_request_log import RequestLog
+from agent.gateway.core.failed_and_slow_request_log import SLOW_S, RequestLog
 from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
 from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.metrics import ApplicationMetrics
@@ -240,6 +240,8 @@ class RequestRecorder:
             by_model.failed(outcome.ending, outcome.took_s, wall_s())
             if not outcome.is_complete and model.key in self._state.version_counts:
                 self._count_refusal(model.key, outcome.status)
+        if outcome.status < SERVER_ERROR and outcome.took_s < SLOW_S:
+            return
         self._log.answered(
             request_id,
             f"{model.name}:{model.version}",

@@ -7,7 +7,7 @@ busy.
 import asyncio
 import os
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Hashable, Mapping
 from dataclasses import replace
 from itertools import islice
 from random import Random
@@ -119,6 +119,10 @@ class SiteState:
         """Digest of the view's jurisdictions, groups and policies, for audit entries."""
         self.model_changes = 0
         """How often local or known models have changed."""
+        self.routings: dict[Hashable, RoutingRequest] = {}
+        """What ``headers.read_routing`` has found since the view or the applications last changed."""
+        self._eligibilities: dict[bytes, tuple[RoutingRequest, bool, Eligibility]] = {}
+        """For each model, the latest request since the view changed, whether a worker was up, and the result."""
         self._view: View | None = None
         """None until the first one is complete."""
         self._has_started = False
@@ -138,6 +142,7 @@ class SiteState:
         """Use these tokens and entries for further requests."""
         self.access = access
         self.applications = entries
+        self.routings.clear()
         self.tenants.set_applications(access.list_tokens(), entries)
         self._update_queues()
 
@@ -171,6 +176,8 @@ class SiteState:
         """Take a change of the view."""
         view = self.router.view
         rules = view.vocabulary, view.groups, view.policies
+        self.routings.clear()
+        self._eligibilities.clear()
         self.router.apply(change, monotonic_s())
         self.peer_failures.follow(view.sites)
         for model in change.local:
@@ -238,26 +245,10 @@ class SiteState:
         key = routing.model.key
         # A gateway that has just started is not connected to a language model's process yet.
         is_up = self.is_up(key) and (key in self.code.pools or not routing.model.kind.takes_text)
-        return evaluate_local(self.view, routing, is_worker_up=is_up)
-
-    def predict_here(self, routing: RoutingRequest, local: Eligibility, size: int) -> tuple[Eligibility, float] | None:
-        """Return this site with its run time for the request, and the wait here in milliseconds."""
-        key = routing.model.key
-        pool = self.code.pools.get(key) if routing.model.kind.passes_through else None
-        if pool is not None and pool.awaits_measurement:
-            return None  # a model server's speed is only assumed, and would stay so if its requests went elsewhere
-        admission, runners = self.queue(key)
-        wait_ms = admission.wait_s(runners) * 1000
-        if (service_us := self.text_us(routing)) is not None:
-            local = replace(local, service_us=service_us, wait_us=0)
-        elif wait_ms:
-            local = local.with_times(admission.service_us(key, size), 0, 0.0)
-            if 0 < admission.in_flight < runners:  # a long request on another runner is no reason to leave
-                wait_ms = min(wait_ms, local.service_us / 1000)
-            if routing.text is None and (times := admission.run_times.get(key)) is not None:
-                # This site's times show how those of sites that have not answered yet grow with size.
-                self.router.run_times_reported(local.site, key, times.report, 1, monotonic_s())
-        return local, wait_ms
+        known = self._eligibilities.get(key)
+        if known is None or known[0] is not routing or known[1] != is_up:
+            known = self._eligibilities[key] = routing, is_up, evaluate_local(self.view, routing, is_worker_up=is_up)
+        return known[2]
 
     def queue(self, key: bytes) -> tuple[Admission, int]:
         """Return the admission control for a model, and how many of its requests run at once."""
@@ -385,7 +376,7 @@ class SiteState:
             return False  # the threads of two workers would compete for the cores
         if self.admission.in_flight <= most:
             return first.busy < first.runners
-        return self.runners <= most  # those that wait use no core
+        return first.runners <= most and self.runners <= most  # those that wait use no core
 
     def render_workers(self) -> str:
         """Return the gauges of each worker in the Prometheus text format."""

@@ -143,7 +143,8 @@ class WorkerLink:
         self._unsent_us = 0
         self._expects_others = False
         """Whether requests have overlapped lately. A single client's request is announced without waiting a turn."""
-        self._is_closed = False
+        self.is_up = True
+        """Whether the worker can take requests."""
         self._is_blameless: asyncio.Future[bool] = self._loop.create_future()
         self._loop.add_reader(doorbell.fileno(), self._read_doorbell)
 
@@ -155,22 +156,17 @@ class WorkerLink:
     @property
     def runners(self) -> int:
         """How many requests the worker runs at once; 1 until it has reported that."""
-        return 1 if self._is_closed else self._slots.runners or 1
+        return (self._slots.runners or 1) if self.is_up else 1
 
     @property
     def has_room(self) -> bool:
         """Whether a language model's worker could begin with another request; its memory may be full."""
-        return not self._is_closed and self._slots.runners > 0
+        return self.is_up and self._slots.runners > 0
 
     @property
     def busy(self) -> int:
         """Requests that the worker has or that wait for a slot."""
         return len(self._calls) + self._places.waiting
-
-    @property
-    def is_up(self) -> bool:
-        """Whether the worker can take requests."""
-        return not self._is_closed
 
     @property
     def is_late(self) -> bool:
@@ -254,7 +250,7 @@ class WorkerLink:
                     return
                 if call.is_late:
                     raise deadline_exceeded()
-                if self._is_closed:
+                if not self.is_up:
                     raise WorkerGone(was_running=True)
                 call.answered = self._loop.create_future()
                 if text_until:
@@ -265,9 +261,9 @@ class WorkerLink:
 
     def close(self) -> None:
         """Fail all requests of a worker that has ended, and release the memory."""
-        if self._is_closed:
+        if not self.is_up:
             return
-        self._is_closed = True
+        self.is_up = False
         self._loop.remove_reader(self._doorbell.fileno())
         self._doorbell.close()
         if self._timer is not None:
@@ -319,14 +315,14 @@ class WorkerLink:
                 f"body of {len(body)} bytes is too large",
                 why=f"a request has {self._slots.slot_bytes - ALIGNMENT} bytes at most",
             )
-        if self._is_closed:
+        if not self.is_up:
             raise WorkerGone
         arrived_at = monotonic_s()
         if self._places.has_place(turn):
             slot, now = self._places.take_free(turn), arrived_at
         else:
             slot, now = await self._places.take(turn, deadline), monotonic_s()
-            if self._is_closed:  # just after the slot became free
+            if not self.is_up:  # just after the slot became free
                 raise WorkerGone
         self._slots.slot(slot)[offset : offset + len(body)] = body
         self._number += 1
@@ -383,7 +379,7 @@ class WorkerLink:
     def _check_calls(self) -> None:
         now, self._timer_at = monotonic_s(), math.inf
         for call in tuple(self._calls.values()):
-            if call.late_at <= now and not self._is_closed:
+            if call.late_at <= now and self.is_up:
                 self._deadline_passed(call, now)
         self._check_by(min((call.late_at for call in self._calls.values()), default=math.inf))
 

@@ -114,7 +114,7 @@ class AttemptLoop(ABC):
         self.log.chosen_at = now
         if step.refused is not None:
             self.state.metrics.routing[_REFUSALS[step.refused]] += 1
-        if isinstance(step, Deliver | Fail):
+        if isinstance(step, (Deliver, Fail)):
             self._finish(step)
             return None
         if step.stops is not None:

@@ -109,6 +109,12 @@ class Authorizer:
             ScopeLacking: it has none of them.
         """
         application = self.authenticate(authorizations, peer)
+        self._require(application, wanted, peer, is_inference=is_inference)
+        return application.name
+
+    def _require(
+        self, application: Application, wanted: Sequence[str], peer: str | None, *, is_inference: bool
+    ) -> None:
         try:
             application.require(wanted)
         except ScopeLacking as error:
@@ -116,7 +122,6 @@ class Authorizer:
             if is_inference:
                 self.on_refused_inference(application.name, FORBIDDEN)
             raise
-        return application.name
 
     def guard(self, scope: Scope, handler: Handler) -> Handler:
         """Return a handler for admitted requests only."""
@@ -124,12 +129,15 @@ class Authorizer:
             return handler
 
         async def admitted(request: web.Request) -> web.StreamResponse:
-            wanted = scope.needs(request.match_info)
             given = request.headers.getall(AUTHORIZATION, [])
             # Hugging Face's client sends the token of its user's login to every server.
             if len(given) == 1 and given[0].startswith("Bearer hf_") and not self.is_token_required:
                 given = []
-            request[APPLICATION] = self.admit(given, wanted, request.remote, is_inference=scope is RUN_MODEL)
+            peer = request.remote
+            application = self.authenticate(given, peer)
+            if application.scopes is not None or application.models:
+                self._require(application, scope.needs(request.match_info), peer, is_inference=scope is RUN_MODEL)
+            request[APPLICATION] = application.name
             return await handler(request)
 
         return admitted

@@ -50,8 +50,13 @@ IDEMPOTENCY_HEADER = "Idempotency-Key"
 REPLAYED_HEADER = "Idempotency-Replayed"
 IDEMPOTENCY_CHARS_MAX = 128
 REQUEST_ID_CHARS_MAX = 64
+ROUTINGS_MAX = 1024
+"""Remembered combinations of model, application and labels. Clients choose the labels, in a header of up to 8 KiB."""
+IDS_AT_ONCE = 256
+"""Request ids that one system call makes."""
 
 _ID_CHARS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-:")
+_unused_ids: list[str] = []
 
 
 def read_routing(
@@ -84,6 +89,36 @@ def read_routing(
         Busy: the site is starting.
     """
     view = state.view
+    hops = None if caller is None else headers.get(HOPS_HEADER)
+    key = name, version, headers.get(RESIDENCY_HEADER), caller, hops, application, account, is_data
+    routing = state.routings.get(key)
+    if routing is None:
+        routing = _find_routing(state, name, version, headers, caller, application, is_data=is_data, account=account)
+        if len(state.routings) >= ROUTINGS_MAX:
+            state.routings.clear()
+        state.routings[key] = routing
+    if caller is not None:
+        check_received(view, routing, caller)
+    elif name in view.on_trial and name not in view.stand_ins and version is None and is_data:
+        return state.router.with_version_on_trial(routing, monotonic_s(), is_keyed=IDEMPOTENCY_HEADER in headers)
+    elif view.stand_ins and version is None:
+        return state.router.with_stand_in(routing, monotonic_s())
+    return routing
+
+
+def _find_routing(
+    state: SiteState,
+    name: str,
+    version: str | None,
+    headers: Mapping[str, str],
+    caller: SiteId | None,
+    application: str,
+    *,
+    is_data: bool,
+    account: str,
+) -> RoutingRequest:
+    """The result is kept in ``SiteState.routings``, so every header that is read here must be part of its key."""
+    view = state.view
     model = resolve(view, name, version)
     residency = parse_residency(headers.get(RESIDENCY_HEADER))
     if caller is None:
@@ -101,14 +136,7 @@ def read_routing(
     if origin.application and origin.application in state.applications:
         bounds += application_labels(state.applications[origin.application])
     excluded = frozenset(() if caller is None else (caller,))
-    routing = RoutingRequest(model, residency, hops, excluded, bounds, origin)
-    if caller is not None:
-        check_received(view, routing, caller)
-    elif name in view.on_trial and name not in view.stand_ins and version is None and is_data:
-        return state.router.with_version_on_trial(routing, monotonic_s(), is_keyed=IDEMPOTENCY_HEADER in headers)
-    elif view.stand_ins and version is None:
-        return state.router.with_stand_in(routing, monotonic_s())
-    return routing
+    return RoutingRequest(model, residency, hops, excluded, bounds, origin)
 
 
 def read_request_id(headers: Mapping[str, str]) -> str:
@@ -116,7 +144,9 @@ def read_request_id(headers: Mapping[str, str]) -> str:
     given = headers.get(ID_HEADER, "")
     if given and len(given) <= REQUEST_ID_CHARS_MAX and _ID_CHARS.issuperset(given):
         return given
-    return os.urandom(8).hex()
+    if not _unused_ids:
+        _unused_ids.extend(os.urandom(8 * IDS_AT_ONCE).hex(" ", 8).split())
+    return _unused_ids.pop()
 
 
 def read_depth(headers: Mapping[str, str]) -> int:
@@ -153,6 +183,8 @@ def read_deadline(state: SiteState, headers: Mapping[str, str]) -> float:
     Raises:
         UsageError: the header is not a number of milliseconds.
     """
+    if DEADLINE_HEADER not in headers:
+        return monotonic_s() + state.limits.deadline_max_s
     allowed_ms = round(state.limits.deadline_max_s * 1000)
     return monotonic_s() + min(_number(headers, DEADLINE_HEADER, allowed_ms), allowed_ms) / 1000
 
@@ -189,7 +221,7 @@ def priority_of(headers: Mapping[str, str], header: str | None, body: bytes) -> 
     """
     if (given := headers.get(PRIORITY_HEADER)) is not None:
         return read_priority(given)
-    parameter = _parameter(b"priority", header, body)
+    parameter = _parameter(b'"priority"', header, body)
     return read_priority(parameter) if parameter else Priority.NORMAL
 
 
@@ -204,16 +236,16 @@ def limited_deadline(deadline: float, now_s: float, timeout_us: object) -> float
 
 def timeout_of(header: str | None, body: bytes) -> object:
     """Return the request's parameter ``timeout``; None if it has none or its JSON part is large."""
-    return _parameter(b"timeout", header, body)
+    return _parameter(b'"timeout"', header, body)
 
 
-def _parameter(name: bytes, header: str | None, body: bytes) -> object:
+def _parameter(quoted_name: bytes, header: str | None, body: bytes) -> object:
     """Return a parameter from a small JSON part; None if there is none or the part is large."""
     json_bytes = len(body) if header is None else header_length(header, len(body)) or 0
-    if json_bytes > PARSED_BYTES_MAX or body.find(b'"%b"' % name, 0, json_bytes) < 0:
+    if json_bytes > PARSED_BYTES_MAX or body.find(quoted_name, 0, json_bytes) < 0:
         return None
     try:
-        return orjson.loads(body[:json_bytes])["parameters"].get(name.decode())
+        return orjson.loads(body[:json_bytes])["parameters"].get(quoted_name[1:-1].decode())
     except (orjson.JSONDecodeError, LookupError, TypeError, AttributeError):
         return None  # the worker reports what is wrong
 

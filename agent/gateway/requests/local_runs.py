@@ -6,6 +6,7 @@ from math import ceil
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
+from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.call_limits import CallRefusal
 from agent.gateway.core.code_worker_pool import CodeWorkerPool
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece, Run, drop_piece
@@ -74,7 +75,7 @@ class LocalRuns:
             self._refuse_large_answer(request, response)
         if run_us and request.routing.hops and on_piece is None:
             report = f"{run_us};{state.queue(key)[1]};{admission.run_times[key].report}"
-            return self._response(run, reply, report)
+            return copy_with(response, run_report=report)
         return response
 
     async def run_copy(self, request: InferenceRequest) -> None:
@@ -164,22 +165,15 @@ class LocalRuns:
             mend=f"{less}, or raise serving.request_bytes_max",
         )
 
-    def _response(self, run: Run, reply: Reply, run_report: str = "") -> InferenceResponse:
+    def _response(self, run: Run, reply: Reply) -> InferenceResponse:
         called = run.called
         retry_after = None
         if reply.status == UNAVAILABLE:
             admission, runners = self._state.queue(run.request.routing.model.key)
             retry_after = str(max(1, ceil(admission.wait_s(runners))))
-        response = InferenceResponse(
-            status=reply.status,
-            retry_after=retry_after,
-            body=reply.body,
-            json_bytes=reply.json_bytes,
-            served_by=self._state.router.view.name,
-            ran=reply.ran if called is None else called.add_to(reply.ran),
-            is_last=reply.is_last,
-            run_report=run_report,
-        )
+        ran = reply.ran if called is None else called.add_to(reply.ran)
+        site = self._state.router.view.name
+        response = InferenceResponse(reply.status, reply.body, reply.json_bytes, site, retry_after, ran, reply.is_last)
         if reply.status >= TOO_MANY_REQUESTS and called and called.limits and called.limits.refusal:
             return _blame_limit(response, called.limits.refusal)
         return response
@@ -189,7 +183,8 @@ class LocalRuns:
         state = self._state
         admission, runners = state.queue(request.routing.model.key)
         left_s = request.deadline - monotonic_s()
-        service_us, size = state.text_us(request.routing), size_class(len(request.body), request.header)
+        service_us = None if request.routing.text is None else state.text_us(request.routing)
+        size = size_class(len(request.body), request.header)
         if request.text_until:
             # Only the first piece of text must arrive by the deadline, but the requests ahead may take longer than
             # expected.
@@ -218,7 +213,7 @@ class LocalRuns:
 
 def _run_us(outcome: RequestOutcome, ticket: Ticket) -> int | None:
     """Return the request's share of its run; None for a quick failure, which must not make the site look fast."""
-    run_us = outcome.ran.run_us // max(1, outcome.ran.together)
+    run_us = outcome.ran.run_us // (outcome.ran.together or 1)
     is_served = outcome.ending is Ending.ANSWERED or (outcome.has_begun and outcome.ending is Ending.STOPPED)
     return run_us if is_served or run_us > ticket.turn.cost_us else None
 

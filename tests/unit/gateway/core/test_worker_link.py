@@ -4,6 +4,7 @@ import asyncio
 import os
 import socket
 import time
+from dataclasses import replace
 from typing import Self
 
 import pytest
@@ -94,7 +95,7 @@ async def test_a_body_reaches_the_worker_and_its_answer_the_caller() -> None:
 @pytest.mark.parametrize(("cost_us", "sizes"), [(10, [1, 4]), (400, [1, 2, 2]), (1000, [1, 1, 1, 1, 1])])
 async def test_short_requests_of_one_turn_share_a_packet(cost_us, sizes) -> None:
     async with Script(slots=8, joins_rings=True) as script:
-        tasks = [script.infer(b"%d" % number, turn=TURN._replace(cost_us=cost_us)) for number in range(5)]
+        tasks = [script.infer(b"%d" % number, turn=replace(TURN, cost_us=cost_us)) for number in range(5)]
         loop = asyncio.get_running_loop()
         packets = [unpack_rings(await loop.sock_recv(script.doorbell, PACKET_BYTES_MAX)) for _ in sizes]
         assert [len(rings) for rings in packets] == sizes
@@ -105,7 +106,7 @@ async def test_short_requests_of_one_turn_share_a_packet(cost_us, sizes) -> None
 
 async def test_requests_that_are_not_announced_yet_fail_with_the_worker() -> None:
     async with Script(slots=8, joins_rings=True) as script:
-        tasks = [script.infer(b"1", turn=TURN._replace(cost_us=10)) for _ in range(3)]
+        tasks = [script.infer(b"1", turn=replace(TURN, cost_us=10)) for _ in range(3)]
         await asyncio.sleep(0)
         script.doorbell.close()
         errors = await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,13 +1,15 @@
 """A model server gets a salt for each tenant, unless it refuses that."""
 
+from dataclasses import replace
+
 import pytest
 
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.workers.fake_gateway import TURN
 from tests.unit.workers.upstream.test_model_server_requests import QUESTION, answering
 
-ACME = TURN._replace(cache_salt=b"a" * 16)
-BOLT = TURN._replace(cache_salt=b"b" * 16)
+ACME = replace(TURN, cache_salt=b"a" * 16)
+BOLT = replace(TURN, cache_salt=b"b" * 16)
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@
 import json
 import threading
 from contextlib import aclosing
+from dataclasses import replace
 
 import pytest
 
@@ -79,7 +80,7 @@ async def test_a_stream_without_its_end_fails_and_keeps_its_tokens(monkeypatch):
 @pytest.mark.parametrize("unasked", [PLAIN, WITH_NULL, [*PLAIN, USAGE], [WORD, FINISH | TIMINGS]])
 async def test_an_applications_first_stream_is_exact_and_unchanged(monkeypatch, unasked):
     monkeypatch.setattr(stream_usage, "PROBE_WAIT_S", 5)
-    turn = TURN._replace(cache_salt=b"s" * 16)
+    turn = replace(TURN, cache_salt=b"s" * 16)
     streams, requests = await stream_from(monkeypatch, unasked, [*WITH_NULL, USAGE], 2, turn)
     assert len(requests) == 3
     for replies in streams:
