@@ -20,6 +20,7 @@ from agent.serving.fair_queue import FairQueue, Priority, QueueTurn
 
 Place = TypeVar("Place")
 Key = TypeVar("Key")
+_PRIORITIES = tuple(Priority)
 
 
 def add_count(counts: dict[Key, int], key: Key, more: int) -> None:
@@ -145,7 +146,7 @@ class FairPlaces(Generic[Place]):
 
     def _may_hold(self, application: int, priority: Priority) -> bool:
         if self._is_shared and len(self._free) <= self._total - self._held_max:  # only the reserve is left
-            held = sum(self._held.get(_flow(application, other), 0) for other in Priority)
+            held = sum(self._held.get(_flow(application, other), 0) for other in _PRIORITIES)
             if held >= application_requests_max(self._total, self._held_max):
                 return False
         return self._held.get(_flow(application, priority), 0) < self._held_max

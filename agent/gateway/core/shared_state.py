@@ -376,7 +376,8 @@ class SiteState:
             return False  # the threads of two workers would compete for the cores
         if self.admission.in_flight <= most:
             return first.busy < first.runners
-        return first.runners <= most and self.runners <= most  # those that wait use no core
+        # Those that wait use no core.
+        return first.runners <= most and (len(self.workers) == 1 or self.runners <= most)
 
     def render_workers(self) -> str:
         """Return the gauges of each worker in the Prometheus text format."""

@@ -6,17 +6,16 @@ signals, for each request. Together they take longer than a small model's run.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from aiohttp import HttpVersion11, web
 from aiohttp.hdrs import EXPECT
 from aiohttp.typedefs import Handler, Middleware
 
 from agent.gateway.core.shutdown import HEALTH, Shutdown
-from agent.gateway.requests.connection_limits import Connection, ConnectionLimits
+from agent.gateway.requests.connection_limits import ConnectionLimits
 from agent.gateway.rest.cross_origin_protection import let_page_read
-from agent.gateway.rest.open_inference_http import errors_as_json
+from agent.gateway.rest.open_inference_http import error_response
 from agent.serving.error_responses import error_body
 
 ROUTES_MAX, PATH_CHARS_MAX = 2048, 512
@@ -77,22 +76,21 @@ class HttpFront:
         self._router.add_routes(routes)
         self._resolved: dict[tuple[str, str], _Resolved] = {}
         """By method and URL."""
-        self.server = web.Server(
-            partial(errors_as_json, handler=self._answer), request_factory=self._make_request, handler_cancellation=True
-        )
+        self.server = web.Server(self._answer, request_factory=self._make_request, handler_cancellation=True)
 
     def _make_request(self, message: Any, payload: Any, protocol: Any, writer: Any, task: Any) -> web.BaseRequest:
         request = _Request(message, payload, protocol, writer, task, self._loop)
         request.front = self
         return request
 
-    async def _answer(self, request: _Request) -> web.StreamResponse:
+    async def _answer(self, request: Any) -> web.StreamResponse:
+        """``request`` is a ``_Request``, and its protocol a ``Connection``."""
         resolved = self._resolved.get((request.method, request.raw_path)) or await self._resolve(request)
         names, handler, is_counted = resolved
         request.match_info = names.copy()  # handlers may add to it
         if request.headers.get(EXPECT) and (refusal := await _expect(request)) is not None:
             return refusal
-        connection = cast("Connection", request.protocol)
+        connection = request.protocol
         must_wait = self.connections.begin_request(connection, request)
         try:
             if must_wait:
@@ -106,6 +104,9 @@ class HttpFront:
                 self.shutdown.leave(task, error)
                 raise
             self.shutdown.leave(task, None)
+        except Exception as error:  # noqa: BLE001 - a fault of one request must not end the others
+            return error_response(request, error)
+        else:
             return response
         finally:
             self.connections.end_request(connection)

@@ -113,23 +113,28 @@ async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamRe
     """Turn every failure into the protocol's error object, without internal details."""
     try:
         return await handler(request)
-    except AtollError as error:
+    except Exception as error:  # noqa: BLE001 - a fault of one request must not end the others
+        return error_response(request, error)
+
+
+def error_response(request: web.Request, error: Exception) -> web.Response:
+    """Return the protocol's error object for a handler's exception; aiohttp's redirections are raised again."""
+    if isinstance(error, AtollError):
         return _error(status_of(error), str(error), error)
-    except web.HTTPException as error:
-        if error.status < CLIENT_ERROR:
-            raise
-        text = f"{error.reason}: {request.method} {request.path[:200]}"
-        if error.status == 404 and not request.path.startswith("/v2"):  # noqa: PLR2004 - HTTP's "Not Found"
-            text += f"; {PATHS_HINT}"
-        if not isinstance(error, web.HTTPMethodNotAllowed):
-            return _error(error.status, text)
-        allowed = ", ".join(sorted(error.allowed_methods))
-        response = _error(error.status, f"{text}; use {allowed}")
-        response.headers["Allow"] = allowed
-        return response
-    except Exception:  # noqa: BLE001 - a fault of one request must not end the others
-        _log.exception("request failed: %s %s", request.method, request.path)
+    if not isinstance(error, web.HTTPException):
+        _log.error("request failed: %s %s", request.method, request.path, exc_info=error)
         return _error(500, INTERNAL_ERROR)
+    if error.status < CLIENT_ERROR:
+        raise error
+    text = f"{error.reason}: {request.method} {request.path[:200]}"
+    if error.status == 404 and not request.path.startswith("/v2"):  # noqa: PLR2004 - HTTP's "Not Found"
+        text += f"; {PATHS_HINT}"
+    if not isinstance(error, web.HTTPMethodNotAllowed):
+        return _error(error.status, text)
+    allowed = ", ".join(sorted(error.allowed_methods))
+    response = _error(error.status, f"{text}; use {allowed}")
+    response.headers["Allow"] = allowed
+    return response
 
 
 def _error(status: int, text: str, error: AtollError | None = None) -> web.Response:
