@@ -156,9 +156,12 @@ nav:
           - reference/requests.md
           - reference/language-apis.md
           - reference/python-client.md
+          - reference/hugging-face-tasks.md
           - reference/model-formats.md
           - reference/tabular-models.md
           - reference/deployments.md
+          - reference/rollouts.md
+          - reference/shadow-evaluation.md
           - reference/autoscaling.md
           - reference/upstreams.md
           - reference/fallback.md
@@ -188,6 +191,7 @@ nav:
           - design/site-changes.md
           - design/cpu-shortage.md
           - design/scaling.md
+          - design/requests.md
           - design/serving.md
           - design/limits.md
           - design/placement.md
