@@ -251,6 +251,25 @@ class SiteState:
             known = self._eligibilities[key] = routing, is_up, evaluate_local(self.view, routing, is_worker_up=is_up)
         return known[2]
 
+    def predict_here(self, routing: RoutingRequest, local: Eligibility, size: int) -> tuple[Eligibility, float] | None:
+        """Return this site with its run time for the request, and the wait here in milliseconds."""
+        key = routing.model.key
+        pool = self.code.pools.get(key) if routing.model.kind.passes_through else None
+        if pool is not None and pool.awaits_measurement:
+            return None  # a model server's speed is only assumed, and would stay so if its requests went elsewhere
+        admission, runners = self.queue(key)
+        wait_ms = admission.wait_s(runners) * 1000
+        if (service_us := self.text_us(routing)) is not None:
+            local = replace(local, service_us=service_us, wait_us=0)
+        elif wait_ms:
+            local = local.with_times(admission.service_us(key, size), 0, 0.0)
+            if 0 < admission.in_flight < runners:  # a long request on another runner is no reason to leave
+                wait_ms = min(wait_ms, local.service_us / 1000)
+            if routing.text is None and (times := admission.run_times.get(key)) is not None:
+                # This site's times show how those of sites that have not answered yet grow with size.
+                self.router.run_times_reported(local.site, key, times.report, 1, monotonic_s())
+        return local, wait_ms
+
     def queue(self, key: bytes) -> tuple[Admission, int]:
         """Return the admission control for a model, and how many of its requests run at once."""
         pool = self.code.pools.get(key)

@@ -2,6 +2,7 @@
 
 from collections import deque
 from contextlib import suppress
+from dataclasses import astuple
 from random import Random
 
 import pytest
@@ -194,8 +195,8 @@ def test_a_ticket_says_whose_turn_it_is() -> None:
     admission = busy(camera=3)
     camera = admit(admission, "camera", LOW)
     other = admit(admission, "else")
-    assert (camera.application, camera.turn[1:4], camera.is_alone) == ("camera", (3, LOW, 10_000), True)
-    assert other.turn[1:4] == (1, NORMAL, 10_000)
+    assert (camera.application, astuple(camera.turn)[1:4], camera.is_alone) == ("camera", (3, LOW, 10_000), True)
+    assert astuple(other.turn)[1:4] == (1, NORMAL, 10_000)
     assert other.turn.application != camera.turn.application
 
 

@@ -5,6 +5,8 @@ import pytest
 from agent.foundation.errors import Malformed
 from agent.serving.fair_queue import APPLICATIONS_MAX, WEIGHT_MAX, Priority, QueueTurn
 from agent.serving.shared_memory_doorbell import (
+    JOINED_MAX,
+    PACKET_BYTES_MAX,
     RING_BYTES_MAX,
     AnswerRing,
     CallRing,
@@ -12,7 +14,9 @@ from agent.serving.shared_memory_doorbell import (
     MoreRing,
     Ring,
     RunStats,
+    join_rings,
     unpack_ring,
+    unpack_rings,
 )
 
 TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
@@ -55,3 +59,15 @@ def test_an_empty_packet_and_an_unknown_priority_are_malformed() -> None:
     no_priority[1] = 7
     with pytest.raises(Malformed):
         unpack_ring(bytes(no_priority))
+
+
+@pytest.mark.parametrize("count", [1, 2, JOINED_MAX])
+def test_joined_messages_are_decoded_in_order(count) -> None:
+    requests = [InferRing(number, 0, 0, 1, None, b"12345678", 2.0, 1.0, TURN) for number in range(count)]
+    answers = [AnswerRing(number, 0, 200, None, 1) for number in range(count)]
+    for rings in (requests, answers):
+        packet = join_rings([ring.pack() for ring in rings])
+        assert len(packet) <= PACKET_BYTES_MAX
+        assert unpack_rings(packet) == rings
+        with pytest.raises(Malformed):
+            unpack_rings(packet[:-1])

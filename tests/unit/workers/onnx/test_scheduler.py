@@ -245,6 +245,7 @@ class Counting:
     """A model of rows that says how many came at once, and can be held up or made to fail."""
 
     uses_cuda = False
+    computes_in_caller = True
 
     def __init__(self) -> None:
         text = """<ir_version: 8, opset_import: ["" : 13]> g (float[N] x) => (float[N] y) {
