@@ -24,7 +24,9 @@ from agent.serving.admission import QueueTooLong, Ticket
 from agent.serving.error_responses import DeadlineExceeded, RequestLost, status_of
 from agent.serving.fair_queue import Priority
 from agent.serving.shared_memory_doorbell import RunStats
+from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.catalog_documents import Policy
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served
@@ -102,6 +104,14 @@ def state() -> SiteState:
     state = SiteState(GatewayLimits(deadline_max_s=30))
     show(state, VIEW)
     return state
+
+
+def test_a_changed_residency_of_an_application_binds_its_next_request(state: SiteState) -> None:
+    assert not state.eligibility(read_routing(state, "m", None, {}, None, "shop", is_data=True)).removed
+    entry = ApplicationEntry("application", "shop", residency=("FR",))
+    state.set_applications(TokenAuthenticator(is_required=False), {"shop": entry})
+    assert state.eligibility(read_routing(state, "m", None, {}, None, "shop", is_data=True)).removed
+    assert not state.eligibility(read_routing(state, "m", None, {}, None, "other", is_data=True)).removed
 
 
 def test_before_the_first_view_the_site_is_starting() -> None:

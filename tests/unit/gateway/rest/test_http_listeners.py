@@ -15,6 +15,7 @@ from agent.gateway.core.fair_places import add_count
 from agent.gateway.requests import bodies as bodies_module
 from agent.gateway.requests import connection_limits
 from agent.gateway.requests.bodies import BodyReader
+from agent.gateway.rest import http_front
 from agent.gateway.rest.http_listeners import Listener, open_listener
 
 LIMIT = 1000
@@ -280,3 +281,18 @@ async def test_clients_of_openais_api_hear_that_their_address_lacks_its_end(door
     error = json.loads(body)["error"]
     assert error.startswith("Not Found: POST /chat/completions; ")
     assert error.endswith("need an address that ends with /v1")
+
+
+async def test_requests_with_one_url_do_not_share_the_parts_of_their_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http_front, "ROUTES_MAX", 2)
+
+    async def take_name(request: web.Request) -> web.Response:
+        return web.Response(text=request.match_info.pop("name"))
+
+    listener = await open_listener("127.0.0.1", 0, [web.get("/models/{name}", take_name)])
+    try:
+        for name in (b"a", b"a", b"b", b"c", b"a"):
+            assert await talk(listener, b"GET /models/%b HTTP/1.1\r\nHost: x\r\n\r\n" % name) == (200, name)
+        assert (await talk(listener, b"PUT /models/a HTTP/1.1\r\nHost: x\r\n\r\n"))[0] == 405
+    finally:
+        await listener.close()

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.serving.shared_memory_doorbell import RunStats, unpack_ring
 from agent.workers.runtime.busy_time import BusyTime
 from agent.workers.runtime.request_state import Work
 
@@ -19,8 +19,9 @@ def test_the_shares_add_up_to_the_time_in_which_the_model_was_busy():
 
 
 def answer(work, ran):
+    work.ring.number = work.ring.slot = 0
     work.answer(200, None, 0, ran)
-    return work.link.answer.call_args.args[0].ran.compute_us
+    return unpack_ring(work.link.send.call_args.args[0]).ran.compute_us
 
 
 def test_the_time_of_a_batch_is_divided_by_rows():
