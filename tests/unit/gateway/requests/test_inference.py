@@ -107,11 +107,15 @@ def state() -> SiteState:
 
 
 def test_a_changed_residency_of_an_application_binds_its_next_request(state: SiteState) -> None:
-    assert not state.eligibility(read_routing(state, "m", None, {}, None, "shop", is_data=True)).removed
+    def is_forbidden(application):
+        routing = read_routing(state, "m", None, {}, None, application, is_data=True)
+        return state.eligibility(routing).removed.ground == "policy"
+
+    assert not is_forbidden("shop")
     entry = ApplicationEntry("application", "shop", residency=("FR",))
     state.set_applications(TokenAuthenticator(is_required=False), {"shop": entry})
-    assert state.eligibility(read_routing(state, "m", None, {}, None, "shop", is_data=True)).removed
-    assert not state.eligibility(read_routing(state, "m", None, {}, None, "other", is_data=True)).removed
+    assert is_forbidden("shop")
+    assert not is_forbidden("other")
 
 
 def test_before_the_first_view_the_site_is_starting() -> None:
