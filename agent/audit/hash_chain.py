@@ -10,12 +10,12 @@ still be verified from its first entry on.
 
 import hashlib
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.errors import Corruption, Malformed
 from agent.foundation.ids import SiteId
+from agent.foundation.read_only_dataclass import read_only
 from agent.foundation.signer_interface import Signer
 from agent.wire.limits import NAME_CHARS_MAX
 from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Site
@@ -34,15 +34,18 @@ FINDINGS_MAX: Final = 20
 GENESIS: Final = bytes(32)
 """The predecessor's hash in the first entry of a chain."""
 
-_Text = Annotated[str, AtMost(200)]
+TEXT_CHARS_MAX: Final = 200
+
+DecisionKind = Literal["forward", "blob", "update", "parameters", "other", "outcome"]
+_Text = Annotated[str, AtMost(TEXT_CHARS_MAX)]
 _Name = Annotated[str, AtMost(NAME_CHARS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Decision:
     """Something that is about to leave the site, and why it may."""
 
-    kind: Literal["forward", "blob", "update", "parameters", "other", "outcome"]
+    kind: DecisionKind
     """``outcome``: how an earlier one ended, with the same subject, receiver and label."""
     subject: _Text
     """Request id, blob digest, job and round, or model, by which a person finds the entry."""
@@ -69,7 +72,7 @@ class Decision:
     """What a blob is, such as ``update`` or ``model`` (see ``sent_contents``); empty if that is not known."""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class AuditEntry:
     """One entry of the chain."""
 
@@ -81,7 +84,7 @@ class AuditEntry:
     decision: Decision
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Sealed:
     """An entry as it is stored, with the site's signature of its hash."""
 
@@ -89,7 +92,7 @@ class Sealed:
     signature: Annotated[bytes, Length(64)]
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Head:
     """Number and hash of a chain's last entry."""
 

@@ -13,11 +13,12 @@ complete.
 import struct
 import zlib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from contextlib import suppress
+from typing import Final
 
-from agent.audit.hash_chain import ENTRY_BYTES_MAX, Decision
+from agent.audit.hash_chain import ENTRY_BYTES_MAX, TEXT_CHARS_MAX, Decision, DecisionKind
 from agent.foundation.errors import Malformed
+from agent.foundation.read_only_dataclass import read_only
 from agent.wire.gateway_control_messages import AuditBlob, AuditForward, AuditOutcome, RemoteSite
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import pack, unpack
@@ -31,7 +32,7 @@ _HEAD: Final = struct.Struct("<IIQ")
 _NUMBER: Final = struct.Struct("<Q")
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class JournalEntry:
     """A decision, and when it was made."""
 
@@ -47,35 +48,22 @@ def decision_of(
 
     Give ``receiver`` and ``groups`` for the journal: by the time of a recovery, both may have changed.
     """
-    facts: dict[str, Any] = {}
-    if receiver is not None:
-        place = receiver.jurisdiction
-        facts = {"name": receiver.name, "place": place, "allowed_by": allowing(place, message.label, groups)}
+    kind: DecisionKind
     if isinstance(message, AuditOutcome):
-        request, outcome = message.request[:200], message.outcome[:200]
-        return Decision("outcome", request, message.receiver, message.label, message.bytes, outcome, **facts)
-    if isinstance(message, AuditBlob):
-        return Decision(
-            "blob",
-            message.blob.hex(),
-            message.receiver,
-            message.label,
-            message.bytes,
-            policy=message.policy,
-            relay=message.relay,
-            **facts,
-        )
-    detail = f"{message.model} trace {message.trace}" if message.trace else message.model
+        kind, subject, detail, policy, relay = "outcome", message.request, message.outcome, b"", ""
+    elif isinstance(message, AuditBlob):
+        kind, subject, detail, policy, relay = "blob", message.blob.hex(), "", message.policy, message.relay
+    else:
+        detail = f"{message.model} trace {message.trace}" if message.trace else message.model
+        kind, subject, policy, relay = "forward", message.request, message.policy, message.relay
+    label = message.label
+    name = place = allowed_by = ""
+    if receiver is not None:
+        name, place = receiver.name, receiver.jurisdiction
+        allowed_by = allowing(place, label, groups)
+    subject, detail = subject[:TEXT_CHARS_MAX], detail[:TEXT_CHARS_MAX]
     return Decision(
-        "forward",
-        message.request[:200],
-        message.receiver,
-        message.label,
-        message.bytes,
-        detail[:200],
-        message.policy,
-        relay=message.relay,
-        **facts,
+        kind, subject, message.receiver, label, message.bytes, detail, policy, name, place, allowed_by, relay
     )
 
 
@@ -86,18 +74,26 @@ def encode(number: int, entry: JournalEntry) -> bytes:
 
 
 def decode(content: bytes) -> Iterator[tuple[int, JournalEntry]]:
-    """Yield the number and the entry of each record, up to the first that does not follow."""
-    at, previous = 0, None
-    while at + _HEAD.size <= len(content):
-        size, checksum, number = _HEAD.unpack_from(content, at)
-        body = content[at + _HEAD.size : at + _HEAD.size + size]
-        is_complete = 0 < size == len(body) and size <= ENTRY_BYTES_MAX
-        if not is_complete or zlib.crc32(_NUMBER.pack(number) + body) != checksum:
-            return
+    """Yield the number and the entry of each record of a file, up to the first that does not follow."""
+    with suppress(Malformed):
+        yield from _records(content)
+
+
+def decode_all(content: bytes) -> list[tuple[int, JournalEntry]]:
+    """Return the number and the entry of each record; ``Malformed`` unless they are all valid and consecutive."""
+    return list(_records(content))
+
+
+def _records(content: bytes) -> Iterator[tuple[int, JournalEntry]]:
+    at, previous, end = 0, None, len(content)
+    while at < end:
+        body_at = at + _HEAD.size
+        size, checksum, number = _HEAD.unpack_from(content, at) if body_at <= end else (0, 0, 0)
+        at = body_at + size
+        # The checksum covers the number too, which ends the head.
+        if not size or at > end or zlib.crc32(content[body_at - _NUMBER.size : at]) != checksum:
+            raise Malformed("a record of the audit journal is incomplete")
         if previous is not None and number != previous + 1:
-            return
-        try:
-            yield number, unpack(JournalEntry, body, ENTRY_BYTES_MAX)
-        except Malformed:
-            return
-        at, previous = at + _HEAD.size + size, number
+            raise Malformed(f"record {number} of the audit journal does not follow record {previous}")
+        yield number, unpack(JournalEntry, content[body_at:at], ENTRY_BYTES_MAX)
+        previous = number

@@ -7,6 +7,7 @@ import hashlib
 from dataclasses import dataclass
 from typing import Annotated, Literal
 
+from agent.foundation.read_only_dataclass import read_only
 from agent.wire.catalog_documents import BlobDigest, Policy
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.documents.fallback import AFTER_S_MAX
@@ -41,6 +42,8 @@ TOKENS_AT_ONCE = 128
 """Tokens in one message; the gateway reads them in a millisecond."""
 KNOWN_MAX = 256
 """Entries about other sites; enough for what a person reads in ``atoll route explain``."""
+AUDIT_RECORDS_BYTES_MAX = 64 << 10
+"""Some 400 entries in one message; the control process signs them in 30 ms."""
 ENDED_MODELS_MAX = 1000
 """Models in one report for the history; the requests of further ones count only for the whole site."""
 
@@ -467,7 +470,7 @@ class RelayDoubted:
     site: Site
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class AuditForward:
     """A request is about to be sent to ``receiver``: write the audit entry, then answer ``Audited``."""
 
@@ -481,9 +484,6 @@ class AuditForward:
     """Trace id sent by the caller; empty if there is none."""
     policy: RulesDigest = b""
     """Digest of the jurisdictions, groups and policies used for the decision."""
-    journaled: Counter = 0
-    """Number of the record in the audit journal (``audit.write_ahead_journal_format``): the reply is ``Chained``, as no
-    request waits for it. 0: the record is not from the journal."""
     relay: Name = ""
     """Name of the site that relays it; empty if none does."""
 
@@ -514,7 +514,6 @@ class AuditBlob:
     bytes: Counter
     """Size of the whole blob."""
     policy: RulesDigest = b""
-    journaled: Counter = 0
     relay: Name = ""
 
 
@@ -537,7 +536,7 @@ class AuditRefusal:
     count: Counter
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class AuditOutcome:
     """Result of a request announced by ``AuditForward``."""
 
@@ -548,7 +547,14 @@ class AuditOutcome:
     """Size of the response."""
     outcome: Text
     """HTTP status, or why there is none."""
-    journaled: Counter = 0
+
+
+@dataclass(frozen=True, slots=True)
+class AuditRecords:
+    """Entries that the audit journal has. No request waits for them, and the reply is ``Chained``."""
+
+    records: Annotated[bytes, AtMost(AUDIT_RECORDS_BYTES_MAX)]
+    """Consecutive records, as in the file (``audit.write_ahead_journal_format``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -787,6 +793,7 @@ FROM_GATEWAY = Tagged(
         18: RelayEnded,
         19: RelayDoubted,
         20: RequestsEnded,
+        21: AuditRecords,
         40: UsageCounted,
         41: UsageReportAsked,
         50: LimitReports,

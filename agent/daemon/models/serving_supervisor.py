@@ -7,7 +7,7 @@ from typing import Protocol, assert_never
 
 from agent.audit.hash_chain import Decision, Head
 from agent.audit.refusals import RefusedRequests, decision_about
-from agent.audit.write_ahead_journal_format import decision_of
+from agent.audit.write_ahead_journal_format import decision_of, decode_all
 from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.models.application_tokens import Admitted
@@ -198,10 +198,10 @@ class GatewayProcess:
                 pass  # ``ChildProcess`` has noted it
             case gateway_control_messages.AuditForward() | gateway_control_messages.AuditBlob():
                 self._audit(message)
-            case gateway_control_messages.AuditOutcome(journaled=0):
-                self._audit_log.note(decision_of(message), int(wall_s() * 1000))
             case gateway_control_messages.AuditOutcome():
-                self._audit_log.record(decision_of(message), int(wall_s() * 1000), message.journaled)
+                self._audit_log.note(decision_of(message), int(wall_s() * 1000))
+            case gateway_control_messages.AuditRecords():
+                self._audit_log.record(decode_all(message.records))
             case gateway_control_messages.AuditRefusal():
                 refusal = RefusedRequests(message.subject, message.who, message.why, message.count)
                 decision = decision_about(refusal, message.site)
@@ -256,11 +256,8 @@ class GatewayProcess:
         self._post(gateway_control_messages.Chained(journaled, error[:1000]))
 
     def _audit(self, message: gateway_control_messages.AuditForward | gateway_control_messages.AuditBlob) -> None:
-        """Write the entry. Without the journal, tell the gateway; by callbacks, as a request waits for it."""
+        """Write an entry that is not in the journal, and tell the gateway; by callbacks, as a request waits for it."""
         call, decision, at_ms = message.call, decision_of(message), int(wall_s() * 1000)
-        if message.journaled:
-            self._audit_log.record(decision, at_ms, message.journaled)
-            return
 
         def reply(error: BaseException | None) -> None:
             if error is not None and not isinstance(error, AtollError):

@@ -25,12 +25,14 @@ from pathlib import Path
 from typing import Final
 
 from agent.audit.hash_chain import AuditChain, Decision, Head, Verifier, decoded, head_of
+from agent.audit.write_ahead_journal_format import JournalEntry
 from agent.drivers.database.audit_write_ahead_journal import COUNT_BITS, read_journal
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store import Store
-from agent.foundation.database_write_requests import Put, Scalar, Write
+from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import SiteId
+from agent.foundation.read_only_dataclass import read_only
 from agent.foundation.signer_interface import Signer
 
 WAITING_MAX: Final = 2048
@@ -56,7 +58,7 @@ PAGE_ROWS: Final = 1000
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class _PendingEntry:
     """An entry to be written."""
 
@@ -163,12 +165,16 @@ class AuditLog:
 
     def note(self, outcome: Decision, at_ms: int) -> None:
         """Write how a decision ended, soon. If the disk fails, the outcome is lost and the log says so."""
-        self._write_soon(_PendingEntry(self._describe(outcome), at_ms))
+        self._write_soon([_PendingEntry(self._describe(outcome), at_ms)], NOTE_DELAY_S)
 
-    def record(self, decision: Decision, at_ms: int, journaled: int) -> None:
-        """Add a decision or an outcome that the journal has under the number ``journaled``."""
-        self._recorded = journaled
-        self._write_soon(_PendingEntry(self._describe(decision), at_ms, journaled=journaled))
+    def record(self, records: Iterable[tuple[int, JournalEntry]]) -> None:
+        """Add decisions and outcomes that the journal has under these numbers."""
+        entries = [
+            _PendingEntry(self._describe(entry.decision), entry.at_ms, None, number) for number, entry in records
+        ]
+        if entries:
+            self._recorded = entries[-1].journaled
+            self._write_soon(entries, JOURNALED_DELAY_S)
 
     async def recover(self) -> None:
         """Add the entries that only the journal has, and begin a commit. No gateway may run meanwhile.
@@ -178,19 +184,18 @@ class AuditLog:
         """
         records = [] if self._journal is None else await asyncio.to_thread(read_journal, self._journal)
         last = self._recorded
-        for number, entry in records:
-            if number >> COUNT_BITS != last >> COUNT_BITS or number > last:
-                self.record(entry.decision, entry.at_ms, number)
+        run = last >> COUNT_BITS
+        self.record((number, entry) for number, entry in records if number >> COUNT_BITS != run or number > last)
         self._start()  # even without any: a gateway's last outcomes may not have reached the journal
 
-    def _write_soon(self, entry: _PendingEntry) -> None:
-        self._notes.append(entry)
+    def _write_soon(self, entries: list[_PendingEntry], delay_s: float) -> None:
+        self._notes += entries
         if self._commit is None:
             self._chain_waiting()
         if len(self._notes) + len(self._batch.entries) >= NOTES_MAX:
             self._start()
         else:
-            self._start_within(JOURNALED_DELAY_S if entry.journaled else NOTE_DELAY_S)
+            self._start_within(delay_s)
 
     def _start_within(self, delay_s: float) -> None:
         loop = asyncio.get_running_loop()
@@ -249,6 +254,7 @@ class AuditLog:
         if not self._batch.entries:
             return
         batch, self._batch = self._batch, _Batch()
+        batch.writes.sort(key=lambda write: isinstance(write, Delete))  # the store executes equal statements together
         if journaled := _last_journaled(batch):
             batch.writes.append(Put("meta", {"key": JOURNALED, "value": journaled}))
         try:

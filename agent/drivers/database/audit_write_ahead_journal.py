@@ -1,7 +1,8 @@
 """Writes the audit journal (``agent.audit.write_ahead_journal_format``) in its own thread.
 
-All records that wait share one flush. A record has some 150 bytes, for which the page cache would write 4,096 or more,
-so the file is written directly, in sectors, where the disk and the file system allow it.
+Records of one turn of the loop share one flush, and so do all that come while the thread writes. A record has some
+150 bytes, for which the page cache would write 4,096 or more, so the file is written directly, in sectors, where the
+disk and the file system allow it.
 """
 
 import asyncio
@@ -47,6 +48,12 @@ class AuditJournal:
         self._held: list[_Record] = []
         """Records that the thread has not been given yet."""
         self._timer: asyncio.TimerHandle | None = None
+        self._is_awaited = False
+        """Whether somebody waits for one of them."""
+        self._is_writing = False
+        """Whether the thread has records, or is about to get them."""
+        self.unreported: list[bytes] = []
+        """Records that the control process has not been sent yet; at most as many as the file holds."""
         self._is_erasing = self._has_written = False
         self._last = int.from_bytes(os.urandom(4)) >> (32 - RUN_BITS) << COUNT_BITS
         """Number of the last record."""
@@ -61,22 +68,37 @@ class AuditJournal:
     def append(self, entry: JournalEntry, done: Done) -> int:
         """Begin to write an entry; ``done`` is called when it is on disk. Return its number, or 0 if refused."""
         number = self._hold(entry, done)
-        self._release()
+        if number:
+            self._is_awaited = True
+            if not self._is_writing:
+                self._is_writing = True
+                self._loop.call_soon(self._release)
         return number
 
     def append_later(self, entry: JournalEntry) -> int:
         """Write an entry with the next one, or within ``LATER_S``. Return its number, or 0 if it is refused."""
         if self._timer is None:
-            self._timer = self._loop.call_later(LATER_S, self._release)
+            self._timer = self._loop.call_later(LATER_S, self._release_late)
         return self._hold(entry, None)
 
+    def _release_late(self) -> None:
+        self._timer = None
+        self._release()
+
     def _release(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._is_awaited = False
+        self._is_writing = bool(self._held)
         if self._held:
             self._queue.put(self._held)
             self._held = []
+
+    def _written(self, group: list[_Record], error: str) -> None:
+        self._is_writing = False
+        if self._is_awaited:
+            self._release()
+        for _, _, done in group:
+            if done is not None:
+                done(error)
 
     def _hold(self, entry: JournalEntry, done: Done | None) -> int:
         if not self._has_written:
@@ -89,6 +111,7 @@ class AuditJournal:
             return 0
         self._last += 1
         self._held.append((self._end, record, done))
+        self.unreported.append(record)
         self._end += len(record)
         return self._last
 
@@ -108,6 +131,8 @@ class AuditJournal:
 
     def close(self) -> None:
         """End the thread when it has written everything."""
+        if self._timer is not None:
+            self._timer.cancel()
         self._release()
         self._queue.put(None)
 
@@ -138,12 +163,8 @@ class AuditJournal:
             except OSError as fault:
                 self._fault = f"the audit journal cannot be written: {fault.strerror}"
                 _log.warning("%s; until a restart, forwarded requests take longer", self._fault)
-        error = self._fault
-        self._call(lambda: [done(error) for _, _, done in group if done is not None])
-
-    def _call(self, callback: Callable[[], object]) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(callback)
+            self._loop.call_soon_threadsafe(self._written, group, self._fault)
 
 
 class _SectorFile:
@@ -193,13 +214,14 @@ def read_journal(path: Path) -> list[tuple[int, JournalEntry]]:
 
 def _joined(group: list[_Record]) -> list[tuple[int, bytes]]:
     """Join adjacent records into (offset, bytes); there are several only if the journal wraps around."""
-    pieces: list[tuple[int, bytes]] = []
+    runs: list[tuple[int, list[bytes]]] = []
+    end = -1
     for place, record, _ in group:
-        if pieces and pieces[-1][0] + len(pieces[-1][1]) == place:
-            pieces[-1] = (pieces[-1][0], pieces[-1][1] + record)
-        else:
-            pieces.append((place, record))
-    return pieces
+        if place != end:
+            runs.append((place, []))
+        runs[-1][1].append(record)
+        end = place + len(record)
+    return [(place, b"".join(records)) for place, records in runs]
 
 
 def _write_all(descriptor: int, content: bytes | memoryview, place: int) -> None:

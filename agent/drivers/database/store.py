@@ -26,6 +26,8 @@ import sqlite3
 import threading
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -328,8 +330,8 @@ def _apply(connection: sqlite3.Connection, statements: Sequence[Statement]) -> B
     """Execute one commit of a group; a row that SQLite refuses undoes only this commit."""
     connection.execute("SAVEPOINT one")
     try:
-        for sql, values in statements:
-            connection.execute(sql, values)
+        for sql, equal in groupby(statements, itemgetter(0)):
+            connection.executemany(sql, map(itemgetter(1), equal))
     except (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceError) as error:
         connection.execute("ROLLBACK TO one")
         return AssertionError(f"a row does not fit its table: {error}")

@@ -18,6 +18,7 @@ import msgpack
 from agent.drivers.database.sqlite_files import Durability, OnDamage, StoreFormat
 from agent.drivers.database.sqlite_utils_light_import import Database, Migrations
 from agent.foundation.database_write_requests import Scalar
+from agent.wire.messagepack_codec import PACKED_BYTES
 
 ROW_HASH: Final = "row_hash"
 _ROW_HASH_BYTES: Final = 8
@@ -61,9 +62,9 @@ class Table:
         Raises:
             AssertionError: unknown column, missing key, or wrong type: a defect in this program.
         """
-        unknown = set(row) - set(self.columns)
-        assert not unknown, f"table {self.name} has no column {sorted(unknown)}"
-        values = tuple(self._typed(name, kind, row.get(name)) for name, kind in self.columns.items())
+        columns = self.columns
+        assert row.keys() <= columns.keys(), f"table {self.name} has no column {sorted(row.keys() - columns.keys())}"
+        values = tuple(map(self._typed, columns, columns.values(), map(row.get, columns)))
         return (*values, row_hash(self.name, values))
 
     def key_values(self, key: tuple[Scalar, ...]) -> tuple[Scalar, ...]:
@@ -72,6 +73,8 @@ class Table:
         return tuple(self._typed(name, self.columns[name], value) for name, value in zip(self.key, key, strict=True))
 
     def _typed(self, name: str, kind: str, value: Scalar) -> Scalar:
+        if kind == "BLOB" and type(value) is bytes:  # most values of the largest table, the audit chain
+            return value
         self._assert_storable(name, value)
         if value is None:
             assert name not in self.key, f"{self.name}.{name} is part of the key and absent"
@@ -97,7 +100,8 @@ class Table:
 
 def row_hash(table: str, values: tuple[Scalar, ...]) -> bytes:
     """Compute a row's hash (BLAKE2b over table name and values)."""
-    return hashlib.blake2b(msgpack.packb((table, *values), use_bin_type=True), digest_size=_ROW_HASH_BYTES).digest()
+    packed = msgpack.packb((table, *values), use_bin_type=True, buf_size=PACKED_BYTES)
+    return hashlib.blake2b(packed, digest_size=_ROW_HASH_BYTES).digest()
 
 
 _TABLES = """

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
 from weakref import WeakSet
 
 import aiohttp
@@ -31,7 +31,7 @@ from agent.wire.membership_records import Address
 
 if TYPE_CHECKING:
     from aiohttp.client_proto import ResponseHandler
-    from aiohttp.client_reqrep import ClientRequest
+    from aiohttp.client_reqrep import ClientRequest, ConnectionKey
     from aiohttp.connector import Connection
     from aiohttp.tracing import Trace
 
@@ -90,6 +90,20 @@ class PooledConnection:
     relay: SiteId | None
 
 
+class Upgraded(Protocol):
+    """The protocol that has taken over a connection from HTTP."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a request waits for an answer."""
+
+    def retire(self) -> None:
+        """Take no more requests, and close when the last one has ended."""
+
+    def close(self) -> None:
+        """Close now."""
+
+
 BeforeSending = Callable[[PooledConnection | None], Awaitable[None]]
 BEFORE_SENDING: Final = ContextVar[BeforeSending | None]("before_sending", default=None)
 """Awaited with the connection before any of a request is sent, and with None before a new one is made for it."""
@@ -135,6 +149,7 @@ class SitePool(aiohttp.BaseConnector):
         self.with_heartbeats: WeakSet[ResponseHandler] = WeakSet()
         """Connections that have carried a heartbeat; see ``request_heartbeat``."""
         self._watches: dict[ResponseHandler, asyncio.TimerHandle] = {}
+        self._upgraded: dict[ResponseHandler, Upgraded] = {}
 
     async def connect(
         self,
@@ -180,6 +195,7 @@ class SitePool(aiohttp.BaseConnector):
             error.strerror = error.strerror or str(error)  # aiohttp shows only this text
             raise aiohttp.ClientConnectorError(req.connection_key, error) from error
         self._made = {one: made for one, made in self._made.items() if one.is_connected()}
+        self._upgraded = {http: upgraded for http, upgraded in self._upgraded.items() if http in self._made}
         self._made[protocol] = PooledConnection(site, host, dialed.relay)
         IS_NEW_CONNECTION.set(True)
         return protocol
@@ -206,6 +222,36 @@ class SitePool(aiohttp.BaseConnector):
             raise
         return identity.site, protocol
 
+    def hand_over(self, connection: "Connection", upgraded: Upgraded) -> PooledConnection:
+        """Stop using a connection for HTTP. It is still closed for the same reasons, but takes no place in the pool."""
+        protocol = connection.protocol
+        assert protocol is not None, "it has not been released"
+        self._upgraded[protocol] = upgraded
+        connection.release()
+        return self._made[protocol]
+
+    def _release(self, key: "ConnectionKey", protocol: "ResponseHandler", *, should_close: bool = False) -> None:
+        if protocol in self._upgraded:
+            self._release_acquired(key, protocol)
+        else:
+            super()._release(key, protocol, should_close=should_close)
+
+    def close_upgraded(self) -> None:
+        """Close the connections that were handed over, which ``close`` does not."""
+        for upgraded in self._upgraded.values():
+            upgraded.close()
+
+    def _is_waiting(self, protocol: "ResponseHandler") -> bool:
+        """Whether a request waits for an answer on the connection."""
+        upgraded = self._upgraded.get(protocol)
+        return protocol in self._acquired if upgraded is None else upgraded.is_waiting
+
+    def abort_idle(self, site: SiteId) -> None:
+        """Abort the idle connections to a site of which one has died: a retry would get them."""
+        for protocol, made in list(self._made.items()):
+            if made.site == site and protocol.transport and not self._is_waiting(protocol):
+                protocol.transport.abort()
+
     def watch(self, protocol: "ResponseHandler", silent_s_max: float) -> None:
         """Until ``unwatch``, abort a connection with heartbeats if nothing comes for this long.
 
@@ -222,10 +268,9 @@ class SitePool(aiohttp.BaseConnector):
             if silent_s < limit_s:
                 self._watches[protocol] = loop.call_later(limit_s - silent_s, look)
                 return
-            site = self._made[protocol].site
-            for one, made in self._made.items():
-                if one.transport and (one is protocol or (made.site == site and one not in self._acquired)):
-                    one.transport.abort()
+            self.abort_idle(self._made[protocol].site)
+            if protocol.transport:
+                protocol.transport.abort()
 
         self._watches[protocol] = loop.call_later(silent_s_max, look)
 
@@ -258,9 +303,9 @@ class SitePool(aiohttp.BaseConnector):
     def silent_relays(self, silent_s: float) -> set[SiteId] | None:
         """Return the relays through which a request has heard nothing for this long; None if no request is relayed."""
         waiting = [
-            (one.transport, relay)
-            for one in self._acquired
-            if one in self._made and (relay := self._made[one].relay) and one.is_connected()
+            (protocol.transport, made.relay)
+            for protocol, made in self._made.items()
+            if made.relay and protocol.is_connected() and self._is_waiting(protocol)
         ]
         silent = {relay for transport, relay in waiting if _silence_s(transport) >= silent_s}
         return silent if waiting else None
@@ -276,6 +321,8 @@ class SitePool(aiohttp.BaseConnector):
         for protocol, made in self._made.items():
             if made.relay is not None and is_direct(made.site):
                 protocol.force_close()
+                if protocol in self._upgraded:
+                    self._upgraded[protocol].retire()
 
     def _open(self) -> Iterator[tuple[asyncio.Transport, PooledConnection]]:
         for protocol, made in list(self._made.items()):

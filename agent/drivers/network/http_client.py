@@ -22,9 +22,12 @@ from agent.drivers.network import request_heartbeat
 from agent.drivers.network.harmless_exceptions import is_closed_connection
 
 if TYPE_CHECKING:
-    from agent.drivers.network.connection_pool import SitePool
+    from aiohttp.client_proto import ResponseHandler
+
+    from agent.drivers.network.connection_pool import PooledConnection, SitePool, Upgraded
 
 T = TypeVar("T")
+U = TypeVar("U", bound="Upgraded")
 TARGETS_MAX: Final = 1024
 """Servers whose addresses are kept prepared."""
 INFORMATIONAL: Final = 200
@@ -88,10 +91,9 @@ async def send(
     try:
         pool.watch(protocol, request_heartbeat.SILENT_S_MAX)
         protocol.set_response_params(read_until_eof=True, auto_decompress=False)
-        if protocol.transport is None or protocol.transport.is_closing():
-            raise ClosedBeforeSending
+        transport = _open_transport(protocol)
         try:
-            protocol.transport.writelines((head, body) if body else (head,))
+            transport.writelines((head, body) if body else (head,))
             message, content = await protocol.read()
             while message.code < INFORMATIONAL:
                 if message.code == HTTPStatus.PROCESSING:
@@ -112,6 +114,56 @@ async def send(
     finally:
         pool.unwatch(protocol)
         connection.close()  # unless it was released
+
+
+async def upgrade(
+    pool: "SitePool",
+    server: Server,
+    path: str,
+    name: str,
+    take_over: Callable[[asyncio.Transport], U],
+    timeout_s: float,
+) -> "tuple[U, PooledConnection] | int":
+    """Switch a connection to the protocol ``name`` (RFC 9110, section 7.8), in which the server must not speak first.
+
+    Returns:
+        The result of ``take_over`` and what is known of the connection; the status if the server does not switch.
+
+    Raises:
+        ClosedBeforeSending: the connection has broken; a new one may help.
+        aiohttp.ClientConnectorError: no connection could be made.
+        TimeoutError: the connection, or then the response, did not come within ``timeout_s``.
+    """
+    head = _head("GET", path, {"Connection": "Upgrade", "Upgrade": name}, server, 0) + b"\r\n"
+    timeout = aiohttp.ClientTimeout(connect=timeout_s, ceil_threshold=1e9)
+    connection = await pool.connect(_target(server), [], timeout)
+    protocol = connection.protocol
+    assert protocol is not None, "it is new or was idle"
+    limit = asyncio.timeout(timeout_s)
+    try:
+        protocol.set_response_params(read_until_eof=True, auto_decompress=False)
+        async with limit:
+            _open_transport(protocol).write(head)
+            message, content = await protocol.read()
+            if message.code != HTTPStatus.SWITCHING_PROTOCOLS:
+                while await content.readany():
+                    pass
+                connection.release()
+                return message.code
+        upgraded = take_over(_open_transport(protocol))
+        return upgraded, pool.hand_over(connection, upgraded)
+    except (aiohttp.ClientError, HttpProcessingError, OSError, RuntimeError) as error:
+        if limit.expired() or (isinstance(error, RuntimeError) and not is_closed_connection(error)):
+            raise
+        raise ClosedBeforeSending(str(error) or None) from error
+    finally:
+        connection.close()  # unless it was released
+
+
+def _open_transport(protocol: "ResponseHandler") -> asyncio.Transport:
+    if protocol.transport is None or protocol.transport.is_closing():
+        raise ClosedBeforeSending
+    return protocol.transport
 
 
 def url_host(host: str) -> str:

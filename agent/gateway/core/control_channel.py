@@ -9,10 +9,10 @@ import gc
 import logging
 import os
 import socket
+from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass
 from functools import partial
-from itertools import islice
+from itertools import accumulate, islice
 from pathlib import Path
 from typing import TypeVar
 
@@ -25,6 +25,7 @@ from agent.drivers.processes.shared_memory import SharedSlots
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import Busy, Malformed, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
+from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.code_worker_pool import GRACE_S, CodeProcess
 from agent.gateway.core.inference_dataclasses import InferenceResponse
 from agent.gateway.core.model_to_model_connection import Call, CallsLink
@@ -34,6 +35,7 @@ from agent.serving.error_responses import error_of, site_starting
 from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import (
+    AUDIT_RECORDS_BYTES_MAX,
     FROM_GATEWAY,
     KNOWN_MAX,
     TO_GATEWAY,
@@ -45,6 +47,7 @@ from agent.wire.gateway_control_messages import (
     Audited,
     AuditForward,
     AuditOutcome,
+    AuditRecords,
     AuditRefusal,
     BlobLabel,
     BlobUnreadable,
@@ -92,6 +95,8 @@ from agent.wire.worker_messages import LivenessCheck, Pong
 
 AUDIT_TIMEOUT_S = 5.0
 """How long to wait for an audit entry or an idempotency key; a commit usually takes milliseconds."""
+RECORDS_EVERY_S = 0.05
+"""The journal's records go to the control process together, so that it wakes up once for all of them."""
 TRAFFIC_EVERY_S = 1.0
 MODELS_EVERY_S = 10.0
 """The resolution of the plots on the page."""
@@ -114,13 +119,14 @@ T = TypeVar("T")
 _Reply = RepositoryAnswered | KeyClaimed | UsageReportMade
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class _AuditWrite:
     """An audit entry that is being written."""
 
     written: asyncio.Future[None]
     what: str
-    limit: asyncio.TimerHandle
+    late_at: float
+    """By the loop's clock."""
 
 
 class ControlChannel:
@@ -144,6 +150,9 @@ class ControlChannel:
         self._number = 0
         self._entries: dict[int, _AuditWrite] = {}
         """Audit entries that are being written, by number of the call."""
+        self._loop = asyncio.get_running_loop()
+        self._late_timer: asyncio.TimerHandle | None = None
+        self._records_timer: asyncio.TimerHandle | None = None
         self._is_disk_late = False
         """Whether the last audit entry was not written in time."""
         self._journal = None if audit_journal is None else AuditJournal(audit_journal)
@@ -219,6 +228,7 @@ class ControlChannel:
 
     def close(self) -> None:
         """Close the channel and the audit journal."""
+        self._report_records_or_retry()
         self._channel.close()
         if self._journal is not None:
             self._journal.close()
@@ -362,17 +372,9 @@ class ControlChannel:
 
         The future fails with ``Busy`` if the entry cannot be written; the request must not leave then.
         """
-        entry = partial(
-            AuditForward,
-            request=request_id,
-            model=f"{model.name}:{model.version}",
-            receiver=receiver,
-            label=label,
-            bytes=size,
-            trace=trace,
-            policy=self._state.rules_digest,
-            relay=self._name(relay),
-        )
+        self._number += 1
+        name, policy = f"{model.name}:{model.version}", self._state.rules_digest
+        entry = AuditForward(self._number, request_id, name, receiver, label, size, trace, policy, self._name(relay))
         return self._write(entry, "the request")
 
     async def blob(
@@ -384,15 +386,8 @@ class ControlChannel:
             Busy: the entry could not be written, so the blob must not leave.
             Unreachable: the control process is gone.
         """
-        entry = partial(
-            AuditBlob,
-            blob=digest,
-            receiver=receiver,
-            label=label,
-            bytes=size,
-            policy=self._state.rules_digest,
-            relay=self._name(relay),
-        )
+        self._number += 1
+        entry = AuditBlob(self._number, digest, receiver, label, size, self._state.rules_digest, self._name(relay))
         await self._write(entry, f"blob {short(digest)}")
 
     def _name(self, relay: SiteId | None) -> str:
@@ -401,28 +396,56 @@ class ControlChannel:
         remote = self._state.remote(relay)
         return short(relay) if remote is None else remote.name
 
-    def _write(self, entry: Callable[..., AuditForward | AuditBlob], what: str) -> "asyncio.Future[None]":
-        """Write an entry to the journal, and send it to the control process; the future is done when it is on disk.
+    def _write(self, message: AuditForward | AuditBlob, what: str) -> "asyncio.Future[None]":
+        """Write an entry to the journal, or else have the control process write it; done when it is on disk.
 
-        ``entry`` makes the message from ``call`` and ``journaled``. While the disk is late, only one entry waits for
-        it; others are refused at once.
+        While the disk is late, only one entry waits for it; others are refused at once.
         """
-        loop = asyncio.get_running_loop()
-        written: asyncio.Future[None] = loop.create_future()
-        written.add_done_callback(_ignore_exception)
+        written: asyncio.Future[None] = self._loop.create_future()
         if self._is_disk_late and self._entries:
-            written.set_exception(_not_written(what, DISK_LATE))
+            _refuse(written, what, DISK_LATE)
             return written
-        self._number += 1
-        call = self._number
-        message = entry(call=call)
-        if self._journal is not None and self._is_journal_used:
-            number = self._journal.append(self._journal_entry(message), partial(self._journaled, call))
-            message = entry(call=call, journaled=number)
-        self._channel.post(FROM_GATEWAY.pack(message))
-        limit = loop.call_later(AUDIT_TIMEOUT_S, self._finish_entry, call, None)
-        self._entries[call] = _AuditWrite(written, what, limit)
+        journal = self._journal if self._is_journal_used else None
+        if journal is not None and journal.append(self._journal_entry(message), partial(self._journaled, message.call)):
+            self._report_records_soon()
+        else:
+            self._report_records()  # the chain has the entries in their order
+            self._channel.post(FROM_GATEWAY.pack(message))
+        self._entries[message.call] = _AuditWrite(written, what, self._loop.time() + AUDIT_TIMEOUT_S)
+        if self._late_timer is None:
+            self._late_timer = self._loop.call_later(AUDIT_TIMEOUT_S, self._refuse_late_entries)
         return written
+
+    def _refuse_late_entries(self) -> None:
+        """One timer serves all entries, since they are due in their order."""
+        self._late_timer, now = None, self._loop.time()
+        for call, entry in list(self._entries.items()):
+            if entry.late_at > now:
+                self._late_timer = self._loop.call_at(entry.late_at, self._refuse_late_entries)
+                return
+            self._finish_entry(call, None)
+
+    def _report_records_soon(self) -> None:
+        if self._records_timer is None:
+            self._records_timer = self._loop.call_later(RECORDS_EVERY_S, self._report_records_or_retry)
+
+    def _report_records_or_retry(self) -> None:
+        self._records_timer = None
+        try:
+            self._report_records()
+        except Busy:
+            self._report_records_soon()
+        except Unreachable:
+            pass  # the next control process reads the journal
+
+    def _report_records(self) -> None:
+        """Send the journal's new records for the audit chain. Those that cannot be sent stay for the next time."""
+        unreported = [] if self._journal is None else self._journal.unreported
+        while unreported:
+            sizes = accumulate(map(len, unreported))
+            count = bisect_right(list(sizes), AUDIT_RECORDS_BYTES_MAX)
+            self._channel.post(FROM_GATEWAY.pack(AuditRecords(b"".join(unreported[:count]))))
+            del unreported[:count]
 
     def _journal_entry(self, message: AuditForward | AuditBlob | AuditOutcome) -> JournalEntry:
         view = self._state.view
@@ -438,22 +461,23 @@ class ControlChannel:
         entry = self._entries.pop(call, None)
         if entry is None:
             return
-        entry.limit.cancel()
         self._is_disk_late = error is None
         if entry.written.done():  # the request has ended
             return
         if error == "":
             entry.written.set_result(None)
         else:
-            entry.written.set_exception(_not_written(entry.what, error or DISK_LATE))
+            _refuse(entry.written, entry.what, error or DISK_LATE)
 
     def outcome(self, request_id: str, receiver: SiteId, label: tuple[str, ...], size: int, text: str) -> None:
         """Send the outcome of a forward for the audit log; nobody waits for it."""
         outcome = AuditOutcome(request_id, receiver, label, size, text)
-        if self._journal is not None and self._is_journal_used:
-            number = self._journal.append_later(self._journal_entry(outcome))
-            outcome = AuditOutcome(request_id, receiver, label, size, text, number)
+        journal = self._journal if self._is_journal_used else None
+        if journal is not None and journal.append_later(self._journal_entry(outcome)):
+            self._report_records_soon()
+            return
         try:
+            self._report_records()
             self._channel.post_later(FROM_GATEWAY.pack(outcome))
         except (Busy, Unreachable) as error:
             _log.warning("the outcome of request %s is missing in the audit log: %s", request_id, error)
@@ -655,11 +679,6 @@ def _answer(waiter: "asyncio.Future[T] | None", answer: T) -> None:
         waiter.set_result(answer)
 
 
-def _not_written(what: str, why: str) -> Busy:
-    return Busy(f"{what} may not leave without an audit entry", why=why)
-
-
-def _ignore_exception(written: asyncio.Future[None]) -> None:
-    """A request may end before its audit entry is written: asyncio need not log the exception then."""
-    if not written.cancelled():
-        written.exception()
+def _refuse(written: "asyncio.Future[None]", what: str, why: str) -> None:
+    written.set_exception(Busy(f"{what} may not leave without an audit entry", why=why))
+    written.exception()  # the request may end for another reason before it waits for its entry

@@ -2,14 +2,17 @@
 
 A caller is whoever its certificate names. No byte of a request leaves before the receiver has proven with its key that
 it is the intended site.
+
+Inference requests share a multiplexed connection (``multiplexed_pool``). All other calls, and all calls to sites of
+release 0.5 or earlier, are HTTP requests with a connection each.
 """
 
 import asyncio
 import errno
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext, suppress
-from contextvars import ContextVar
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from functools import lru_cache, partial
 
@@ -39,18 +42,22 @@ from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.private_addresses import is_private
+from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.fair_places import add_count
 from agent.gateway.core.forwarded_answer_framing import read_frame
 from agent.gateway.core.inference_dataclasses import extended_deadline
+from agent.gateway.core.multiplexed_pool import Key, Multiplexed, MultiplexedPool
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER
 from agent.gateway.core.relay_watch import RelayWatch
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
 from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
+from agent.serving.multiplexing import Answer
 from agent.serving.request import HEADER_NAME
 from agent.serving.tenants import has_room
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import RemoteSite, ViewChange
+from agent.wire.multiplexed_frames import INLINE_BYTES_MAX, pack_head, unpack_head
 
 CONNECT_TIMEOUT_S = 3.0
 HIDDEN_CONNECT_TIMEOUT_S = 7.0
@@ -67,6 +74,8 @@ other site, which knows how long that takes. Further requests are refused at onc
 """
 LONG_MIN = 512
 """Replaces ``LONG_MAX`` if the process may open few files."""
+SHORT_PER_SITE_MAX = 1024
+"""Other requests on a multiplexed connection: a quarter of what the other site's port takes. They wait in its queue."""
 DIALS_PER_SITE_MAX = 32
 """New connections for long requests at once: half of the handshakes that the other site makes at once."""
 LONG_SHARING_PER_SITE_MAX, LONG_SHARING_MAX = CONNECTIONS_PER_SITE_MAX // 4, CONNECTIONS_MAX // 4
@@ -75,6 +84,8 @@ OVERTAKING_MAX = CONNECTIONS_PER_SITE_MAX // 2
 """While others keep the connections to a site busy, a tenant gets further ones for this many requests."""
 END_S = 0.1
 """Time for the end of a response after its last answer; without the end, its connection is not used again."""
+DEADLINE_STEP_S = 0.1
+"""A text's deadline moves in such steps, so that a token needs no timer of its own."""
 FEWER_AT_ONCE = "send fewer requests at once, or send them to a site that serves the model"
 IDENTITIES_CACHED_MAX = 1024
 HOPS_HEADER = "Atoll-Hops"
@@ -99,7 +110,7 @@ LOST_HEADER = "Atoll-Request-Lost"
 """On a 503: a model worker ended while it ran the request (``RequestLost``), so no other site should try it."""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class PeerResponse:
     """The response of another site."""
 
@@ -116,6 +127,43 @@ class PeerResponse:
 
 
 OnAnswer = Callable[[PeerResponse], Awaitable[None]]
+
+
+@dataclass(slots=True)
+class _Outgoing:
+    """The arguments of ``PeerClient.call``."""
+
+    remote: RemoteSite
+    method: str
+    path: str
+    headers: Mapping[str, str]
+    body: bytes
+    deadline: float
+    before_sending: BeforeSending | None
+    on_answer: OnAnswer | None
+    text_until: float
+    tenant: str
+    pool: SitePool
+    """The pool to use if it goes over HTTP."""
+
+    def headers_to_send(self) -> dict[str, str]:
+        """Return the headers with the time that is left now."""
+        left_ms = max(round((self.deadline - clock.monotonic_s()) * 1000), 1)
+        headers = {**self.headers, DEADLINE_HEADER: str(left_ms)}
+        if self.on_answer is not None:
+            headers[OUTCOME_HEADER] = "true"
+        return headers
+
+    async def pass_on(self, piece: PeerResponse, limit: asyncio.Timeout) -> None:
+        """Give the caller an answer that others follow; a text then gets time for the next one."""
+        assert self.on_answer is not None
+        await self.on_answer(piece)
+        if self.text_until:
+            now_s = clock.monotonic_s()
+            left_s = extended_deadline(self.deadline, self.text_until, now_s) - now_s
+            due = asyncio.get_running_loop().time() + left_s
+            if abs(due - (limit.when() or 0.0)) >= DEADLINE_STEP_S:
+                limit.reschedule(due)
 
 
 class RefusedByPeer(NotConnected):
@@ -223,6 +271,7 @@ class PeerClient:
         self._long_max = fit_open_files(LONG_MAX, LONG_MIN)
         self._by_tenant: dict[tuple[SiteId, str], int] = {}
         """Requests under way to each site for each tenant."""
+        self._multiplexed = MultiplexedPool(self._pool, body_bytes_max)
         self._relays = RelayWatch((self._pool, self._long_pool), doubt)
 
     def close_refused(self) -> int:
@@ -242,6 +291,7 @@ class PeerClient:
         self._relays.follow(sites)
         for site in change.sites_gone:
             self._hosts.pop(site, None)
+            self._multiplexed.forget(site)
         for remote in change.sites:
             if self._hosts.get(remote.site, remote.host) != remote.host:
                 for pool in (self._pool, self._long_pool):
@@ -252,6 +302,7 @@ class PeerClient:
         """Use the renewed certificate for new connections, and only those for requests from now on."""
         self._context = tls.client_context(keys, is_data=True)
         self._identity = keys.identity
+        self._multiplexed.retire()
 
     async def call(
         self,
@@ -281,27 +332,61 @@ class PeerClient:
             DeadlineExceeded: the response did not come in time.
         """
         self._require_certificate(remote)
-        _ROUTED_TO.set(remote)
         note_round_trip(remote.link_s)
-        flow = remote.site, headers.get(TENANT_HEADER, "")
-        own = self._by_tenant.get(flow, 0)
-        if self.under_way.get(remote.site, 0) >= CONNECTIONS_PER_SITE_MAX and own < OVERTAKING_MAX:
+        site, tenant = remote.site, headers.get(TENANT_HEADER, "")
+        own, total = self._by_tenant.get((site, tenant), 0), self.under_way.get(site, 0)
+        is_multiplexed = path.endswith("/infer") and self._may_multiplex(remote)
+        if is_multiplexed and not is_long and total >= SHORT_PER_SITE_MAX:
+            self._require_short_room(remote, own)
+        elif not is_multiplexed and total >= CONNECTIONS_PER_SITE_MAX and own < OVERTAKING_MAX:
             # The common pool serves in the order of arrival, but the other site's queue is fair.
-            is_long = is_long or self._has_long_room(remote.site, own)
-        self._by_tenant[flow] = own + 1
+            is_long = is_long or self._has_long_room(site, own)
+        pool = self._add_long(remote, own) if is_long else self._pool
+        self._by_tenant[site, tenant], self.under_way[site] = own + 1, total + 1
+
+        request = _Outgoing(
+            remote, method, path, headers, body or b"", deadline, before_sending, on_answer, text_until, tenant, pool
+        )
+        send = self._send_multiplexed if is_multiplexed else self._send_over_http
+        limit = asyncio.timeout(max(deadline - clock.monotonic_s(), 0.001))
         try:
-            with self._long_request(remote, own) if is_long else nullcontext(self._pool) as pool:
-                send = partial(self._call, pool, remote, method, path, headers, body, deadline, on_answer, text_until)
-                return await self._sent(send, remote, deadline, before_sending, may_repeat=may_repeat)
+            async with limit:
+                try:
+                    answer = await send(request, limit)
+                except (aiohttp.ServerDisconnectedError, aiohttp.ClientOSError) as error:
+                    if not (isinstance(error, ClosedBeforeSending) or (may_repeat and _is_broken_off(error))):
+                        raise
+                    answer = await send(request, limit)
+        except TimeoutError:
+            # The limit goes by the loop's clock, which may be a little ahead of ``deadline``.
+            if limit.expired() or clock.monotonic_s() >= deadline:
+                raise _late(remote) from None
+            raise self._no_connection(remote, is_multiplexed=is_multiplexed) from None
+        except (aiohttp.ClientError, OSError, RuntimeError) as error:
+            raise _fault(remote, error) from error
         finally:
-            add_count(self._by_tenant, flow, -1)
+            add_count(self._by_tenant, (site, tenant), -1)
+            add_count(self.under_way, site, -1)
+            if is_long:
+                add_count(self._long, site, -1)
+        if answer.status == FORBIDDEN:
+            _check_refusal(remote, error_message(answer.body))
+        return answer
+
+    def _require_short_room(self, remote: RemoteSite, own: int) -> None:
+        count = self.under_way[remote.site] - self._long[remote.site]
+        if not has_room(count, own, SHORT_PER_SITE_MAX):
+            raise NoFreeConnection(
+                f"site {remote.name} is busy",
+                why=f"this site has forwarded {count} requests to it; the limit is {SHORT_PER_SITE_MAX} at once",
+                mend=FEWER_AT_ONCE,
+            )
 
     def _has_long_room(self, site: SiteId, own: int) -> bool:
         """``own``: the requests that the tenant has under way to that site."""
         return has_room(self._long[site], own, LONG_PER_SITE_MAX) and has_room(self._long.total(), own, self._long_max)
 
-    @contextmanager
-    def _long_request(self, remote: RemoteSite, own: int) -> Iterator[SitePool]:
+    def _add_long(self, remote: RemoteSite, own: int) -> SitePool:
         """Count a long request, and return a pool in which it neither waits nor makes others wait."""
         site = remote.site
         if not self._has_long_room(site, own):
@@ -313,49 +398,7 @@ class PeerClient:
             )
         may_share = self.under_way.get(site, 0) < LONG_SHARING_PER_SITE_MAX and self._long.total() < LONG_SHARING_MAX
         self._long[site] += 1
-        try:
-            yield self._pool if may_share else self._long_pool
-        finally:
-            self._long[site] -= 1
-            if not self._long[site]:
-                del self._long[site]
-
-    async def _sent(
-        self,
-        send: Callable[[], Awaitable[PeerResponse]],
-        remote: RemoteSite,
-        deadline: float,
-        before_sending: BeforeSending | None,
-        *,
-        may_repeat: bool,
-    ) -> PeerResponse:
-        """Call ``send``, once more if its connection was stale, and translate its errors."""
-        holding = BEFORE_SENDING.set(partial(self._before_sending, before_sending))
-        self.under_way[remote.site] = self.under_way.get(remote.site, 0) + 1
-        try:
-            try:
-                answer = await send()
-            except (aiohttp.ServerDisconnectedError, aiohttp.ClientOSError) as error:
-                if not (isinstance(error, ClosedBeforeSending) or (may_repeat and _is_broken_off(error))):
-                    raise
-                answer = await send()
-        except TimeoutError:
-            if clock.monotonic_s() >= deadline:
-                raise _late(remote) from None
-            raise self._no_connection(remote) from None
-        except (aiohttp.ClientError, OSError, RuntimeError) as error:
-            raise _fault(remote, error) from error
-        else:
-            if answer.status == FORBIDDEN:
-                _check_refusal(remote, error_message(answer.body))
-            return answer
-        finally:
-            BEFORE_SENDING.reset(holding)
-            left = self.under_way[remote.site] - 1
-            if left:
-                self.under_way[remote.site] = left
-            else:
-                del self.under_way[remote.site]
+        return self._pool if may_share else self._long_pool
 
     async def _before_sending(self, wanted: BeforeSending | None, connection: PooledConnection | None) -> None:
         if wanted is not None:
@@ -363,8 +406,11 @@ class PeerClient:
         if connection is not None and connection.relay is not None:
             self._relays.request_relayed()
 
-    def _no_connection(self, remote: RemoteSite) -> NotConnected:
+    def _no_connection(self, remote: RemoteSite, *, is_multiplexed: bool) -> NotConnected:
         """Return the error for a request that got no connection in time; a site is not to blame for a full pool."""
+        unreachable = NotConnected(f"site {remote.name} cannot be reached", why="no connection in time")
+        if is_multiplexed and not self._multiplexed.has_declined(remote.site):
+            return unreachable
         is_queued = self.under_way[remote.site] > CONNECTIONS_PER_SITE_MAX
         if self._long[remote.site] > DIALS_PER_SITE_MAX and self._long_pool.is_connected_to(remote.site):
             return NoFreeConnection(
@@ -376,7 +422,7 @@ class PeerClient:
                 why=f"all {CONNECTIONS_PER_SITE_MAX} connections to it were in use for {connect_timeout_s(remote):g} s",
                 mend=FEWER_AT_ONCE,
             )
-        return NotConnected(f"site {remote.name} cannot be reached", why="no connection in time")
+        return unreachable
 
     def _require_certificate(self, remote: RemoteSite) -> None:
         now, identity = clock.wall(), self._identity
@@ -397,50 +443,80 @@ class PeerClient:
     async def close(self) -> None:
         """Close all connections."""
         self._relays.close()
+        await self._multiplexed.close()
+        self._pool.close_upgraded()
         await self._pool.close()
         await self._long_pool.close()
 
-    async def _call(
-        self,
-        pool: SitePool,
-        remote: RemoteSite,
-        method: str,
-        path: str,
-        headers: Mapping[str, str],
-        body: bytes | None,
-        deadline: float,
-        on_answer: OnAnswer | None,
-        text_until: float,
-    ) -> PeerResponse:
-        left_s = max(deadline - clock.monotonic_s(), 0.001)
-        server = Server(remote.host, remote.data_port, self._context, Target(remote.site, is_data=True).key)
-        limit = asyncio.timeout(left_s)
-        if on_answer is not None:
-            headers = {**headers, OUTCOME_HEADER: "true"}
+    def _server(self, remote: RemoteSite) -> Server:
+        return Server(remote.host, remote.data_port, self._context, Target(remote.site, is_data=True).key)
 
-        async def take(answer: PeerResponse) -> None:
-            assert on_answer is not None
-            await on_answer(answer)
-            now_s = clock.monotonic_s()
-            longer_s = extended_deadline(deadline, text_until, now_s) - now_s
-            limit.reschedule(asyncio.get_running_loop().time() + longer_s)
+    # --- multiplexed -----------------------------------------------------------------------------
+    def _may_multiplex(self, remote: RemoteSite) -> bool:
+        """False if the site has declined. It is asked again from time to time, and no request waits for that."""
+        if not self._multiplexed.has_declined(remote.site):
+            return True
+        if self._multiplexed.is_time_to_ask(remote.site):
+            self._open(remote, _key(remote, b""))
+        return False
 
+    def _open(self, remote: RemoteSite, key: Key) -> "asyncio.Task[Multiplexed | None]":
+        """Open a connection in a context of its own, because it serves all requests with that key."""
+        context = Context()
+        context.run(_ROUTED_TO.set, remote)
+        context.run(BEFORE_SENDING.set, partial(self._before_sending, None))
+        return context.run(self._multiplexed.open, key, self._server(remote), connect_timeout_s(remote))
+
+    async def _send_multiplexed(self, request: _Outgoing, limit: asyncio.Timeout) -> PeerResponse:
+        key = _key(request.remote, request.body)
+        found = self._multiplexed.find(key)
+        is_cold = found is None
+        if found is None:
+            await self._before_sending(request.before_sending, None)
+            found = self._multiplexed.find(key) or await asyncio.shield(self._open(request.remote, key))
+            if found is None:
+                return await self._send_over_http(request, limit)
+        connection, way = found
+        await self._before_sending(request.before_sending, way)
+
+        call = connection.send(pack_head(request.path, request.headers_to_send()), request.body, request.tenant)
+        has_begun = False
         try:
-            async with limit:
-                return await http_client.send(
-                    pool,
-                    server,
-                    method,
-                    path,
-                    {**headers, DEADLINE_HEADER: str(round(left_s * 1000))},
-                    body or b"",
-                    partial(self._answered, take if on_answer and text_until else on_answer),
-                    min(connect_timeout_s(remote), left_s),
-                )
-        except TimeoutError:
-            if limit.expired():  # by the loop's clock, which may be a little ahead of ``deadline``
-                raise _late(remote) from None
+            answer = await connection.read(call)
+            begun_at = clock.monotonic_s()
+            while not answer.is_last:
+                if request.on_answer is None:
+                    raise aiohttp.ClientPayloadError("it sends several answers, but one was asked for")
+                has_begun = True
+                await request.pass_on(_response_of(answer, begun_at, is_cold=True), limit)
+                connection.consume(answer)
+                answer = await connection.read(call)
+        except aiohttp.ServerDisconnectedError as error:
+            if has_begun:  # never repeated by ``call``, as answers have been passed on
+                raise aiohttp.ClientPayloadError(f"its answers break off: {error}") from error
             raise
+        finally:
+            connection.finish(call)
+        return _response_of(answer, begun_at, is_cold=is_cold or has_begun)
+
+    # --- over HTTP -------------------------------------------------------------------------------
+    async def _send_over_http(self, request: _Outgoing, limit: asyncio.Timeout) -> PeerResponse:
+        remote = request.remote
+        _ROUTED_TO.set(remote)
+        holding = BEFORE_SENDING.set(partial(self._before_sending, request.before_sending))
+        try:
+            return await http_client.send(
+                request.pool,
+                self._server(remote),
+                request.method,
+                request.path,
+                request.headers_to_send(),
+                request.body,
+                partial(self._answered, None if request.on_answer is None else partial(request.pass_on, limit=limit)),
+                connect_timeout_s(remote),
+            )
+        finally:
+            BEFORE_SENDING.reset(holding)
 
     async def _answered(self, on_answer: OnAnswer | None, response: Response) -> PeerResponse:
         if on_answer is not None and response.headers.get(CONTENT_TYPE) == forwarded_answer_framing.CONTENT_TYPE:
@@ -483,6 +559,18 @@ class PeerClient:
             if size > self._body_bytes_max:
                 raise aiohttp.ClientPayloadError(f"answer of more than {self._body_bytes_max} bytes")
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
+
+
+def _key(remote: RemoteSite, body: bytes) -> Key:
+    return remote.site, remote.host, remote.data_port, remote.jurisdiction, len(body) > INLINE_BYTES_MAX
+
+
+def _response_of(answer: Answer, begun_at: float, *, is_cold: bool) -> PeerResponse:
+    try:
+        status, headers = unpack_head(answer.head)
+        return PeerResponse(int(status), headers, answer.body, is_cold, answer.is_last, begun_at)
+    except (Malformed, ValueError) as error:
+        raise aiohttp.ClientPayloadError(f"its answer is not valid: {error}") from None
 
 
 def connect_timeout_s(remote: RemoteSite) -> float:

@@ -19,6 +19,7 @@ from aiohttp.hdrs import CONNECTION
 from aiohttp.typedefs import Handler, Middleware
 
 from agent.foundation.errors import Busy
+from agent.wire import multiplexed_frames
 
 LATE_S = 0.25
 """Requests that were sent before the site was told to stop arrive within this time, also over a slow link."""
@@ -26,7 +27,8 @@ SEND_ERROR_S = 0.5
 """Time for sending the errors of requests that are cut off."""
 RETRY_AFTER_S = 5.0
 """A site that restarts is back after a few seconds."""
-HEALTH = "/v2/health/"
+UNCOUNTED = ("/v2/health/", multiplexed_frames.PATH)
+"""Health checks are answered until the end. A multiplexed connection counts each of its requests itself."""
 
 _log = logging.getLogger("gateway")
 
@@ -125,11 +127,11 @@ class Shutdown:
         return True
 
     def count_requests(self) -> Middleware:
-        """Return middleware that counts HTTP requests; health checks are answered until the end."""
+        """Return middleware that counts HTTP requests."""
 
         @web.middleware
         async def count(request: web.Request, handler: Handler) -> web.StreamResponse:
-            if request.path.startswith(HEALTH):
+            if request.path.startswith(UNCOUNTED):
                 return await handler(request)
             with self.request():
                 return await handler(request)

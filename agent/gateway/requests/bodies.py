@@ -1,10 +1,11 @@
 """Reads request bodies, with limits on their size, duration and total memory."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from itertools import takewhile
+from typing import Protocol
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
@@ -16,6 +17,7 @@ from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core.fair_places import add_count
 from agent.gateway.requests.body_heap import BodyHeap
 from agent.serving.error_responses import TooLarge, TooSlow, UnknownEncoding
+from agent.wire.multiplexed_frames import INLINE_BYTES_MAX, Data
 
 BODY_TIMEOUT_S = 10.0
 """After this time, a body must have arrived at ``BODY_BYTES_PER_S_MIN`` or faster."""
@@ -35,6 +37,23 @@ READ_BYTES = 256 << 10
 """The most that one read from a connection returns (uvloop's buffer)."""
 
 
+class MultiplexedBody(Protocol):
+    """The body of a request on a multiplexed connection."""
+
+    size: int
+    """Announced with the request."""
+
+    @property
+    def has_data(self) -> bool:
+        """Whether ``take`` has something to return."""
+
+    def take(self) -> Iterable[Data]:
+        """Return what has arrived, and let the sender go on."""
+
+    async def wait(self) -> None:
+        """Return when more has arrived, or raise ``TooSlow``."""
+
+
 @dataclass(slots=True, eq=False)
 class _Reading:
     """The reading of one body, as the context manager of ``BodyReader.body``.
@@ -43,11 +62,11 @@ class _Reading:
     """
 
     reader: "BodyReader"
-    request: web.Request
+    source: web.Request | MultiplexedBody
     application: str
     bytes_max: int
     deadline: float | None
-    chunks: list[bytes] = field(default_factory=list)
+    chunks: list[Data] = field(default_factory=list)
     size: int = 0
     room: asyncio.Future[None] | None = None
     """Done when there is memory for more; None if reading is not paused."""
@@ -112,17 +131,25 @@ class BodyReader:
             raise self._too_large(bytes_max)
         return _Reading(self, request, application, bytes_max, deadline)
 
+    def multiplexed_body(
+        self, body: MultiplexedBody, application: str, deadline: float
+    ) -> AbstractAsyncContextManager[bytes]:
+        """As ``body``, for a request on a multiplexed connection."""
+        if body.size > self.bytes_max:
+            raise self._too_large(self.bytes_max)
+        return _Reading(self, body, application, self.bytes_max, deadline)
+
     async def read(self, reading: _Reading) -> bytes:
         """Begin the block of ``body``; ``release`` must follow, also after an error."""
-        request, deadline = reading.request, reading.deadline
+        source = reading.source
         self._reading[reading] = None
         # What has arrived completely is taken at once, but a large body only if there is memory for it.
-        content = request.content
-        if content.is_eof() and (content.total_bytes <= READ_BYTES or self._has_room(reading)):
+        if not isinstance(source, web.Request):
+            await self._read_multiplexed(source, reading)
+        elif (content := source.content).is_eof() and (content.total_bytes <= READ_BYTES or self._has_room(reading)):
             self._take(reading, content.read_nowait())
         else:
-            until = monotonic_s() + BODY_TIMEOUT_S if deadline is None else deadline
-            await self._read(request, reading, until)
+            await self._read(source, reading)
         del self._reading[reading]
         add_count(self._complete, reading.application, 1)
         self._make_room()
@@ -130,7 +157,7 @@ class BodyReader:
             self._heap.keep()
         # Else the body would be in memory twice while the request waits.
         chunks, reading.chunks = reading.chunks, []
-        return chunks[0] if len(chunks) == 1 else b"".join(chunks)
+        return b"".join(chunks)  # a single ``bytes`` is not copied
 
     def release(self, reading: _Reading) -> None:
         """End the block of ``body``."""
@@ -142,8 +169,18 @@ class BodyReader:
             add_count(self._complete, reading.application, -1)
         self._make_room()
 
-    async def _read(self, request: web.Request, reading: _Reading, deadline: float) -> None:
+    async def _read_multiplexed(self, body: MultiplexedBody, reading: _Reading) -> None:
+        while reading.size < body.size:
+            if not body.has_data:
+                await body.wait()
+            if body.size > INLINE_BYTES_MAX:  # until there is memory, the stream's window holds the sender back
+                await self._wait_for_room(reading, reading.deadline or 0.0)
+            for chunk in body.take():
+                self._take(reading, chunk)
+
+    async def _read(self, request: web.Request, reading: _Reading) -> None:
         content, begun = request.content, monotonic_s()
+        deadline = begun + BODY_TIMEOUT_S if reading.deadline is None else reading.deadline
         try:
             while not content.at_eof() or content.exception():
                 if request.content_length and content.total_bytes > reading.size and self._has_plenty_of_room():
@@ -160,20 +197,20 @@ class BodyReader:
                         chunk = await content.read(1)
                 self._take(reading, chunk)
                 if len(chunk) == 1:
-                    begun += await self._wait_for_room(request, reading, deadline)
+                    request[PAUSED] = True
+                    try:
+                        begun += await self._wait_for_room(reading, deadline)
+                    finally:
+                        request[PAUSED] = False
                     self._take(reading, content.read_nowait())
         except TimeoutError:
-            raise TooSlow(
-                "the body comes too slowly",
-                why=f"{reading.size} bytes in {monotonic_s() - begun:.0f} s, the minimum is"
-                f" {BODY_BYTES_PER_S_MIN} bytes a second after {BODY_TIMEOUT_S:.0f} s",
-            ) from None
+            raise too_slow(reading.size, monotonic_s() - begun) from None
         except (web.RequestPayloadError, HttpProcessingError) as error:
             raise UsageError("the body cannot be read", why=_text(error)) from None
         except RuntimeError as error:  # aiohttp raises it if the connection is closed already
             raise UsageError("the body breaks off", why=str(error)) from None
 
-    def _take(self, reading: _Reading, chunk: bytes) -> None:
+    def _take(self, reading: _Reading, chunk: Data) -> None:
         reading.chunks.append(chunk)
         reading.size += len(chunk)
         self._held += len(chunk)
@@ -200,11 +237,11 @@ class BodyReader:
     def _before(self, reading: _Reading) -> Iterator[_Reading]:
         return takewhile(lambda one: one is not reading, self._reading)
 
-    async def _wait_for_room(self, request: web.Request, reading: _Reading, deadline: float) -> float:
+    async def _wait_for_room(self, reading: _Reading, deadline: float) -> float:
         """Return when there is memory for more of the body; the result is the time waited, in seconds."""
         if self._has_room(reading):
             return 0.0
-        begun, request[PAUSED] = monotonic_s(), True
+        begun = monotonic_s()
         self._paused += 1
         try:
             async with asyncio.timeout(deadline - begun):
@@ -218,7 +255,7 @@ class BodyReader:
                 mend="try again later",
             ) from None
         finally:
-            reading.room, request[PAUSED] = None, False
+            reading.room = None
             self._paused -= 1
         return monotonic_s() - begun
 
@@ -241,6 +278,15 @@ class BodyReader:
             why=f"the limit is {bytes_max} bytes, after decompression",
             mend="raise serving.request_bytes_max or send less at once" if can_be_raised else "",
         )
+
+
+def too_slow(size: int, took_s: float) -> TooSlow:
+    """Return the error for a body of which only ``size`` bytes have come in this time."""
+    return TooSlow(
+        "the body comes too slowly",
+        why=f"{size} bytes in {took_s:.0f} s, the minimum is"
+        f" {BODY_BYTES_PER_S_MIN} bytes a second after {BODY_TIMEOUT_S:.0f} s",
+    )
 
 
 def _text(error: Exception) -> str:

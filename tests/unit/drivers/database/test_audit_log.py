@@ -187,7 +187,7 @@ async def test_an_outcome_that_cannot_be_written_is_told_and_leaves_no_gap(
 async def test_what_is_read_includes_what_nobody_waits_for(tmp_path: Path) -> None:
     store = await Store.open(tmp_path / "atoll.db")
     log = await AuditLog.open(store, site=ME, signer=Notary(ME))
-    log.record(decision(1), 1, 1)
+    log.record([(1, JournalEntry(1, decision(1)))])
     assert [decoded(row).decision async for rows in log.pages() for row in rows] == [decision(1)]
     await store.close()
 
@@ -207,8 +207,8 @@ async def test_a_journaled_decision_is_written_again_until_the_disk_takes_it(
         raise StoreFault("the disk is full")
 
     monkeypatch.setattr(store, "submit", full)
-    log.record(decision(1), 1, 7)
-    log.record(decision(2), 2, 8)
+    log.record([(7, JournalEntry(1, decision(1)))])
+    log.record([(8, JournalEntry(2, decision(2)))])
     async with asyncio.timeout(5):
         assert await chained.get() == (8, "the disk is full")
         monkeypatch.setattr(store, "submit", submit)
@@ -228,7 +228,7 @@ async def test_journaled_entries_wait_for_a_commit_but_do_not_delay_other_entrie
     chained = asyncio.Queue[int]()
     log.on_chained = lambda number, _: chained.put_nowait(number)
     for number in (1, 2, 3):
-        log.record(decision(number), number, number)
+        log.record([(number, JournalEntry(number, decision(number)))])
         await asyncio.sleep(0.01)
     log.note(outcome(3), 4)
     assert await asyncio.wait_for(chained.get(), 30) == 3
@@ -244,7 +244,7 @@ async def test_a_commit_that_becomes_due_during_another_follows_it_at_once(tmp_p
     log.submit(decision(1), 1)
     log.note(outcome(1), 2)
     log._start()  # as the outcome's timer does
-    log.record(decision(2), 3, 1)
+    log.record([(1, JournalEntry(3, decision(2)))])
     assert await asyncio.wait_for(chained.get(), 30) == 1
     await store.close()
 
@@ -252,7 +252,7 @@ async def test_a_commit_that_becomes_due_during_another_follows_it_at_once(tmp_p
 async def test_after_a_crash_the_chain_gets_what_only_the_journal_has(tmp_path: Path) -> None:
     store, journal = await Store.open(tmp_path / "atoll.db"), tmp_path / "audit.journal"
     log = await AuditLog.open(store, site=ME, signer=Notary(ME), journal=journal)
-    log.record(decision(1), 1, 5)
+    log.record([(5, JournalEntry(1, decision(1)))])
     await log.flush()
     records = [encode(number, JournalEntry(number, decision(number - 4))) for number in (5, 6, 7)]
     journal.write_bytes(b"".join(records))
@@ -268,7 +268,7 @@ async def test_what_a_dead_gateway_has_not_reported_is_added_once(tmp_path: Path
     store, journal = await Store.open(tmp_path / "atoll.db"), tmp_path / "audit.journal"
     log = await AuditLog.open(store, site=ME, signer=Notary(ME), journal=journal)
     journal.write_bytes(b"".join(encode(n, JournalEntry(n, decision(n))) for n in (1, 2, 3)))
-    log.record(decision(1), 1, 1)  # reported, but not committed
+    log.record([(1, JournalEntry(1, decision(1)))])  # reported, but not committed
     for _ in range(2):
         await log.recover()
     assert [decoded(row).at_ms async for rows in log.pages() for row in rows] == [1, 2, 3]

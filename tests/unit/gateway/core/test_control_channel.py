@@ -8,6 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from agent.audit.write_ahead_journal_format import decode_all
+from agent.drivers.database.audit_write_ahead_journal import read_journal
 from agent.drivers.processes.blocking_channel import pair
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
@@ -27,6 +29,7 @@ from agent.wire.gateway_control_messages import (
     ApplicationToken,
     AttachWorker,
     Audited,
+    AuditForward,
     AuditRefusal,
     Chained,
     ControlMetrics,
@@ -168,21 +171,28 @@ async def test_entries_go_to_the_journal_once_the_chain_has_all_earlier_ones(tmp
         return leaves, await rig.asked()
 
     first, message = await sent()
-    assert message.journaled == 0
+    assert isinstance(message, AuditForward)
     await rig.say(Audited(message.call, ""))
     assert await first == ""
     async with asyncio.timeout(5):
-        while not message.journaled:  # the file may not be open yet
+        while isinstance(message, AuditForward):  # the file may not be open yet
             following, message = await sent()
-            if not message.journaled:
+            if isinstance(message, AuditForward):
                 await rig.say(Audited(message.call, ""))
             assert await following == ""
-    await rig.say(Chained(message.journaled, "the disk is full"))
+    ((number, _),) = decode_all(message.records)
+    assert await asyncio.gather(*(leaving(rig) for _ in range(1000))) == [""] * 1000
+    on_disk = read_journal(tmp_path / "audit.journal")
+    reported = []
+    while len(reported) < 1000:
+        reported += decode_all((await rig.asked()).records)
+    assert reported == on_disk[1:], "the chain gets the journal's own records, in their order"
+    await rig.say(Chained(number, "the disk is full"))
     await rig.say(ControlMetrics("taken"))
     while rig.control._last_metrics != "taken":  # noqa: ASYNC110 - follows the other message
         await asyncio.sleep(0)
     last, message = await sent()
-    assert message.journaled == 0, "after a fault an entry waits for the chain again"
+    assert isinstance(message, AuditForward), "after a fault an entry waits for the chain again"
     await rig.say(Audited(message.call, "full"))
     assert "full" in await last
     rig.other.close()

@@ -4,7 +4,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -238,6 +238,7 @@ async def test_long_requests_wait_for_no_connection_and_leave_some_to_others(key
             await call(peers, remote, "/slow", is_long=True)
         other_tenant = {peer_calls.TENANT_HEADER: "voice"}
         assert (await call(peers, remote, "/short", headers=other_tenant, within_s=50.0, is_long=True)).status == 200
+    assert not peers._long
 
 
 async def test_a_site_whose_connections_are_all_in_use_is_busy_not_unreachable(keys, peers, monkeypatch) -> None:
@@ -261,10 +262,8 @@ async def test_a_site_that_completes_no_connection_cannot_be_reached_by_many_req
 
 async def test_long_requests_to_many_sites_do_not_fill_the_common_pool(peers) -> None:
     sites = [SiteId(number.to_bytes(32)) for number in range(peer_calls.CONNECTIONS_MAX)]
-    with ExitStack() as stack:
-        pools = [stack.enter_context(peers._long_request(replace(REMOTE, site=one), 0)) for one in sites]
+    pools = [peers._add_long(replace(REMOTE, site=site), 0) for site in sites]
     assert 0 < pools.count(peers._pool) <= peer_calls.CONNECTIONS_MAX // 2
-    assert not peers._long
 
 
 async def test_a_site_that_does_not_answer_in_time_can_still_be_reached(keys, peers) -> None:
