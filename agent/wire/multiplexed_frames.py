@@ -95,21 +95,26 @@ class FrameReader:
                 self._data_left -= len(part)
                 at += len(part)
                 continue
-            head_at = end = at + HEADER.size
-            if end <= size:
-                kind, stream, amount, head_bytes, data_bytes = HEADER.unpack_from(received, at)
-                if kind == DATA and not head_bytes:
-                    self._data_stream, self._data_left = stream, data_bytes
-                    at = end
-                    continue
-                if kind == DATA or data_bytes > INLINE_BYTES_MAX:
-                    raise Malformed(f"a frame of kind {kind} has a head of {head_bytes} and {data_bytes} more bytes")
-                data_at = head_at + head_bytes
-                end = data_at + data_bytes
+            head_at = at + HEADER.size
+            if head_at > size:
+                self._keep(received[at:], HEADER.size)
+                break
+            kind, stream, amount, head_bytes, data_bytes = HEADER.unpack_from(received, at)
+            if kind == DATA and not head_bytes:
+                self._data_stream, self._data_left = stream, data_bytes
+                at = head_at
+                continue
+            if kind == DATA or data_bytes > INLINE_BYTES_MAX:
+                raise Malformed(f"a frame of kind {kind} has a head of {head_bytes} and {data_bytes} more bytes")
+            data_at = head_at + head_bytes
+            end = data_at + data_bytes
             if end > size:
-                self._incomplete += received[at:]
-                self._needed = end - at
+                self._keep(received[at:], end - at)
                 break
             frames.append((kind, stream, amount, received[head_at:data_at], received[data_at:end]))
             at = end
         return frames
+
+    def _keep(self, start: bytes, needed: int) -> None:
+        self._incomplete += start
+        self._needed = needed
