@@ -214,6 +214,8 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
             task.cancel()
         state.lag.stop()
         control.report_history()
+        for close in state.shutdown.close_connections:
+            close()
         listeners = [one.close() for one in (http, data, grpc, metrics) if one is not None]
         await asyncio.gather(*tasks, *listeners, return_exceptions=True)
         state.application_limits.close()

@@ -10,6 +10,7 @@ from agent.gateway.rest.open_inference_routes import open_inference_routes
 from agent.gateway.rest.own_limits import limit_routes
 from agent.gateway.rest.own_usage import usage_routes
 from agent.gateway.rest.site_choice import site_choice_routes
+from agent.gateway.rest.site_requests import multiplexing_routes
 from agent.gateway.rest.stopped_requests import stopped_request_routes
 from agent.gateway.rest.stream_events import stream_routes
 
@@ -23,6 +24,7 @@ FEATURES: Final = (
     limit_routes,
     site_choice_routes,
     stopped_request_routes,
+    multiplexing_routes,
 )
 
 

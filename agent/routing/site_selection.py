@@ -30,6 +30,7 @@ from typing import Final, Literal
 
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
+from agent.foundation.read_only_dataclass import read_only
 from agent.routing.score import QUEUE_AT_FULL, REMEMBERED_S, Prediction, predict
 from agent.routing.site_eligibility import Eligibility
 from agent.serving.outlier_detection import OutlierDetection
@@ -77,7 +78,7 @@ Host = tuple[SiteId, bytes]
 WHOLE_SITE: Final = b""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Expected:
     """Expected latency of a request when it was sent, milliseconds."""
 
@@ -91,7 +92,7 @@ class Expected:
     """As in ``Eligibility``."""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Late:
     """Lateness of a site for one model."""
 
@@ -109,7 +110,7 @@ class Late:
         return max(self.late_ms - self.runs * (service_ms - self.service_ms), 0.0)
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class _LatencySample:
     """One answer, without its round trip."""
 
@@ -257,9 +258,9 @@ class SiteLatency:
                 floor_ms = prediction.idle_ms + prediction.penalty_ms + (one.wait_us or 0) / 1000
                 if compared >= FEW and best_ms <= near_ms(floor_ms):
                     break
-        scored.sort(key=lambda pair: (comes_last(pair[0].site), pair[1].total_ms, pair[0].site))
         if len(scored) < 2:  # noqa: PLR2004 - there is no choice
             return scored
+        scored.sort(key=lambda pair: (comes_last(pair[0].site), pair[1].total_ms, pair[0].site))
         trusted = [pair for pair in scored if not comes_last(pair[0].site)]
         spared = spared_sites([site for site, _ in trusted])
         first = [pair for pair in trusted if pair[0].site not in spared]

@@ -632,7 +632,7 @@ class PairKnown:
     """Number of runs assumed: the request's own, and those of the sender's earlier requests. 0: they are known."""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class LoadKnown:
     """What a site has said about one of its queues in its last answer."""
 

@@ -7,7 +7,7 @@ from typing import Protocol, assert_never
 
 from agent.audit.hash_chain import Decision, Head
 from agent.audit.refusals import RefusedRequests, decision_about
-from agent.audit.write_ahead_journal_format import decision_of, decode_all
+from agent.audit.write_ahead_journal_format import JournalEntry, decision_of, decode_all
 from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.models.application_tokens import Admitted
@@ -62,8 +62,8 @@ class AuditWriter(Protocol):
         """Write how a decision ended, soon."""
         ...
 
-    def record(self, decision: Decision, at_ms: int, journaled: int) -> None:
-        """Write a decision or an outcome that is in the journal, later."""
+    def record(self, records: list[tuple[int, JournalEntry]]) -> None:
+        """Write decisions and outcomes that the journal has under these numbers, later."""
         ...
 
     async def recover(self) -> None:

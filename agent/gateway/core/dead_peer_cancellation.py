@@ -4,8 +4,8 @@ Membership knows within seconds that a site has died, while a TCP connection to 
 """
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
+from contextlib import AbstractContextManager
 
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
@@ -25,20 +25,15 @@ class PeerFailures:
 
     def __init__(self) -> None:
         self._sites: Mapping[SiteId, RemoteSite] = {}
-        self._requests: dict[asyncio.Timeout, tuple[RemoteSite, bool]] = {}
-        """Time-outs of requests in progress, with the receiver and whether the request may be repeated."""
+        self._watches: set[_Watch] = set()
 
     def follow(self, sites: Mapping[SiteId, RemoteSite]) -> None:
         """Take the current list of members, which are alive or suspected."""
         self._sites = sites
-        now_s = asyncio.get_running_loop().time() if self._requests else 0.0
-        for limit, (remote, may_repeat) in self._requests.items():
-            found = self._sites.get(remote.site)
-            if found is None or (may_repeat and _where(found) != _where(remote)):
-                limit.reschedule(now_s)
+        for watch in self._watches:
+            watch.check(sites.get(watch.remote.site))
 
-    @contextlib.asynccontextmanager
-    async def watch(self, remote: RemoteSite, *, may_repeat: bool) -> AsyncIterator[None]:
+    def watch(self, remote: RemoteSite, *, may_repeat: bool) -> AbstractContextManager[None]:
         """Cancel the block when the site dies, or when it moves and the request ``may_repeat``.
 
         Raises:
@@ -47,17 +42,37 @@ class PeerFailures:
         """
         if remote.site not in self._sites:
             raise _ended(remote, None)
-        limit = asyncio.timeout(None)
-        try:
-            async with limit:
-                self._requests[limit] = remote, may_repeat
-                yield
-        except TimeoutError:
-            if not limit.expired():
-                raise
-            raise _ended(remote, self._sites.get(remote.site)) from None
-        finally:
-            self._requests.pop(limit, None)
+        return _Watch(self._watches, remote, may_repeat=may_repeat)
+
+
+class _Watch:
+    """Interrupts its block as ``asyncio.timeout`` would, at a fraction of the cost."""
+
+    __slots__ = ("_cancelling", "_failure", "_may_repeat", "_task", "_watches", "remote")
+
+    def __init__(self, watches: "set[_Watch]", remote: RemoteSite, *, may_repeat: bool) -> None:
+        task = asyncio.current_task()
+        assert task is not None, "called in a coroutine"
+        self.remote = remote
+        self._watches = watches
+        self._may_repeat = may_repeat
+        self._task, self._cancelling = task, task.cancelling()
+        self._failure: Unreachable | None = None
+
+    def __enter__(self) -> None:
+        self._watches.add(self)
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        self._watches.remove(self)
+        failure, self._failure = self._failure, None
+        if failure and self._task.uncancel() <= self._cancelling and isinstance(error, asyncio.CancelledError):
+            raise failure from None
+
+    def check(self, found: RemoteSite | None) -> None:
+        """Take the site as membership has it now."""
+        if self._failure is None and (found is None or (self._may_repeat and _where(found) != _where(self.remote))):
+            self._failure = _ended(self.remote, found)
+            self._task.cancel()
 
 
 def _where(remote: RemoteSite) -> tuple[str, int]:

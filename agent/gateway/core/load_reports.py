@@ -23,12 +23,17 @@ AMOUNT_MAX = 1e9
 
 async def add_load(state: SiteState, request: web.Request, response: web.StreamResponse) -> None:
     """Add the headers to a response for another site."""
-    slots, path = state.slots, request.match_info
-    response.headers[LOAD_HEADER] = f"{state.admission.in_flight / slots if slots else 0:.3f}"
-    if state.code.pools and "version" in path:
-        pool = state.code.pools.get(model_key(path["model"], path["version"]))
-        if pool is not None:
-            response.headers[WAIT_HEADER] = str(pool.wait_us // 1000)
+    path = request.match_info
+    response.headers.update(load_headers(state, path.get("model", ""), path.get("version", "")))
+
+
+def load_headers(state: SiteState, model: str, version: str) -> dict[str, str]:
+    """Return the headers of an answer to another site; ``version`` is empty if it has asked for none."""
+    slots = state.slots
+    headers = {LOAD_HEADER: f"{state.admission.in_flight / slots if slots else 0:.3f}"}
+    if state.code.pools and version and (pool := state.code.pools.get(model_key(model, version))) is not None:
+        headers[WAIT_HEADER] = str(pool.wait_us // 1000)
+    return headers
 
 
 def note_load(state: SiteState, site: SiteId, answer: PeerResponse, in_flight: int, key: bytes = b"") -> None:
@@ -54,8 +59,10 @@ def note_run(state: SiteState, candidate: Eligibility, key: bytes, answer: PeerR
 
 
 def _amount(answer: PeerResponse, header: str) -> float | None:
+    if (text := answer.headers.get(header)) is None:
+        return None
     try:
-        amount = float(answer.headers.get(header, ""))
+        amount = float(text)
     except ValueError:
         return None
     return amount if 0 <= amount <= AMOUNT_MAX else None

@@ -88,6 +88,8 @@ DEADLINE_STEP_S = 0.1
 """A text's deadline moves in such steps, so that a token needs no timer of its own."""
 FEWER_AT_ONCE = "send fewer requests at once, or send them to a site that serves the model"
 IDENTITIES_CACHED_MAX = 1024
+ACCEPT_HEADER = "Accept"
+"""With ``forwarded_answer_framing.CONTENT_TYPE``: the sender takes several answers."""
 HOPS_HEADER = "Atoll-Hops"
 ID_HEADER = "Atoll-Request-Id"
 DEADLINE_HEADER = "Atoll-Deadline-Ms"
@@ -483,12 +485,11 @@ class PeerClient:
         has_begun = False
         try:
             answer = await connection.read(call)
-            begun_at = clock.monotonic_s()
             while not answer.is_last:
                 if request.on_answer is None:
                     raise aiohttp.ClientPayloadError("it sends several answers, but one was asked for")
                 has_begun = True
-                await request.pass_on(_response_of(answer, begun_at, is_cold=True), limit)
+                await request.pass_on(_response_of(answer, is_cold=True), limit)
                 connection.consume(answer)
                 answer = await connection.read(call)
         except aiohttp.ServerDisconnectedError as error:
@@ -497,7 +498,7 @@ class PeerClient:
             raise
         finally:
             connection.finish(call)
-        return _response_of(answer, begun_at, is_cold=is_cold or has_begun)
+        return _response_of(answer, is_cold=is_cold or has_begun)
 
     # --- over HTTP -------------------------------------------------------------------------------
     async def _send_over_http(self, request: _Outgoing, limit: asyncio.Timeout) -> PeerResponse:
@@ -565,10 +566,10 @@ def _key(remote: RemoteSite, body: bytes) -> Key:
     return remote.site, remote.host, remote.data_port, remote.jurisdiction, len(body) > INLINE_BYTES_MAX
 
 
-def _response_of(answer: Answer, begun_at: float, *, is_cold: bool) -> PeerResponse:
+def _response_of(answer: Answer, *, is_cold: bool) -> PeerResponse:
     try:
         status, headers = unpack_head(answer.head)
-        return PeerResponse(int(status), headers, answer.body, is_cold, answer.is_last, begun_at)
+        return PeerResponse(int(status), headers, answer.body, is_cold, answer.is_last, clock.monotonic_s())
     except (Malformed, ValueError) as error:
         raise aiohttp.ClientPayloadError(f"its answer is not valid: {error}") from None
 

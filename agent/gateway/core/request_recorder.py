@@ -1,28 +1,23 @@
-"""Makes the record of each request and attempt, and passes it to metrics, history, rollouts and the logs."""
+"""Makes the record of each request and run, and passes it to metrics, history, rollouts and the logs."""
 
-import asyncio
-import os
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import replace
 from http import HTTPStatus
 
-from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.system.clock import wall_s
-from agent.foundation.errors import Busy, Unreachable
+from agent.foundation.errors import Busy
 from agent.foundation.ids import SiteId
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.failed_and_slow_request_log import RequestLog
+from agent.gateway.core.forward_recorder import ForwardObservers
 from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
 from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.metrics import ApplicationMetrics
-from agent.gateway.core.peer_calls import CertificateExpired, NoFreeConnection
 from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOutcome
 from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.version_blame import RunCopy, VersionBlame
-from agent.routing.decisions.attempt_log import Attempt
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
     CALL_LIMITED,
@@ -37,32 +32,14 @@ from agent.serving.fair_queue import QueueTurn
 from agent.serving.named.model_names import load_version
 from agent.serving.request_endings import Ending, ending_of
 from agent.serving.token_authentication import LOCAL
-from agent.serving.trace_context import SPAN_BYTES
 from agent.serving.usage.latency_targets import meets_target
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.history_points import WHOLE_SITE
 from agent.wire.residency_matching import is_within
 
-OUTCOME_CHARS_MAX = 200
-
-
-Audited = Callable[[SiteId | None], "asyncio.Future[None]"]
-"""A function that takes the relay of a forwarded request, and returns a future for its audit entry.
-
-The future is done when an entry that names the relay is on disk, or fails with ``Busy``.
-"""
-
-
-@dataclass(frozen=True, slots=True)
-class Forward:
-    """A request on its way to another site."""
-
-    written: Audited
-    outcome: RequestOutcome
-
 
 class RequestRecorder:
-    """Measures requests, their runs at this site, and their forwards to others."""
+    """Measures requests and their runs at this site; ``forward_recorder`` measures their forwards."""
 
     def __init__(
         self, state: SiteState, audit: ControlChannel, run_copy: RunCopy | None = None, late: LateUsage | None = None
@@ -70,7 +47,7 @@ class RequestRecorder:
         self._late = late
         self._blame = None if run_copy is None else VersionBlame(state, run_copy)
         self._state = state
-        self._audit = audit
+        self.forward_observers = ForwardObservers(state, audit, late, self._span)
         self._log = RequestLog()
 
     def request(
@@ -317,84 +294,10 @@ class RequestRecorder:
             if load_version(model.version) == code.version and model.key in self._state.version_counts:
                 self._state.version_counts[model.key].note(outcome)
 
-    @contextmanager
-    def forward(
-        self, request: InferenceRequest, receiver: SiteId, label: tuple[str, ...], entry: Attempt, whole: RequestOutcome
-    ) -> Iterator[Forward]:
-        """Let the block write the audit entry of a forward, and note how the forward ended.
-
-        The block must await ``Forward.written`` before the first byte leaves. ``whole``: the outcome of the request.
-        """
-        if label:
-            self._state.history.note_label(label)
-        trace = "" if request.trace is None else request.trace.id
-        entries: dict[SiteId | None, asyncio.Future[None]] = {}
-        """By relay; there are several only if the way changes after the first entry."""
-
-        def write_entry(relay: SiteId | None) -> asyncio.Future[None]:
-            if relay not in entries:
-                written = self._audit.forward(
-                    request.id, request.model, receiver, label, len(request.body), trace, relay
-                )
-                entries[relay] = asyncio.ensure_future(written)
-            return entries[relay]
-
-        def record(outcome: RequestOutcome) -> None:
-            self._end_forward(request, receiver, outcome, entries, whole)
-            self._state.health.end(attempt, outcome)
-
-            def note(written: asyncio.Future[None]) -> None:
-                if not written.cancelled() and written.exception() is None:
-                    self._state.metrics.forwarded += 1
-                    self._audit.outcome(request.id, receiver, label, outcome.answer_bytes, _audit_text(outcome))
-
-            # If the entry is written already, this runs when the response is on its way.
-            if entries:
-                [*entries.values()][-1].add_done_callback(note)
-
-        outcome = RequestOutcome(request.application, model_attempt=whole.model_attempt)
-        outcome.take(request)
-        with Measurement(outcome, record):
-            attempt = self._state.health.begin(request, receiver, entry, outcome)
-            if request.trace is not None:
-                outcome.trace = request.trace.passed_on(os.urandom(SPAN_BYTES))
-            try:
-                yield Forward(write_entry, outcome)
-            except Unreachable as error:
-                outcome.is_unsent = isinstance(error, NotConnected)
-                outcome.is_lost = not isinstance(error, CertificateExpired | NoFreeConnection)
-                raise
-
-    def _end_forward(
-        self,
-        request: InferenceRequest,
-        receiver: SiteId,
-        outcome: RequestOutcome,
-        entries: Mapping[SiteId | None, asyncio.Future[None]],
-        whole: RequestOutcome,
-    ) -> None:
-        if outcome.is_stopped and self._late is not None and any(map(_is_written, entries.values())):
-            self._late.note_forward(request, receiver, whole)
-        if (remote := self._state.remote(receiver)) is not None:
-            self._span("client", "forward", request.id, request.model, outcome, {"atoll.receiver": remote.name})
-            if outcome.model is not None and outcome.model.follows_demand:
-                self._state.demand.note_forward(request.routing, outcome, remote, len(request.body))
-
 
 def _excuse_limit(run: RequestOutcome) -> RequestOutcome:
     """A run that the application's limits have ended says as little about its model as a full queue does."""
     return replace(run, ending=Ending.OVERLOADED, is_complete=False) if run.status == CALL_LIMITED else run
-
-
-def _is_written(entry: asyncio.Future[None]) -> bool:
-    return entry.done() and not entry.cancelled() and entry.exception() is None
-
-
-def _audit_text(outcome: RequestOutcome) -> str:
-    """The error in an answer may quote the request, so only its status is kept."""
-    if outcome.is_complete or not outcome.error:
-        return str(outcome.status)
-    return outcome.error[:OUTCOME_CHARS_MAX]
 
 
 def _counted_status(outcome: RequestOutcome) -> int:

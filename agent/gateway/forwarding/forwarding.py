@@ -4,13 +4,12 @@ The audit entry is on disk before the first byte leaves. ``routing.decisions`` c
 """
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from aiohttp.hdrs import ACCEPT, RETRY_AFTER
+from aiohttp.hdrs import RETRY_AFTER
 
 from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.network.connection_pool import PooledConnection
@@ -20,10 +19,13 @@ from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.code_worker_pool import CodeEnded
+from agent.gateway.core.fair_places import add_count
+from agent.gateway.core.forward_recorder import Audited, ForwardRecord
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece, drop_piece
 from agent.gateway.core.load_reports import note_load, note_run
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, read_report
 from agent.gateway.core.peer_calls import (
+    ACCEPT_HEADER,
     DEPTH_HEADER,
     FAILED_HEADER,
     HOPS_HEADER,
@@ -42,7 +44,7 @@ from agent.gateway.core.peer_calls import (
     PeerResponse,
 )
 from agent.gateway.core.request_outcomes import Declined, RequestOutcome
-from agent.gateway.core.request_recorder import Audited, RequestRecorder
+from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
 from agent.routing.decisions.attempt_log import Attempt, Forward, Reason
@@ -134,9 +136,9 @@ class Forwarding:
     def __init__(self, state: SiteState, peers: PeerClient, recorder: RequestRecorder) -> None:
         self._state = state
         self._peers = peers
-        self._recorder = recorder
+        self._observers = recorder.forward_observers
         self._site_latency = state.site_latency
-        self._under_way = Counter[tuple[SiteId, bytes]]()
+        self._under_way = dict[tuple[SiteId, bytes], int]()
         """Unanswered requests by site and model."""
         self._trials: set[asyncio.Task[None]] = set()
 
@@ -170,12 +172,12 @@ class Forwarding:
             self._start_trial(request, target.site)
         label = forwarded_label(request.routing.residency, request.routing.bounds, self._state.view.groups)
         unreported = UnreportedAnswers(request) if model.kind.takes_text else None
+        record = ForwardRecord(self._observers, request, remote.site, label, attempt, whole)
         try:
-            with self._recorder.forward(request, remote.site, label, attempt, whole) as forward:
-                outcome = forward.outcome
+            with record as outcome:
                 headers = _headers(request, attempt, remote, label, outcome.trace)
                 if on_piece is not None:
-                    headers[ACCEPT] = forwarded_answer_framing.CONTENT_TYPE
+                    headers[ACCEPT_HEADER] = forwarded_answer_framing.CONTENT_TYPE
                 answer = await self.call(
                     target.site,
                     model.key,
@@ -185,7 +187,7 @@ class Forwarding:
                     body=bytes(request.body),  # a copy: a model's code could change the original
                     deadline=request.deadline,
                     may_repeat=request.idempotency_key is None,
-                    audited=forward.written,
+                    audited=record.write_entry,
                     pieces=None if on_piece is None else _Pieces(remote, unreported, outcome, on_piece),
                     text_until=request.text_until,
                     is_long=model.kind.streams,
@@ -292,15 +294,16 @@ class Forwarding:
         assert candidate.remote is not None
         site_latency, site = self._site_latency, candidate.site
         checks, remote = self._state.checks, candidate.remote
-        expectation = expected(candidate, self._under_way[site, key])
+        own = self._under_way.get((site, key), 0)
+        expectation = expected(candidate, own)
         # The time for a text depends on what the model writes, and says little about the site.
         is_text = candidate.wait_us is not None
         gate = _AuditGate(audited, partial(site_latency.sent, site), may_be_relayed=remote.may_be_relayed)
-        self._under_way[site, key] += 1
+        self._under_way[site, key] = own + 1
         run_times = self._state.router.run_times.get(key)
         long_end = None if run_times is None else run_times.sent(candidate, monotonic_s())
         try:
-            async with self._state.peer_failures.watch(remote, may_repeat=may_repeat):
+            with self._state.peer_failures.watch(remote, may_repeat=may_repeat):
                 answer = await self._peers.call(
                     remote,
                     method,
@@ -333,9 +336,7 @@ class Forwarding:
         finally:
             if run_times is not None and long_end is not None:
                 run_times.ended(site, long_end)
-            self._under_way[site, key] -= 1
-            if not self._under_way[site, key]:
-                del self._under_way[site, key]
+            add_count(self._under_way, (site, key), -1)
         assert gate.opened_at is not None, "an answer to a request that was not sent"
         self._note_response(remote, key, answer)
         run_ms = note_run(self._state, candidate, key, answer)
@@ -360,9 +361,10 @@ class Forwarding:
             self._state.demand.note_throttled(site, now_s)
         elif MODEL_BUSY_HEADER in answer.headers:
             return
+        if answer.status not in BUSY or _response_of(remote, answer).is_call_limited:
+            return
         after = answer.headers.get(RETRY_AFTER, "")
-        is_busy = answer.status in BUSY and not _response_of(remote, answer).is_call_limited
-        if is_busy and after.isdecimal() and len(after) <= RETRY_DIGITS_MAX:
+        if after.isdecimal() and len(after) <= RETRY_DIGITS_MAX:
             self._site_latency.busy(site, int(after), now_s)
 
 

@@ -132,7 +132,7 @@ class AnswerStream:
                 ):
                     await writer.drain()
             except TimeoutError:
-                raise _late() from None
+                raise late_error() from None
 
     async def _begin(self, first: InferenceResponse) -> None:
         outcome = self._outcome
@@ -150,7 +150,7 @@ class AnswerStream:
             _log.error("answers cannot be sent: %s", self._request.path, exc_info=error)
             error = AtollError(INTERNAL_ERROR)
         elif isinstance(error, DeadlineExceeded):
-            error = _late()
+            error = late_error()
         self._outcome.fail(error)
         last = InferenceResponse(status_of(error), error_body(str(error)), None, "")
         assert self._response is not None
@@ -159,5 +159,6 @@ class AnswerStream:
                 await self._response.write(self._encoding.answer(last))
 
 
-def _late() -> DeadlineExceeded:
+def late_error() -> DeadlineExceeded:
+    """Return the error for a stream whose time is up."""
     return DeadlineExceeded("the deadline passed before the last answer was ready")

@@ -8,13 +8,14 @@ closes it if its site is revoked or stops reading.
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from http import HTTPStatus
 from typing import Final, Protocol
 
 from aiohttp import web
 from aiohttp.hdrs import CONNECTION, UPGRADE
+from multidict import CIMultiDict
 
 from agent.drivers.network import request_heartbeat, tls
 from agent.drivers.network.multiplexed_connection import MultiplexedConnection
@@ -28,7 +29,7 @@ from agent.gateway.requests import bodies
 from agent.gateway.requests.connection_limits import CONNECTIONS_MAX, CROWD_MIN, STARTS_PER_TURN
 from agent.gateway.rest.http_listeners import IDLE_TIMEOUT_S
 from agent.identity.certificates import Identity
-from agent.serving.error_responses import INTERNAL_ERROR
+from agent.serving.error_responses import INTERNAL_ERROR, DeadlineExceeded
 from agent.serving.multiplexing import AnsweringEnd, BodyContinued, Cancelled, RequestBegun
 from agent.wire.multiplexed_frames import PROTOCOL, Data, pack_head, unpack_head
 
@@ -38,8 +39,10 @@ REQUESTS_MAX: Final = CONNECTIONS_MAX
 _INFER: Final = re.compile(r"/v2/models/([^/]+)/versions/([^/]+)/infer")
 _log = logging.getLogger(__name__)
 
-Reply = tuple[int, Mapping[str, str], bytes]
+Reply = tuple[int, dict[str, str], bytes]
 """Status, headers and body."""
+SendPiece = Callable[[Reply, float], Awaitable[None]]
+"""Sends an answer that others follow. Raises ``DeadlineExceeded`` if the caller has no room for it by that time."""
 
 
 class SiteEndpoint(Protocol):
@@ -50,9 +53,9 @@ class SiteEndpoint(Protocol):
         caller: Identity,
         model: str,
         version: str,
-        headers: Mapping[str, str],
+        headers: CIMultiDict[str],
         body: bodies.MultiplexedBody,
-        send_piece: Callable[[Reply], Awaitable[None]],
+        send_piece: SendPiece,
     ) -> Reply:
         """Return the last answer."""
 
@@ -112,7 +115,9 @@ class MultiplexedServer:
                 caller = self._callers.verify(connection.certificate)
                 model, version = _model_of(path)
                 send_piece = partial(connection.send_piece, stream)
-                reply = await self._endpoint.answer_multiplexed(caller, model, version, headers, stream, send_piece)
+                reply = await self._endpoint.answer_multiplexed(
+                    caller, model, version, CIMultiDict(headers), stream, send_piece
+                )
             connection.send_last(stream, reply)
         except AtollError as error:
             connection.send_last(stream, self._endpoint.error_reply(error))
@@ -176,17 +181,18 @@ class _Stream:
             left_s = start_s + received / bodies.BODY_BYTES_PER_S_MIN - self._awaited_s
             if left_s <= 0:
                 raise bodies.too_slow(received, self._awaited_s)
-            timer = asyncio.get_running_loop().call_later(min(left_s, start_s), self.wake)
-            try:
-                await self.sleep()
-            finally:
-                timer.cancel()
+            await self.sleep(left_s)
             self._awaited_s += monotonic_s() - begun
 
-    def sleep(self) -> "asyncio.Future[None]":
-        """Return a future that is done when the caller has sent data or credit."""
-        self._wake = asyncio.get_running_loop().create_future()
-        return self._wake
+    async def sleep(self, within_s: float) -> None:
+        """Return when the caller has sent data or credit, or after this time."""
+        loop = asyncio.get_running_loop()
+        self._wake = loop.create_future()
+        timer = loop.call_later(within_s, self.wake)
+        try:
+            await self._wake
+        finally:
+            timer.cancel()
 
     def wake(self) -> None:
         if self._wake is not None and not self._wake.done():
@@ -243,10 +249,12 @@ class _Connection(MultiplexedConnection[AnsweringEnd]):
         self._end.consume(number, size)
         self._write_soon()
 
-    async def send_piece(self, stream: _Stream, reply: Reply) -> None:
-        """Send an answer that others follow, when the caller has consumed enough of the earlier ones."""
+    async def send_piece(self, stream: _Stream, reply: Reply, deadline: float) -> None:
+        """See ``SendPiece``."""
         while self._end.is_window_full(stream.number):
-            await stream.sleep()
+            if (left_s := deadline - monotonic_s()) <= 0:
+                raise DeadlineExceeded("the other site does not read the answers")
+            await stream.sleep(left_s)
         status, headers, body = reply
         self._end.answer(stream.number, pack_head(str(status), headers), body, is_last=False)
         self._write_soon()

@@ -8,7 +8,7 @@ Source: kserve/open-inference-protocol ``inference_rest.md``; triton-inference-s
 """
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -19,6 +19,7 @@ import orjson
 from aiohttp import web
 from aiohttp.hdrs import ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, RETRY_AFTER, USER_AGENT, WWW_AUTHENTICATE
 from aiohttp.typedefs import Handler
+from multidict import MultiMapping
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
@@ -174,7 +175,7 @@ class Endpoints:
         self._bodies = bodies
         self._server_metadata = server_metadata
         self._named = NamedQuestions(state, inference, server_metadata)
-        self._columns = NamedColumns(state, inference, server_metadata)
+        self.columns = NamedColumns(state, inference, server_metadata)
         self.models = ModelChoice(state, inference.recorder, server_metadata)
         self._repository = repository
         self._control_metrics = control_metrics
@@ -329,34 +330,44 @@ class Endpoints:
         outcome = measurement.outcome
         try:
             with measurement:
-                response = await answer(
-                    request, self._admit(request, request_id, caller, application, outcome), outcome
-                )
+                model, version = request.match_info["model"], request.match_info.get("version")
+                asked = self.admit(request.headers, model, version, request_id, caller, application, outcome)
+                response = await answer(request, asked, outcome)
                 if outcome.is_fallback and not response.prepared:
                     response.headers.update(fallback_headers(outcome))
         except AtollError as error:
-            if isinstance(error, ForwardDeclined) and error.is_from_server:
-                response = _response(error.response, is_for_site=caller is not None)
-            else:
-                response = _error(status_of(error), str(error), error)
-            if isinstance(error, Busy | Unreachable) and self._state.has_own_queue(outcome.model):
-                response.headers[MODEL_BUSY_HEADER] = "true"
+            response = self.failure(error, outcome, is_for_site=caller is not None)
         if outcome.permit is not None and not response.prepared:
             response.headers.update(outcome.permit.write_headers())
         response.headers[ID_HEADER] = request_id
         return response
 
-    def _admit(
-        self, request: web.Request, request_id: str, caller: SiteId | None, application: str, outcome: RequestOutcome
+    def failure(self, error: AtollError, outcome: RequestOutcome, *, is_for_site: bool) -> web.Response:
+        """Return the response for the error of a request to a model."""
+        if isinstance(error, ForwardDeclined) and error.is_from_server:
+            response = _response(error.response, is_for_site=is_for_site)
+        else:
+            response = _error(status_of(error), str(error), error)
+        if isinstance(error, Busy | Unreachable) and self._state.has_own_queue(outcome.model):
+            response.headers[MODEL_BUSY_HEADER] = "true"
+        return response
+
+    def admit(
+        self,
+        headers: MultiMapping[str],
+        model: str,
+        version: str | None,
+        request_id: str,
+        caller: SiteId | None,
+        application: str,
+        outcome: RequestOutcome,
     ) -> InferenceRequest:
         """Check residency and limits, and return the request as its headers have it, without the body."""
-        headers, path = request.headers, request.match_info
-        version = path.get("version")
         is_received = caller is not None
         requester = read_requester(self._state.tenants, application, headers, is_received=is_received)
         outcome.account = requester.account
         routing = read_routing(
-            self._state, path["model"], version, headers, caller, application, is_data=True, account=requester.account
+            self._state, model, version, headers, caller, application, is_data=True, account=requester.account
         )
         until = 0.0
         trace = trace_of(headers, self._state.spans, is_forwarded=is_received)
@@ -396,16 +407,13 @@ class Endpoints:
         headers, begun = request.headers, monotonic_s()
         if len(headers.getall(HEADER_NAME, ())) > 1:
             raise UsageError(f"{HEADER_NAME} is given more than once")
-        header = headers.get(HEADER_NAME)
         async with self._bodies.body(request, asked.tenant, deadline=asked.deadline) as body:
-            asked = copy_with(asked, header=header, body=body, priority=priority_of(headers, header, body))
-            if (timeout := timeout_of(header, body)) is not None:
-                asked = _with_timeout(asked, outcome, begun, timeout)
+            asked = with_body(asked, outcome, headers, body, begun)
             if asked.is_own:
-                return _response(await self.models.respond(asked, outcome, self._columns.answer))
+                return _response(await self.models.respond(asked, outcome, self.columns.answer))
             if headers.get(ACCEPT) == FRAMES.content_type:
                 return await self.models.respond(asked, outcome, partial(self._stream_to_site, request))
-            return _response(await self.models.respond(asked, outcome, self._columns.answer), is_for_site=True)
+            return _response(await self.models.respond(asked, outcome, self.columns.answer), is_for_site=True)
 
     def _stream_to_site(
         self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
@@ -477,6 +485,16 @@ class Endpoints:
         return response
 
 
+def with_body(
+    asked: InferenceRequest, outcome: RequestOutcome, headers: Mapping[str, str], body: bytes, begun: float
+) -> InferenceRequest:
+    """Return the request with its tensors and their parameters; ``begun``: when reading them began."""
+    header = headers.get(HEADER_NAME)
+    asked = copy_with(asked, header=header, body=body, priority=priority_of(headers, header, body))
+    timeout = timeout_of(header, body)
+    return asked if timeout is None else _with_timeout(asked, outcome, begun, timeout)
+
+
 def _with_timeout(asked: InferenceRequest, outcome: RequestOutcome, begun: float, timeout: object) -> InferenceRequest:
     """Return the request with the deadline that its parameter ``timeout`` sets."""
     deadline, until = (limited_deadline(end, begun, timeout) for end in (asked.deadline, asked.text_until))
@@ -495,6 +513,12 @@ def _translated_events(signature: Signature, translation: Translation) -> Encodi
 
 
 def _response(answered: InferenceResponse, *, is_for_site: bool = False) -> web.Response:
+    headers = answer_headers(answered, is_for_site=is_for_site)
+    return web.Response(status=answered.status, body=answered.body, headers=headers)
+
+
+def answer_headers(answered: InferenceResponse, *, is_for_site: bool) -> dict[str, str]:
+    """Return the headers of a model's only answer."""
     headers = {SERVED_BY_HEADER: answered.served_by}
     if answered.json_bytes is None:
         headers["Content-Type"] = JSON
@@ -509,4 +533,4 @@ def _response(answered: InferenceResponse, *, is_for_site: bool = False) -> web.
         headers[OUTCOME_HEADER] = report
     if answered.is_replayed:
         headers[REPLAYED_HEADER] = "true"
-    return web.Response(status=answered.status, body=answered.body, headers=headers)
+    return headers

@@ -21,7 +21,7 @@ def presence() -> PeerFailures:
 
 async def waiting(presence: PeerFailures, *, may_repeat: bool = True) -> "asyncio.Task[None]":
     async def wait() -> None:
-        async with presence.watch(ONE, may_repeat=may_repeat):
+        with presence.watch(ONE, may_repeat=may_repeat):
             await asyncio.Event().wait()
 
     task = asyncio.create_task(wait())
@@ -37,9 +37,8 @@ async def test_a_request_at_a_site_that_dies_ends(presence: PeerFailures) -> Non
     presence.follow({})
     with pytest.raises(PeerGone, match="rome is gone"):
         await task
-    with pytest.raises(PeerGone):
-        async with presence.watch(ONE, may_repeat=True):
-            raise AssertionError("nothing is sent to a site that is gone")
+    with pytest.raises(PeerGone), presence.watch(ONE, may_repeat=True):
+        raise AssertionError("nothing is sent to a site that is gone")
 
 
 async def test_a_request_at_an_address_that_was_given_up_ends_if_it_may_be_repeated(presence: PeerFailures) -> None:
@@ -54,18 +53,13 @@ async def test_a_request_at_an_address_that_was_given_up_ends_if_it_may_be_repea
 
 
 async def test_an_error_inside_stays_what_it_is(presence: PeerFailures) -> None:
-    with pytest.raises(TimeoutError, match="of the request"):
-        async with presence.watch(ONE, may_repeat=True):
-            raise TimeoutError("of the request")
+    with pytest.raises(TimeoutError, match="of the request"), presence.watch(ONE, may_repeat=True):
+        raise TimeoutError("of the request")
 
 
-async def test_a_doubt_is_told_once_and_to_all(presence: PeerFailures) -> None:
-    first, second = presence.suspicion(ONE.site), presence.suspicion(ONE.site)
-    presence.follow({ONE.site: ONE})
-    assert not first.done()
-    presence.follow({ONE.site: replace(ONE, status="suspect")})
-    assert first.done()
-    assert second.done()
-    assert presence.suspicion(ONE.site).done(), "it is suspected already"
-    presence.follow({ONE.site: ONE})
-    assert not presence.suspicion(ONE.site).done()
+async def test_a_request_that_its_client_cancels_as_its_site_dies_stays_cancelled(presence: PeerFailures) -> None:
+    task = await waiting(presence)
+    presence.follow({})
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task

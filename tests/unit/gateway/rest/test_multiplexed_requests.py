@@ -51,7 +51,7 @@ class Site:
             self.begun += 1
             try:
                 for _ in range(int(headers.get("Pieces", 0))):
-                    await send_piece((200, {}, content))
+                    await send_piece((200, {}, content), clock.monotonic_s() + 30)
                     self.pieces += 1
                 if model == "slow":
                     await self.may_end.wait()
