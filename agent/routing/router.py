@@ -7,7 +7,7 @@ however many they are.
 Pure: time (monotonic seconds) and randomness are passed in.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import chain, islice
 from typing import Final
@@ -58,12 +58,17 @@ class _Ranking:
         self._rest, self._read = sites, list[RemoteSite]()
         self._request = RoutingRequest(request.model, request.residency, bounds=request.bounds)
         self._evaluated: dict[SiteId, Eligibility] = {}
+        self._is_read = False
 
     def __iter__(self) -> Iterator[RemoteSite]:
+        return iter(self._read) if self._is_read else self._read_on()
+
+    def _read_on(self) -> Iterator[RemoteSite]:
         yield from self._read
         for remote in self._rest:
             self._read.append(remote)
             yield remote
+        self._is_read = True
 
     def evaluated(self, view: View, remote: RemoteSite) -> Eligibility:
         """Check the site by the same rules as ``explain``; the index only proposes it."""
@@ -156,9 +161,9 @@ class Router:
         times = self.run_times.get(request.model.key) if request.text is None else None
         if times is not None and times.quickest_site is not None and len(self.view.sites) > FEW:
             familiar += self._evaluated(request, [times.quickest_site])
-        others = self._eligible(request, {one.site for one in familiar}, now_s)
+        others = self._eligible(request, {site.site for site in familiar} if familiar else (), now_s)
         if times is not None and size is not None:
-            familiar = [times.sized(size, site, in_flight.get(site.site, 0), now_s) for site in familiar]
+            familiar = familiar and [times.sized(size, site, in_flight.get(site.site, 0), now_s) for site in familiar]
             others = (times.sized(size, site, in_flight.get(site.site, 0), now_s) for site in others)
         found = self.latency.order(
             request.model.key, others, in_flight, now_s, familiar, application, is_retry=is_retry
@@ -294,7 +299,7 @@ class Router:
             if not (found.removed or (request.spares_metered and remote.pays_for_traffic)):
                 yield found
 
-    def _eligible(self, request: RoutingRequest, skipped: set[SiteId], now_s: float) -> Iterator[Eligibility]:
+    def _eligible(self, request: RoutingRequest, skipped: Container[SiteId], now_s: float) -> Iterator[Eligibility]:
         """Yield the sites that may answer, by round trip plus run time."""
         if request.hops >= HOPS_MAX or request.stays_here:
             return
@@ -308,7 +313,7 @@ class Router:
             if not checks.obstacle(remote):
                 if not (found := ranking.evaluated(self.view, remote)).removed:
                     has_found = True
-                    yield _with_text(found, request)
+                    yield found if request.text is None else _with_text(found, request)
             elif site in checks:
                 checks.use(site, now_s)  # requests are to return to it when it answers again
             elif len(unchecked) < FEW:

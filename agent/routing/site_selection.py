@@ -26,6 +26,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
+from operator import attrgetter
 from typing import Final, Literal
 
 from agent.foundation.ids import SiteId
@@ -33,6 +34,7 @@ from agent.foundation.randomness import Rng
 from agent.foundation.read_only_dataclass import read_only
 from agent.routing.score import QUEUE_AT_FULL, REMEMBERED_S, Prediction, predict
 from agent.routing.site_eligibility import Eligibility
+from agent.serving.admission import SERVICE_US_UNKNOWN
 from agent.serving.outlier_detection import OutlierDetection
 from agent.wire.gateway_control_messages import KNOWN_MAX, LoadKnown, PairKnown, PeerKnown
 
@@ -70,6 +72,8 @@ AWAY_MS: Final = 10.0
 
 REPORTED_WEIGHT_MIN: Final = 0.05
 """Measurements below this weight are not reported."""
+
+_LATE_MS: Final = attrgetter("late_ms")
 
 Breaker = Literal["closed", "open", "half-open"]
 """How ``atoll route explain`` says that a site is in use, is set aside, or awaits its trial."""
@@ -147,8 +151,9 @@ class _Lateness:
 
 def expected(site: Eligibility, own_in_flight: int) -> Expected:
     """Return the expected latency of a request that is sent to the site now."""
-    plain = predict(site, local_wait_ms=0.0, in_flight=0)
-    return Expected(plain.idle_ms, plain.service_ms, own_in_flight, site.quickest_us / 1000, site.own_wait_ms)
+    service_ms = (site.service_us or SERVICE_US_UNKNOWN) / 1000
+    rtt_ms = 0.0 if site.remote is None else site.remote.rtt_ms
+    return Expected(rtt_ms + service_ms, service_ms, own_in_flight, site.quickest_us / 1000, site.own_wait_ms)
 
 
 def predict_late(
@@ -444,7 +449,7 @@ class SiteLatency:
         answer = _LatencySample(beyond_ms + service_ms, sent.own_in_flight, late_ms)
         last = (*former, answer)[-LATE_IN_A_ROW:]
         # a single late answer is a lost packet
-        late = min((one.late(service_ms) for one in last), key=lambda one: one.late_ms)
+        late = min([sample.late(service_ms) for sample in last], key=_LATE_MS)
         p95_ms = max(beyond_ms, usual_ms / 2)
         if found is not None:
             before_ms = found.late.against(service_ms)

@@ -13,7 +13,7 @@ from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, read_report
-from agent.gateway.core.peer_calls import ID_HEADER, TENANT_HEADER, PeerClient
+from agent.gateway.core.peer_calls import ID_HEADER, STOPPED_PATH, TENANT_HEADER, PeerClient
 from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.stopped_work import (
@@ -29,7 +29,6 @@ from agent.serving.called_models import subtract_calls
 from agent.serving.fair_queue import QueueTurn
 from agent.wire.gateway_control_messages import RemoteSite
 
-PATH: Final = "/v2/stopped"
 REQUESTS_MAX: Final = 4096
 """Requests that wait for their figures, and those whose figures wait for another site: twice a site's streams."""
 SAME_ID_MAX: Final = 64
@@ -131,7 +130,7 @@ class LateUsage:
         deadline = monotonic_s() + link_limit_s(ASKING_S_MAX, remote.link_s)
         try:
             answer = await self._peers.call(
-                remote, "POST", PATH, headers=headers, body=b"", deadline=deadline, is_long=True
+                remote, "POST", STOPPED_PATH, headers=headers, body=b"", deadline=deadline, is_long=True
             )
         except AtollError:
             return UNKNOWN

@@ -88,6 +88,9 @@ DEADLINE_STEP_S = 0.1
 """A text's deadline moves in such steps, so that a token needs no timer of its own."""
 FEWER_AT_ONCE = "send fewer requests at once, or send them to a site that serves the model"
 IDENTITIES_CACHED_MAX = 1024
+STOPPED_PATH = "/v2/stopped"
+MULTIPLEXED_PATHS = ("/infer", STOPPED_PATH)
+"""Ends of the paths that are multiplexed: inference, and the question that follows each cancelled request."""
 ACCEPT_HEADER = "Accept"
 """With ``forwarded_answer_framing.CONTENT_TYPE``: the sender takes several answers."""
 HOPS_HEADER = "Atoll-Hops"
@@ -337,7 +340,7 @@ class PeerClient:
         note_round_trip(remote.link_s)
         site, tenant = remote.site, headers.get(TENANT_HEADER, "")
         own, total = self._by_tenant.get((site, tenant), 0), self.under_way.get(site, 0)
-        is_multiplexed = path.endswith("/infer") and self._may_multiplex(remote)
+        is_multiplexed = path.endswith(MULTIPLEXED_PATHS) and self._may_multiplex(remote)
         if is_multiplexed and not is_long and total >= SHORT_PER_SITE_MAX:
             self._require_short_room(remote, own)
         elif not is_multiplexed and total >= CONNECTIONS_PER_SITE_MAX and own < OVERTAKING_MAX:
@@ -479,7 +482,10 @@ class PeerClient:
             if found is None:
                 return await self._send_over_http(request, limit)
         connection, way = found
-        await self._before_sending(request.before_sending, way)
+        if request.before_sending is not None:
+            await request.before_sending(way)
+        if way.relay is not None:
+            self._relays.request_relayed()
 
         call = connection.send(pack_head(request.path, request.headers_to_send()), request.body, request.tenant)
         has_begun = False

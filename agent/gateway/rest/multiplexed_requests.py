@@ -7,7 +7,6 @@ closes it if its site is revoked or stops reading.
 
 import asyncio
 import logging
-import re
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from http import HTTPStatus
@@ -36,7 +35,6 @@ from agent.wire.multiplexed_frames import PROTOCOL, Data, pack_head, unpack_head
 REQUESTS_MAX: Final = CONNECTIONS_MAX
 """Requests of all sites together: as many as the port takes over HTTP."""
 
-_INFER: Final = re.compile(r"/v2/models/([^/]+)/versions/([^/]+)/infer")
 _log = logging.getLogger(__name__)
 
 Reply = tuple[int, dict[str, str], bytes]
@@ -51,8 +49,7 @@ class SiteEndpoint(Protocol):
     async def answer_multiplexed(
         self,
         caller: Identity,
-        model: str,
-        version: str,
+        path: str,
         headers: CIMultiDict[str],
         body: bodies.MultiplexedBody,
         send_piece: SendPiece,
@@ -113,23 +110,14 @@ class MultiplexedServer:
                     async with self._starting:
                         await asyncio.sleep(0)
                 caller = self._callers.verify(connection.certificate)
-                model, version = _model_of(path)
                 send_piece = partial(connection.send_piece, stream)
-                reply = await self._endpoint.answer_multiplexed(
-                    caller, model, version, CIMultiDict(headers), stream, send_piece
-                )
+                reply = await self._endpoint.answer_multiplexed(caller, path, CIMultiDict(headers), stream, send_piece)
             connection.send_last(stream, reply)
         except AtollError as error:
             connection.send_last(stream, self._endpoint.error_reply(error))
         except Exception:  # noqa: BLE001 - a fault of one request must not end the others
             _log.exception("request failed: %s", path[:200])
             connection.send_last(stream, self._endpoint.error_reply(AtollError(INTERNAL_ERROR)))
-
-
-def _model_of(path: str) -> tuple[str, str]:
-    if (names := _INFER.fullmatch(path)) is None:
-        raise NotFound(f"{path[:200]} is not an inference request", mend="send it over HTTP")
-    return names[1], names[2]
 
 
 class _Stream:
@@ -256,12 +244,12 @@ class _Connection(MultiplexedConnection[AnsweringEnd]):
                 raise DeadlineExceeded("the other site does not read the answers")
             await stream.sleep(left_s)
         status, headers, body = reply
-        self._end.answer(stream.number, pack_head(str(status), headers), body, is_last=False)
+        self._end.answer(stream.number, pack_head(f"{status:d}", headers), body, is_last=False)
         self._write_soon()
 
     def send_last(self, stream: _Stream, reply: Reply) -> None:
         status, headers, body = reply
-        self._end.answer(stream.number, pack_head(str(status), headers), body, is_last=True)
+        self._end.answer(stream.number, pack_head(f"{status:d}", headers), body, is_last=True)
         self._streams.pop(stream.number, None)
         self._write_soon()
 

@@ -1,17 +1,19 @@
 """Answers an inference request that has come on a multiplexed connection, as ``Endpoints.infer`` does over HTTP."""
 
 import logging
+import re
 from functools import partial
+from typing import Final
 
 from multidict import CIMultiDict
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError
+from agent.foundation.errors import AtollError, NotFound
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.load_reports import load_headers
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, write_report
-from agent.gateway.core.peer_calls import ACCEPT_HEADER, SERVED_BY_HEADER, TENANT_HEADER
+from agent.gateway.core.peer_calls import ACCEPT_HEADER, SERVED_BY_HEADER, STOPPED_PATH, TENANT_HEADER
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.requests.authorization import Scope
 from agent.gateway.requests.bodies import MultiplexedBody
@@ -21,6 +23,7 @@ from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.multiplexed_requests import MultiplexedServer, Reply, SendPiece
 from agent.gateway.rest.open_inference_http import answer_headers, with_body
 from agent.gateway.rest.routes import Ports, Route, Undocumented
+from agent.gateway.rest.stopped_requests import report_stopped
 from agent.identity.certificates import Identity
 from agent.routing.decisions.situation import extended_deadline
 from agent.serving.error_responses import INTERNAL_ERROR, DeadlineExceeded, error_body, status_of
@@ -29,6 +32,7 @@ from agent.serving.tenants import SITE
 from agent.serving.token_authentication import LOCAL
 from agent.wire.multiplexed_frames import PATH
 
+_INFER: Final = re.compile(r"/v2/models/([^/]+)/versions/([^/]+)/infer")
 _log = logging.getLogger(__name__)
 
 
@@ -49,15 +53,14 @@ class SiteRequests:
         self._endpoints = gateway.endpoints
 
     async def answer_multiplexed(
-        self,
-        caller: Identity,
-        model: str,
-        version: str,
-        headers: CIMultiDict[str],
-        body: MultiplexedBody,
-        send_piece: SendPiece,
+        self, caller: Identity, path: str, headers: CIMultiDict[str], body: MultiplexedBody, send_piece: SendPiece
     ) -> Reply:
         """Return the last answer or the error, and count the request."""
+        if path == STOPPED_PATH:
+            return *await report_stopped(self._inference.late_usage, caller.site, headers), b""
+        if (names := _INFER.fullmatch(path)) is None:
+            raise NotFound(f"{path[:200]} is not an inference request", mend="send it over HTTP")
+        model, version = names.groups()
         request_id, application = read_request_id(headers), SITE + caller.claims.name
         tenant = headers.get(TENANT_HEADER, LOCAL)
         measurement = self._inference.recorder.request(request_id, application, sender=caller.site, sent_tenant=tenant)

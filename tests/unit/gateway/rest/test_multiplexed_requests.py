@@ -45,7 +45,8 @@ class Site:
         self.transports.append(request.transport)
         return await self.server.upgrade(request)
 
-    async def answer_multiplexed(self, _caller, model, _version, headers, body, send_piece):
+    async def answer_multiplexed(self, _caller, path, headers, body, send_piece):
+        model = path.split("/")[3]
         tenant = headers.get(peer_calls.TENANT_HEADER, "")
         async with self.bodies.multiplexed_body(body, tenant, clock.monotonic_s() + 30) as content:
             self.begun += 1
