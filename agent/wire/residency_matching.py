@@ -61,6 +61,8 @@ def allowing(jurisdiction: str, label: Sequence[str], groups: Sequence[Group]) -
     """The name in a label that allows a jurisdiction: itself or a group; empty if none."""
     if not jurisdiction or jurisdiction in label:
         return jurisdiction
+    if not label:
+        return ""
     place = folded(jurisdiction)
     same = next((name for name in label if folded(name) == place), "")
     return same or next((one.name for one in groups if one.name in label and place in map(folded, one.members)), "")

@@ -338,10 +338,10 @@ class Forwarding:
                 run_times.ended(site, long_end)
             add_count(self._under_way, (site, key), -1)
         assert gate.opened_at is not None, "an answer to a request that was not sent"
-        self._note_response(remote, key, answer)
+        now_s = monotonic_s()
+        self._note_response(remote, key, answer, now_s)
         run_ms = note_run(self._state, candidate, key, answer)
         if answer.status == OK and method == "POST" and not (answer.is_cold or is_text):
-            now_s = monotonic_s()
             site_latency.answered(site, key, expectation, (now_s - gate.opened_at) * 1000, now_s, run_ms)
         return answer
 
@@ -351,9 +351,9 @@ class Forwarding:
             self._site_latency.unreachable(remote.site, now_s)
         self._state.router.connection_failed(remote, now_s)
 
-    def _note_response(self, remote: RemoteSite, key: bytes, answer: PeerResponse) -> None:
+    def _note_response(self, remote: RemoteSite, key: bytes, answer: PeerResponse, now_s: float) -> None:
         """Note that a site answers, and record its load and Retry-After."""
-        site, now_s = remote.site, monotonic_s()
+        site = remote.site
         self._state.checks.reached(remote, now_s)
         self._site_latency.reached(site)
         note_load(self._state, site, answer, self._peers.under_way.get(site, 0), key)

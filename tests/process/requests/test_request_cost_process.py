@@ -21,11 +21,11 @@ WORKER, GATEWAY = "serving model-worker", "serving gateway"
 FORWARDER, AUDITOR = "forwarding gateway", "forwarding control"
 FUNCTION_CALLS = {
     "serving": {WORKER: 245, GATEWAY: 550},
-    "forwarding": {WORKER: 245, GATEWAY: 605, FORWARDER: 1030, AUDITOR: 400},
+    "forwarding": {WORKER: 245, GATEWAY: 490, FORWARDER: 900, AUDITOR: 200},
 }
 """By the site that is asked, and the process. Processes that are not named must do nothing."""
-SYSTEM_CALLS = {"serving": {WORKER: 3, GATEWAY: 8}, "forwarding": {WORKER: 3, GATEWAY: 8, FORWARDER: 21, AUDITOR: 6}}
-COPIES = {"serving": {WORKER: 2.5, GATEWAY: 6.5}, "forwarding": {WORKER: 2.5, GATEWAY: 13.5, FORWARDER: 15.5}}
+SYSTEM_CALLS = {"serving": {WORKER: 3, GATEWAY: 8}, "forwarding": {WORKER: 3, GATEWAY: 8, FORWARDER: 16, AUDITOR: 1}}
+COPIES = {"serving": {WORKER: 2.5, GATEWAY: 6.5}, "forwarding": {WORKER: 2.5, GATEWAY: 10.5, FORWARDER: 12.5}}
 """Copies of the request's tensor plus those of the answer's, outside the kernel."""
 
 
