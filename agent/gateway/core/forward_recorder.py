@@ -112,9 +112,10 @@ class ForwardRecord:
         if written is None:
             request = self._request
             trace = "" if request.trace is None else request.trace.id
-            written = self._entries[relay] = self._observers.audit.forward(
+            entry = self._observers.audit.forward(
                 request.id, request.routing.model, self._receiver, self._label, len(request.body), trace, relay
             )
+            written = self._entries[relay] = asyncio.ensure_future(entry)
         return written
 
     def _write_outcome(self, written: "asyncio.Future[None]") -> None:
