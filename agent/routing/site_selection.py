@@ -26,12 +26,15 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
+from operator import attrgetter
 from typing import Final, Literal
 
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
+from agent.foundation.read_only_dataclass import read_only
 from agent.routing.score import QUEUE_AT_FULL, REMEMBERED_S, Prediction, predict
 from agent.routing.site_eligibility import Eligibility
+from agent.serving.admission import SERVICE_US_UNKNOWN
 from agent.serving.outlier_detection import OutlierDetection
 from agent.wire.gateway_control_messages import KNOWN_MAX, LoadKnown, PairKnown, PeerKnown
 
@@ -70,6 +73,8 @@ AWAY_MS: Final = 10.0
 REPORTED_WEIGHT_MIN: Final = 0.05
 """Measurements below this weight are not reported."""
 
+_LATE_MS: Final = attrgetter("late_ms")
+
 Breaker = Literal["closed", "open", "half-open"]
 """How ``atoll route explain`` says that a site is in use, is set aside, or awaits its trial."""
 Host = tuple[SiteId, bytes]
@@ -77,7 +82,7 @@ Host = tuple[SiteId, bytes]
 WHOLE_SITE: Final = b""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Expected:
     """Expected latency of a request when it was sent, milliseconds."""
 
@@ -91,7 +96,7 @@ class Expected:
     """As in ``Eligibility``."""
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class Late:
     """Lateness of a site for one model."""
 
@@ -109,7 +114,7 @@ class Late:
         return max(self.late_ms - self.runs * (service_ms - self.service_ms), 0.0)
 
 
-@dataclass(frozen=True, slots=True)
+@read_only
 class _LatencySample:
     """One answer, without its round trip."""
 
@@ -146,8 +151,9 @@ class _Lateness:
 
 def expected(site: Eligibility, own_in_flight: int) -> Expected:
     """Return the expected latency of a request that is sent to the site now."""
-    plain = predict(site, local_wait_ms=0.0, in_flight=0)
-    return Expected(plain.idle_ms, plain.service_ms, own_in_flight, site.quickest_us / 1000, site.own_wait_ms)
+    service_ms = (site.service_us or SERVICE_US_UNKNOWN) / 1000
+    rtt_ms = 0.0 if site.remote is None else site.remote.rtt_ms
+    return Expected(rtt_ms + service_ms, service_ms, own_in_flight, site.quickest_us / 1000, site.own_wait_ms)
 
 
 def predict_late(
@@ -257,9 +263,9 @@ class SiteLatency:
                 floor_ms = prediction.idle_ms + prediction.penalty_ms + (one.wait_us or 0) / 1000
                 if compared >= FEW and best_ms <= near_ms(floor_ms):
                     break
-        scored.sort(key=lambda pair: (comes_last(pair[0].site), pair[1].total_ms, pair[0].site))
         if len(scored) < 2:  # noqa: PLR2004 - there is no choice
             return scored
+        scored.sort(key=lambda pair: (comes_last(pair[0].site), pair[1].total_ms, pair[0].site))
         trusted = [pair for pair in scored if not comes_last(pair[0].site)]
         spared = spared_sites([site for site, _ in trusted])
         first = [pair for pair in trusted if pair[0].site not in spared]
@@ -443,7 +449,7 @@ class SiteLatency:
         answer = _LatencySample(beyond_ms + service_ms, sent.own_in_flight, late_ms)
         last = (*former, answer)[-LATE_IN_A_ROW:]
         # a single late answer is a lost packet
-        late = min((one.late(service_ms) for one in last), key=lambda one: one.late_ms)
+        late = min([sample.late(service_ms) for sample in last], key=_LATE_MS)
         p95_ms = max(beyond_ms, usual_ms / 2)
         if found is not None:
             before_ms = found.late.against(service_ms)

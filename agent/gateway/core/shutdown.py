@@ -18,6 +18,7 @@ from aiohttp import web
 from aiohttp.hdrs import CONNECTION
 
 from agent.foundation.errors import Busy
+from agent.wire import multiplexed_frames
 
 LATE_S = 0.25
 """Requests that were sent before the site was told to stop arrive within this time, also over a slow link."""
@@ -25,7 +26,8 @@ SEND_ERROR_S = 0.5
 """Time for sending the errors of requests that are cut off."""
 RETRY_AFTER_S = 5.0
 """A site that restarts is back after a few seconds."""
-HEALTH = "/v2/health/"
+UNCOUNTED = ("/v2/health/", multiplexed_frames.PATH)
+"""Health checks are answered until the end. A multiplexed connection counts each of its requests itself."""
 
 _log = logging.getLogger("gateway")
 
@@ -47,6 +49,8 @@ class Shutdown:
         """
         self.leave_connections: list[Callable[[], None]] = []
         """Called to stop accepting connections of applications, which then wait for the next gateway."""
+        self.close_connections: list[Callable[[], None]] = []
+        """Called before the ports close, for connections that HTTP has handed over."""
         self._time_is_up = asyncio.Event()
         """Set when the time for answering is over."""
         self._under_way: dict[asyncio.Task[object], int] = {}

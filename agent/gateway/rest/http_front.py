@@ -12,7 +12,7 @@ from aiohttp import HttpVersion11, web
 from aiohttp.hdrs import EXPECT
 from aiohttp.typedefs import Handler, Middleware
 
-from agent.gateway.core.shutdown import HEALTH, Shutdown
+from agent.gateway.core.shutdown import UNCOUNTED, Shutdown
 from agent.gateway.requests.connection_limits import ConnectionLimits
 from agent.gateway.rest.cross_origin_protection import let_page_read
 from agent.gateway.rest.open_inference_http import error_response
@@ -29,7 +29,7 @@ class _Resolved(NamedTuple):
     """The variable parts of the path."""
     handler: Handler
     is_counted: bool
-    """False for health checks, which are answered until the gateway ends."""
+    """See ``shutdown.UNCOUNTED``."""
 
 
 class _Request(web.Request):
@@ -113,7 +113,7 @@ class HttpFront:
 
     async def _resolve(self, request: web.Request) -> _Resolved:
         match_info = await self._router.resolve(request)
-        resolved = _Resolved(dict(match_info), match_info.handler, not request.path.startswith(HEALTH))
+        resolved = _Resolved(dict(match_info), match_info.handler, not request.path.startswith(UNCOUNTED))
         if match_info.http_exception is None and len(request.raw_path) <= PATH_CHARS_MAX:
             if len(self._resolved) >= ROUTES_MAX:
                 self._resolved.clear()
