@@ -22,12 +22,24 @@ def valid_here(scopes: Iterable[Scope], jurisdiction: str, groups: Sequence[Grou
 
     Tokens beyond ``FLEET_TOKENS_MAX`` are ignored. Every site ignores the same tokens.
     """
+    return _list_tokens(scope for scope in scopes if is_within(jurisdiction, scope.jurisdictions, groups))
+
+
+def valid_elsewhere(
+    scopes: Iterable[Scope], jurisdiction: str, groups: Sequence[Group]
+) -> tuple[ApplicationToken, ...]:
+    """Return the tokens that are valid only outside ``jurisdiction``. They have no scopes, since they grant nothing."""
+    outside = (scope for scope in scopes if not is_within(jurisdiction, scope.jurisdictions, groups))
+    return tuple(replace(token, scopes=()) for token in _list_tokens(outside))
+
+
+def _list_tokens(scopes: Iterable[Scope]) -> tuple[ApplicationToken, ...]:
     found = [
         ApplicationToken(
             one.name, digest, one.scopes, float(one.expires_at_s), is_fleet=True, jurisdictions=one.jurisdictions
         )
         for one in sorted(scopes, key=lambda scope: scope.name)
-        if one.is_active and one.name not in RESERVED and is_within(jurisdiction, one.jurisdictions, groups)
+        if one.is_active and one.name not in RESERVED
         for digest in one.tokens
     ]
     return tuple(found[:FLEET_TOKENS_MAX])

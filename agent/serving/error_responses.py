@@ -115,6 +115,10 @@ class ScopeLacking(Refused):
         return f'{_REALM}, error="insufficient_scope", scope="{scope}"'
 
 
+class TokenOutsideResidency(Refused):
+    """The token is valid, but not in this site's jurisdiction."""
+
+
 _STATUS: tuple[tuple[type[AtollError], int], ...] = (
     (TooLarge, 413),
     (TooSlow, 408),

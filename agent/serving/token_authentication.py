@@ -26,7 +26,7 @@ from typing import Final
 
 from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import SCOPE
-from agent.serving.error_responses import ScopeLacking, Unauthenticated, witnesses_awaited
+from agent.serving.error_responses import ScopeLacking, TokenOutsideResidency, Unauthenticated, witnesses_awaited
 from agent.wire.gateway_control_messages import ApplicationToken
 
 READ: Final = "read"
@@ -159,11 +159,16 @@ class TokenAuthenticator:
         """Whether tokens are held back, so that an unknown one may be valid later."""
         # The timing of a look-up reveals at most the start of a hash, not the secret.
         self._by_start: dict[bytes, tuple[ApplicationToken, Application]] = {}
+        self._elsewhere: dict[bytes, ApplicationToken] = {}
         self.add(tokens)
 
     def add(self, tokens: Iterable[ApplicationToken]) -> None:
         """Accept further tokens."""
         self._by_start |= {token.hash[:_START_BYTES]: (token, _application_of(token)) for token in tokens}
+
+    def add_elsewhere(self, tokens: Iterable[ApplicationToken]) -> None:
+        """Recognize tokens that are valid only in other jurisdictions, to tell their holders why they are refused."""
+        self._elsewhere |= {token.hash[:_START_BYTES]: token for token in tokens}
 
     def list_tokens(self) -> list[ApplicationToken]:
         """Return all that it accepts."""
@@ -178,6 +183,7 @@ class TokenAuthenticator:
 
         Raises:
             Unauthenticated: a required token is missing, or a token is invalid, unknown or expired.
+            TokenOutsideResidency: the token is valid only in other jurisdictions.
             Busy: the token may be one that is held back.
         """
         if not authorizations:
@@ -195,12 +201,25 @@ class TokenAuthenticator:
         if token is None or not hmac.compare_digest(token.hash, digest):
             if self.awaits_witnesses:
                 raise witnesses_awaited()
+            self._refuse_if_elsewhere(digest, now)
             why = "it was revoked, belongs to another site or a suspended or removed application, or is mistyped"
             raise _invalid("unknown", "the token is not known at this site", why)
         if token.expires_at and now >= token.expires_at:
-            ended = datetime.fromtimestamp(token.expires_at, UTC)
-            raise _invalid("expired", f"the token {token.name!r} ended {ended:%Y-%m-%d %H:%M} UTC")
+            raise _expired(token)
         return application
+
+    def _refuse_if_elsewhere(self, digest: bytes, now: float) -> None:
+        token = self._elsewhere.get(digest[:_START_BYTES])
+        if token is None or not hmac.compare_digest(token.hash, digest):
+            return
+        if token.expires_at and now >= token.expires_at:
+            raise _expired(token)
+        places = ", ".join(token.jurisdictions)[:200]
+        raise TokenOutsideResidency(
+            f"residency rules out the token {token.name!r} at this site",
+            why=f"it is valid only at sites in {places}",
+            mend="send the request to a site there",
+        )
 
     def _without_token(self, why: str) -> Application:
         if not self.is_required:
@@ -212,6 +231,11 @@ class TokenAuthenticator:
 def _application_of(token: ApplicationToken) -> Application:
     valid_in = token.jurisdictions if token.is_fleet else None
     return Application(token.name, frozenset(token.scopes), token.models, valid_in)
+
+
+def _expired(token: ApplicationToken) -> Unauthenticated:
+    ended = datetime.fromtimestamp(token.expires_at, UTC)
+    return _invalid("expired", f"the token {token.name!r} ended {ended:%Y-%m-%d %H:%M} UTC")
 
 
 def _invalid(reason: str, what: str, why: str = "") -> Unauthenticated:

@@ -367,6 +367,8 @@ class Applications:
     entries: Annotated[tuple[ApplicationEntry, ...], AtMost(TOKENS_AT_ONCE)] = ()
     awaits_witnesses: bool = False
     """Further tokens are held back, because the site does not know yet whether they were revoked."""
+    elsewhere: Annotated[tuple[ApplicationToken, ...], AtMost(TOKENS_AT_ONCE)] = ()
+    """Tokens of the fleet that are valid only in other jurisdictions. They are refused with that reason."""
 
 
 @dataclass(frozen=True, slots=True)

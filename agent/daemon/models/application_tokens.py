@@ -23,7 +23,13 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import NAME
-from agent.serving.cluster_wide_application_tokens import apply_entries, as_scope, require_active, valid_here
+from agent.serving.cluster_wide_application_tokens import (
+    apply_entries,
+    as_scope,
+    require_active,
+    valid_elsewhere,
+    valid_here,
+)
 from agent.serving.revoked_tokens import REVOKED_KEY, RevokedTokens
 from agent.serving.token_authentication import EVERY_MODEL, MAKE_ONE, PAGE, SECRET_BYTES, check_scopes, mint
 from agent.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
@@ -38,8 +44,8 @@ LIFE_S = (60.0, 10 * 365 * 86_400.0)
 PAGE_TOKENS_MAX = 256
 """One for each publisher that asks models here; the oldest is made anew when it is needed again."""
 
-Admitted = tuple[tuple[ApplicationToken, ...], tuple[ApplicationEntry, ...], bool]
-"""The valid tokens, the active entries, and whether further tokens are held back."""
+Admitted = tuple[tuple[ApplicationToken, ...], tuple[ApplicationEntry, ...], bool, tuple[ApplicationToken, ...]]
+"""The valid tokens, the active entries, whether further tokens are held back, and those valid only elsewhere."""
 Tell = Callable[[], Awaitable[bool]]
 
 
@@ -59,6 +65,7 @@ class AdminApplications:
         self._page_tokens: dict[tuple[str, ...], tuple[str, ApplicationToken]] = {}
         """Each secret with its token, by the patterns of its models."""
         self._fleet_tokens: tuple[ApplicationToken, ...] = ()
+        self._tokens_elsewhere: tuple[ApplicationToken, ...] = ()
         self._fleet_sources: object = None
         """What those were derived from; the gateway's tokens are compared every second."""
         self._notes: SealedNotes | None = None
@@ -114,7 +121,8 @@ class AdminApplications:
     def list_admitted(self) -> Admitted:
         """Return all that the gateway knows of applications."""
         entries = {} if self._site is None else list_entries(self._site)
-        return self.valid(), tuple(entries.values()), self._awaits_witnesses
+        valid = self.valid()  # also brings those of other jurisdictions up to date
+        return valid, tuple(entries.values()), self._awaits_witnesses, self._tokens_elsewhere
 
     def _list_entries(self) -> dict[str, ApplicationEntry]:
         return {} if self._site is None else list_all_entries(self._site)
@@ -132,6 +140,7 @@ class AdminApplications:
             # A token may arrive before its entry, and must not be valid without it.
             bound = [as_scope(token) for token in tokens if token.application in entries]
             self._fleet_tokens = apply_entries(valid_here([*scopes, *bound], jurisdiction, groups), entries)
+            self._tokens_elsewhere = apply_entries(valid_elsewhere([*scopes, *bound], jurisdiction, groups), entries)
             self._fleet_sources = sources
         return self._fleet_tokens
 

@@ -330,8 +330,8 @@ class GatewayProcess:
     def _post_applications(self) -> bool:
         self._applications_number += 1
         self._applications_sent = self._applications()
-        tokens, entries, awaits_witnesses = self._applications_sent
-        count = max(len(tokens), len(entries), 1)
+        tokens, entries, awaits_witnesses, elsewhere = self._applications_sent
+        count = max(len(tokens), len(entries), len(elsewhere), 1)
         size = gateway_control_messages.TOKENS_AT_ONCE
         return all(
             self._post(
@@ -341,6 +341,7 @@ class GatewayProcess:
                     at + size < count,
                     entries[at : at + size],
                     awaits_witnesses,
+                    elsewhere[at : at + size],
                 )
             )
             for at in range(0, count, size)

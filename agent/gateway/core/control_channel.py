@@ -294,6 +294,7 @@ class ControlChannel:
         is_required = self._state.limits.is_token_required
         access, entries = self._tokens.get(message.call) or (TokenAuthenticator(is_required=is_required), {})
         access.add(message.tokens)
+        access.add_elsewhere(message.elsewhere)
         access.awaits_witnesses = message.awaits_witnesses
         entries.update((entry.name, entry) for entry in message.entries)
         self._tokens = {message.call: (access, entries)} if message.has_more else {}

@@ -19,7 +19,7 @@ from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.gateway.core.shared_state import SiteState
-from agent.serving.error_responses import FORBIDDEN, ScopeLacking, Unauthenticated, site_starting
+from agent.serving.error_responses import FORBIDDEN, ScopeLacking, TokenOutsideResidency, Unauthenticated, site_starting
 from agent.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, infer
 
 APPLICATION: web.RequestKey[str] = web.RequestKey("application", str)
@@ -81,6 +81,7 @@ class Authorizer:
 
         Raises:
             Unauthenticated: the token is wrong, or missing although one is required.
+            TokenOutsideResidency: it is valid only in other jurisdictions.
             Busy: the site is starting and knows no tokens yet.
         """
         access = self._state.access
@@ -92,6 +93,9 @@ class Authorizer:
             return access.authenticate(authorizations, wall_s())
         except Unauthenticated as error:
             self._refused(error.reason, error.what, peer)
+            raise
+        except TokenOutsideResidency as error:
+            self._refused("residency", error.what, peer)
             raise
 
     def admit(
@@ -105,7 +109,7 @@ class Authorizer:
         """Return the application's name if its token has one of the scopes ``wanted``.
 
         Raises:
-            Unauthenticated, Busy: as ``authenticate``.
+            Unauthenticated, TokenOutsideResidency, Busy: as ``authenticate``.
             ScopeLacking: it has none of them.
         """
         application = self.authenticate(authorizations, peer)

@@ -50,4 +50,4 @@ def test_a_token_may_be_for_the_sites_of_one_jurisdiction(sites: list[Daemon]) -
     ).stdout.strip()
     wait_for(lambda: status(berlin, token) == 200, 20, "let in", sites)
     wait_for(lambda: "elsewhere" in paris.cli("app", "token", "list").stdout, 20, "known", sites)
-    assert status(paris, token) == 401
+    wait_for(lambda: status(paris, token) == 403, 20, "refused for its residency", sites)

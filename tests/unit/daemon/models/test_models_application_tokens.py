@@ -125,6 +125,10 @@ async def test_tokens_of_the_fleet_hold_as_the_catalog_says(store: Store) -> Non
     assert judge.authenticate([f"Bearer {token}"], 0.0).name == "till"
     assert say(replace(scope, expires_at_s=5), 2000) == ["ended"]
     assert say(replace(scope, jurisdictions=("FR",)), 3000) == ["elsewhere"]
+    valid, _, _, elsewhere = admin.list_admitted()
+    assert (valid, [(token.hash, token.scopes) for token in elsewhere]) == ((), [(digest, ())])
+    say(replace(scope, jurisdictions=("FR",), is_active=False), 3500)
+    assert admin.list_admitted()[3] == (), "a revoked token is unknown everywhere"
     assert say(replace(scope, is_active=False), 4000) == ["revoked"]
     assert admin.valid() == ()
 

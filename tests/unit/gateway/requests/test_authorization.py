@@ -11,7 +11,7 @@ from agent.gateway.grpc import server
 from agent.gateway.grpc.message_classes import METHODS
 from agent.gateway.requests import authorization
 from agent.gateway.requests.authorization import ANYONE, READ_MODEL, RUN_MODEL, Authorizer
-from agent.serving.error_responses import ScopeLacking, Unauthenticated
+from agent.serving.error_responses import ScopeLacking, TokenOutsideResidency, Unauthenticated, status_of
 from agent.serving.token_authentication import TokenAuthenticator, mint
 from agent.wire.gateway_control_messages import ApplicationToken
 from agent.wire.gateway_settings import GatewayLimits
@@ -99,3 +99,21 @@ async def test_an_open_operation_asks_nobody() -> None:
         raise AssertionError("nobody is asked")
 
     assert Authorizer(SiteState(GatewayLimits())).guard(ANYONE, live) is live
+
+
+@pytest.mark.parametrize("is_required", [True, False])
+def test_a_token_for_other_jurisdictions_is_refused_with_that_reason_until_it_expires(is_required):
+    site = state(is_required=is_required)
+    valid, valid_hash = mint(b"v" * 32)
+    expired, expired_hash = mint(b"e" * 32)
+    site.access.add_elsewhere(
+        ApplicationToken("ward", digest, (), expires_at, is_fleet=True, jurisdictions=("FR",))
+        for digest, expires_at in ((valid_hash, 0.0), (expired_hash, 1.0))
+    )
+    with pytest.raises(TokenOutsideResidency, match="valid only at sites in FR") as refused:
+        Authorizer(site).authenticate([f"Bearer {valid}"], None)
+    assert status_of(refused.value) == 403
+    with pytest.raises(Unauthenticated, match="ended"):
+        Authorizer(site).authenticate([f"Bearer {expired}"], None)
+    assert site.metrics.turned_away == {"residency": 1, "expired": 1}
+    assert [token.name for token in site.access.list_tokens()] == ["shop"]
