@@ -20,6 +20,7 @@ from agent.routing.health_check_schedule import HealthCheckSchedule
 from agent.routing.policy_residency_labels import PolicyLabel
 from agent.routing.remote_run_times import SITES_MAX, RemoteRunTimes
 from agent.routing.score import Prediction
+from agent.routing.shown_reasons import hide_details
 from agent.routing.site_eligibility import (
     HOPS_MAX,
     Eligibility,
@@ -277,7 +278,7 @@ class Router:
         allowed = self._allowed_sites(request) & ~index.of(view.revoked)
         forbidden = everyone ^ allowed
         kinds = (allowed & serving, forbidden & serving, forbidden & ~serving, allowed & ~serving)
-        sites = [evaluate_local(view, request, is_worker_up=is_worker_up)]
+        sites = [hide_details(view, request, evaluate_local(view, request, is_worker_up=is_worker_up))]
         for kind in kinds:
             some = sorted(islice(index.members(kind), REMOVED_IN_TEXT_MAX), key=lambda one: one.site)
             sites += (evaluate_remote(view, request, one, self.checks.obstacle(one)) for one in some)

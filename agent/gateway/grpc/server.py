@@ -309,8 +309,8 @@ class GrpcServer:
 
     async def _signature(self, request: Any, context: Context) -> Signature:
         headers = _headers(context)
-        routing = self._routing(request.name, request.version, headers)
         application = self._authorizer.authenticate(_tokens(context), self._host(context)).name
+        routing = read_routing(self._state, request.name, request.version or None, headers, None, application)
         asked = InferenceRequest(
             read_request_id(headers),
             routing,

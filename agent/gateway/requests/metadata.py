@@ -17,6 +17,7 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import METADATA_TIMEOUT_S, Forwarding, GoneThere
 from agent.gateway.requests.model_attempts import try_versions
 from agent.routing.decisions.replicas import is_ready
+from agent.routing.shown_reasons import show_reason
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import OK, error_message, error_of
 from agent.serving.model_signature import Signature, signature_of_metadata
@@ -62,7 +63,9 @@ class ServerMetadata:
 
     def _listed(self, known: KnownModel) -> dict[str, str]:
         local = self._state.local(known.key)
-        reason = local.reason if local is not None and not local.is_ready else ""
+        reason = ""
+        if local is not None and not local.is_ready:
+            reason = show_reason(known, local.reason, may_read_site=True)
         if local is None or local.is_candidate:
             where = [one.name for one in islice(self._state.router.serving(known.key), NAMED_MAX)]
             elsewhere = f"served by {', '.join(where)}" if where else "served nowhere"

@@ -9,6 +9,7 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
+from agent.routing.shown_reasons import is_unrestricted, show_reason
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import OK
 from agent.serving.form_data import FormField
@@ -98,9 +99,14 @@ class NamedQuestions:
         if known is not None and self._metadata.is_ready(routing := replace(asked.routing, model=known)):
             return routing
         local = None if known is None else self._state.local(known.key)
+        reason = (
+            ""
+            if local is None
+            else show_reason(asked.model, local.reason, may_read_site=is_unrestricted(asked.routing))
+        )
         raise Busy(
             f"no site that may get the request runs the code that prepares the input of model {name!r}",
-            why=f"at this site: {local.reason}" if local is not None and local.reason else "",
+            why=f"at this site: {reason}" if reason else "",
             mend="it runs at the sites that serve the version which the job has published, and have PyTorch, after"
             f" atoll code approve {question.names.code[:DIGEST_CHARS_SHOWN]}; tensors need no code",
         )
