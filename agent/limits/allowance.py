@@ -11,7 +11,7 @@ from typing import Final
 
 from agent.foundation.state_machine_interface import NEVER
 from agent.limits.meter import Meter
-from agent.limits.terms import DAY_S, MINUTE_S, QUOTAS, find_end, find_period
+from agent.limits.terms import DAY_S, MINUTE_S, QUOTAS, count_set_aside, find_end, find_period
 from agent.wire.limit_messages import RUN_BYTES, Count, Grant, Limit, LimitReport
 from agent.wire.usage_records import QUARTER_S
 
@@ -45,6 +45,9 @@ SOON_S: Final = 1.0
 """The wait that is advised if it depends on running requests or on the next grant."""
 INSISTING_S: Final = 0.5
 """Places are set aside only for refusals that follow each other so closely: a lone client may retry at another site."""
+COMPETING_S: Final = 1.0
+"""For so long after such refusals, a site uses only the places that are set aside for it. With more, the unused ones
+would cause further refusals at other sites, also for an application that is within its limit again."""
 UNHEARD_PART: Final = 0.1
 UNHEARD_REQUESTS: Final = 20
 """Before its first grant, a site uses only ``UNHEARD_PART`` of a quota, or so many requests if that is more."""
@@ -93,6 +96,9 @@ class Allowance:
         self._last_tokens = 1
         self._refused_at: dict[Limit, float] = {}
         self._insists_until = -NEVER
+        self._own_places = 0
+        """The places that the coordinator holds for this site, and so offers to no other."""
+        self._competes_until = -NEVER
 
         self._run = rng.randbytes(RUN_BYTES)
         self._number = 0
@@ -131,6 +137,11 @@ class Allowance:
         self._turn(now)
         self.hurry()
 
+    @property
+    def running(self) -> int:
+        """How many requests hold a place here."""
+        return self._running
+
     # --- requests --------------------------------------------------------------------------------
     def admit(self, tokens: int | None, now: float) -> Refusal | None:
         """Begin a request, unless it is refused. ``tokens``: how many to hold; None if its model has no tokens."""
@@ -143,8 +154,7 @@ class Allowance:
             if meter.is_quota and meter.used >= meter.size:
                 self._demand -= 1
                 return self._refuse_used_up(meter, now)
-            scale = self._places_scale if meter.limit is Limit.REQUESTS_AT_ONCE else self._scale
-            if meter.find_room(scale) < 1 or (not self._share and self._needs_first_grant(meter)):
+            if not self._has_room(meter, now):
                 found = self._refuse(meter, now)
                 if refusal is None or found.retry_after_s > refusal.retry_after_s:
                     refusal = found
@@ -210,6 +220,18 @@ class Allowance:
         self._has_changed = True
         self.hold(0, tokens)
 
+    def _has_room(self, meter: Meter, now: float) -> bool:
+        if meter.limit is not Limit.REQUESTS_AT_ONCE:
+            return meter.find_room(self._scale) >= 1 and bool(self._share or not self._needs_first_grant(meter))
+        if meter.held >= self._own_places and self._is_competing(meter, now):
+            return False
+        return meter.find_room(self._places_scale) >= 1
+
+    def _is_competing(self, meter: Meter, now: float) -> bool:
+        """Whether other sites would take a free place at the same moment, and the coordinator can assign it."""
+        is_shared = self._places_scale > 1 or meter.held_elsewhere > 0
+        return now < self._competes_until and is_shared and now - self._unanswered_since < CUT_OFF_S
+
     def _refuse_used_up(self, meter: Meter, now: float) -> Refusal:
         ends_at = find_end(meter.limit, meter.period, self.zone) - self.clock_offset_s
         return Refusal(meter.limit, meter.size, ends_at - now, is_used_up=True)
@@ -219,8 +241,8 @@ class Allowance:
         return meter.is_quota and is_beyond and self._admitted >= UNHEARD_REQUESTS
 
     def _refuse(self, meter: Meter, now: float) -> Refusal:
-        if meter.limit is Limit.REQUESTS_AT_ONCE and now - self._refused_at.get(meter.limit, -NEVER) < INSISTING_S:
-            self._insists_until = now + INSISTING_S
+        if meter.limit is Limit.REQUESTS_AT_ONCE:
+            self._note_lack_of_places(meter, now)
         self._refused_at[meter.limit] = now
 
         is_certain = meter.size - meter.used - meter.held < 1
@@ -233,6 +255,13 @@ class Allowance:
             if not is_certain:
                 wait_s = min(wait_s, self.pace.steady_s)
         return Refusal(meter.limit, meter.size, wait_s, is_cut_off=is_cut_off)
+
+    def _note_lack_of_places(self, meter: Meter, now: float) -> None:
+        if meter.find_room(self._places_scale) >= 1:  # a place is free, and only has to be set aside
+            self._insists_until = now + INSISTING_S
+        elif now - self._refused_at.get(meter.limit, -NEVER) < INSISTING_S:
+            self._insists_until = now + INSISTING_S
+            self._competes_until = now + COMPETING_S
 
     def advance(self, now: float) -> None:
         """Bring the meters to this time."""
@@ -300,6 +329,7 @@ class Allowance:
             share=self._share,
             counts=tuple(meter.report() for meter in self.meters.values()),
         )
+        self._own_places = min(self._own_places, self._running)
         self._demand = 0
         self._has_changed = False
         self._is_urgent = False
@@ -331,6 +361,8 @@ class Allowance:
             if meter is not None and balance.limit in counts and balance.period == meter.period:
                 meter.settle(counts[balance.limit], balance, self._scale)
                 self._stagger(meter)
+                if meter.limit is Limit.REQUESTS_AT_ONCE:
+                    self._count_own_places(meter, wants_places=report.wants_places)
         self.granted_at = now
         self.is_recounted = grant.is_recounted
         is_pending = any(meter.pending for meter in self.meters.values())
@@ -339,6 +371,13 @@ class Allowance:
         if report.wants_places:
             self._is_urgent = True  # gives back the places that no request takes
         self.hold(0, 0)
+
+    def _count_own_places(self, meter: Meter, *, wants_places: bool) -> None:
+        """Repeat the coordinator's calculation, because a grant does not state its result."""
+        free = meter.size - meter.held_elsewhere - meter.held_reported
+        self._own_places = meter.held_reported + min(free, 0)
+        if wants_places:
+            self._own_places += count_set_aside(free, self._places_scale)
 
     def _stagger(self, meter: Meter) -> None:
         """Let a random number of other sites go first, or all would take the next free request at the same moment."""

@@ -10,6 +10,7 @@ from datetime import tzinfo
 from typing import Final
 
 from agent.foundation.ids import SiteId
+from agent.foundation.state_machine_interface import NEVER
 from agent.limits.ledger import Ledger
 from agent.limits.terms import OF_TOKENS, QUOTAS, find_period
 from agent.wire.limit_messages import Balance, Grants, Limit, LimitReports
@@ -17,6 +18,8 @@ from agent.wire.limit_messages import Balance, Grants, Limit, LimitReports
 FEW_SITES: Final = 16
 """A rate can be reached many times a second, so only an application with so few sites has them told of it."""
 WARNING_PART: Final = 0.8
+REMINDER_S: Final = 10.0
+"""Bystanders hear so often that all places are still taken, because they forget that after three such periods."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +49,7 @@ class Coordinator:
 
     def __init__(self) -> None:
         self.bystanders: Sequence[SiteId] = ()
-        """Sites that are told when a quota ends, even if the application has never used them."""
+        """Sites that are told when a quota ends or all places are taken, even if the application never used them."""
         self.needs_full_recount = False
         self.sites_to_recount: set[SiteId] = set()
         """The driver clears both when it begins a recount."""
@@ -57,6 +60,8 @@ class Coordinator:
         self._ledgers: dict[str, Ledger] = {}
         self._used_up: dict[str, set[tuple[Limit, int]]] = {}
         self._outdated: dict[SiteId, set[str]] = {}
+        self._told_full_at: dict[str, float] = {}
+        """By application, while bystanders believe that all its places are taken."""
 
     def configure(
         self, limits: Mapping[str, Mapping[Limit, int]], zones: Mapping[str, tzinfo], own: Iterable[str]
@@ -71,6 +76,7 @@ class Coordinator:
             else:
                 del self._ledgers[application]
                 self._used_up.pop(application, None)
+                self._told_full_at.pop(application, None)
         self.own_applications = frozenset(own)
         quotas = {
             (name, limit, zones[name]) for name in self.own_applications for limit in limits[name] if limit in QUOTAS
@@ -95,8 +101,11 @@ class Coordinator:
                 continue
             grants.append(grant)
             outdated = self._find_unwarned(report.application, wall_s)
-            if reached != _find_reached(ledger, now, wall_s) and len(ledger.active) <= FEW_SITES:
+            reached_now = _find_reached(ledger, now, wall_s)
+            if reached != reached_now and len(ledger.active) <= FEW_SITES:
                 outdated.update(ledger.active)
+            if self._has_news_of_places(report.application, now, is_full=Limit.REQUESTS_AT_ONCE in reached_now):
+                outdated.update(self.bystanders)
             self._outdate(report.application, outdated - {site})
         return Grants(tuple(grants))
 
@@ -161,6 +170,15 @@ class Coordinator:
                     sites.update(tally.rows, ledger.reporters, self.bystanders)
         self._used_up[application] = used_up
         return sites
+
+    def _has_news_of_places(self, application: str, now: float, *, is_full: bool) -> bool:
+        """Whether to tell the bystanders. Otherwise each would give all places to a client that turns to it."""
+        if not is_full:
+            return self._told_full_at.pop(application, None) is not None
+        if now - self._told_full_at.get(application, -NEVER) < REMINDER_S:
+            return False
+        self._told_full_at[application] = now
+        return True
 
     def _outdate(self, application: str, sites: Iterable[SiteId]) -> None:
         for site in sites:

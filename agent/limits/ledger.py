@@ -10,7 +10,7 @@ from typing import Final
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.limits.tally import Tally
-from agent.limits.terms import MINUTE_S, PERIODS_KEPT, QUOTAS, RATES, find_fullest, find_period
+from agent.limits.terms import MINUTE_S, PERIODS_KEPT, QUOTAS, RATES, count_set_aside, find_fullest, find_period
 from agent.wire.limit_messages import AMOUNT_MAX, Balance, Count, Grant, Limit, LimitReport
 
 DEMAND_S: Final = 60.0
@@ -116,7 +116,7 @@ class Ledger:
         share = self._find_share(reporter, sites, now)
         idle_share = self._find_idle_share(reporter, sites, now)
         if report.wants_places:
-            self._set_places_aside(reporter, share / max(share, 1 - idle_share))
+            self._set_places_aside(reporter, max(1.0, (1 - idle_share) / share))
         balances = self.list_balances(now, wall_s, without=site)
         return Grant(report.application, report.run, report.number, wall_s, share, sites, balances, idle_share)
 
@@ -145,12 +145,12 @@ class Ledger:
             return 1.0  # exactly, so that rounding costs no place
         return max(0.0, 1 - sum(self._find_share(busy, sites, now) for busy in (reporter, *others)))
 
-    def _set_places_aside(self, reporter: _Reporter, share: float) -> None:
+    def _set_places_aside(self, reporter: _Reporter, scale: float) -> None:
         """Hold the places that the site's meter will fill, so that no other site is offered the same ones."""
         limit = Limit.REQUESTS_AT_ONCE
         free = self.limits.get(limit, 0) - self._held[limit]
         if free > 0:
-            places = reporter.held.get(limit, 0) + 1 + int((free - 1) * share)
+            places = reporter.held.get(limit, 0) + count_set_aside(free, scale)
             self._set_held(reporter, reporter.held | {limit: places})
 
     def _set_held(self, reporter: _Reporter, held: dict[Limit, int]) -> None:

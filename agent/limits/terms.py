@@ -86,3 +86,8 @@ def describe_balance(balance: Balance, size: int, zone: tzinfo) -> dict[str, Any
 def find_fullest(size: int) -> int:
     """Return the most that a rate's bucket holds: after ``DEBT_MINUTES_MAX``, it has room for one."""
     return (1 + DEBT_MINUTES_MAX) * size - 1
+
+
+def count_set_aside(free: int, scale: float) -> int:
+    """Return how many of the free places a site gets that asks for some; ``scale``: 1 divided by its share."""
+    return 1 + int((free - 1) / scale) if free > 0 else 0

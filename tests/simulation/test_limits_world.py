@@ -246,3 +246,27 @@ def test_a_metered_site_does_not_hold_back_its_reports_while_a_quota_ends():
     world.sites[2].pace = METERED
     send(world, world.sites, 15, 30, tokens=50, held=60, takes_s=0.5)
     assert world.tokens[APP] == pytest.approx(10_000, rel=0.02)
+
+
+@pytest.mark.parametrize(("size", "per_s", "takes_s"), [(4, 50, 1.5), (4, 100, 0.2), (20, 200, 0.3)])
+def test_sites_that_keep_refusing_requests_never_take_the_same_free_place(size, per_s, takes_s):
+    world = make_world(3, requests_at_once=size)
+    running = []
+    while world.now < 120:
+        world.ask(world.rng.choice(world.sites), APP, takes_s=takes_s * world.rng.uniform(0.5, 1.5))
+        if world.now > 15:
+            running.append(world.running[APP])
+        world.run(world.rng.expovariate(per_s))
+    assert max(running) == size
+    assert sum(running) / len(running) > 0.85 * size
+
+
+@pytest.mark.parametrize("after_s", [1, 100])
+def test_an_unused_site_of_a_small_cluster_knows_whether_all_places_are_taken(after_s):
+    world = make_world(3, requests_at_once=4)
+    world.hubs[0].coordinator.bystanders = [site.id for site in world.sites]
+    assert burst(world, world.sites[1], 4, takes_s=after_s + 1) == 4
+    world.run(after_s)
+    assert burst(world, world.sites[2], 2) == 0
+    world.run(5)
+    assert world.ask(world.sites[0], APP) is None
