@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from random import Random
@@ -22,6 +23,7 @@ from agent.wire.limit_messages import (
     Balance,
     CoordinatorUnheard,
     Grants,
+    Limit,
     LimitReports,
     LimitsResumed,
     ReportsWanted,
@@ -79,6 +81,11 @@ class Permit:
         else:
             self.allowance.hold(0, more)
 
+    @property
+    def limits_concurrency(self) -> bool:
+        """Whether the application has ``requests_at_once``."""
+        return Limit.REQUESTS_AT_ONCE in self.allowance.meters
+
     def write_headers(self) -> dict[str, str]:
         """Return the response's headers that say what is left."""
         return write_headers(self.allowance, monotonic_s())
@@ -92,6 +99,8 @@ class ApplicationLimits:
         """Only those with limits."""
         self.post: Callable[[LimitReports], None] = lambda _: None
         self._allowances: dict[str, Allowance] = {}
+        self._unlimited = Counter[str]()
+        """Running requests of applications without limits. They count if a limit is set meanwhile."""
         self._longest: dict[tuple[str, str], int] = {}
         self._pace = WIRED
         self._rng = Random()  # noqa: S311 - tells runs apart, and staggers sites
@@ -108,9 +117,13 @@ class ApplicationLimits:
             if name not in self.entries:
                 del self._allowances[name]
                 self._waiting.discard(allowance)
+                if allowance.running:
+                    self._unlimited[name] = allowance.running
             elif self.entries[name] != former[name]:
                 allowance.set_limits(read_limits(self.entries[name]), read_zone(self.entries[name]), monotonic_s())
                 self._hurry(allowance)
+        for name in self._unlimited.keys() & self.entries.keys():
+            self._hurry(self._open(name))
 
     def admit(self, application: str, model: KnownModel) -> Permit:
         """Begin a request of an application in ``entries``, or raise ``OverLimit``. ``finish`` must follow."""
@@ -126,6 +139,23 @@ class ApplicationLimits:
         if refusal is not None:
             raise make_error(allowance, refusal, now)
         return Permit(allowance, model, tokens or 0)
+
+    def take_place(self, application: str) -> None:
+        """Count running work that needs no admission, under present or later limits. ``free_place`` must follow."""
+        if (allowance := self._allowances.get(application)) is not None:
+            allowance.hold(1, 0)
+        else:
+            self._unlimited[application] += 1
+
+    def free_place(self, application: str) -> None:
+        """End what ``take_place`` has begun."""
+        if (allowance := self._allowances.get(application)) is not None:
+            allowance.finish(0, 0, 0, monotonic_s())
+            self._schedule(allowance)
+        elif self._unlimited[application] > 1:
+            self._unlimited[application] -= 1
+        else:
+            del self._unlimited[application]
 
     def find_token_allowance(self, application: str) -> Allowance | None:
         """Return the application's allowance if it has a limit of tokens."""
@@ -157,6 +187,8 @@ class ApplicationLimits:
         permit.tokens = None
         if self._allowances.get(allowance.application) is allowance:
             self._schedule(allowance)
+        else:  # the limits were withdrawn meanwhile
+            self.free_place(allowance.application)
         if tokens:
             key = (allowance.application, permit.model.name)
             length = answer_tokens if permit.model.kind.takes_text else tokens  # code writes its own prompts
@@ -245,6 +277,7 @@ class ApplicationLimits:
             zone = read_zone(self.entries[application])
             self._allowances[application] = Allowance(application, limits, zone, monotonic_s(), wall_s(), self._rng)
             self._allowances[application].pace = self._pace
+            self._allowances[application].hold(self._unlimited.pop(application, 0), 0)
         return self._allowances[application]
 
     def _hurry(self, allowance: Allowance) -> None:

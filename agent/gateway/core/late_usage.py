@@ -103,8 +103,16 @@ class LateUsage:
             self._count(outcome, UNKNOWN, now)
             return
 
+        # A language model stops at once. Other runs go on, so a client that hangs up could start any number of them.
+        limits = self._state.application_limits
+        keeps_place = outcome.permit is not None and outcome.permit.limits_concurrency and not model.kind.takes_text
+        if keeps_place:
+            limits.take_place(outcome.account)
+
         def count(task: asyncio.Task[Spent]) -> None:
             self._billing.remove(task)
+            if keeps_place:
+                limits.free_place(outcome.account)
             self._state.usage.under_way -= outcome.is_awaited
             self._count(outcome, UNKNOWN if task.cancelled() else task.result(), now)
 

@@ -145,6 +145,8 @@ class RequestOutcome:
     """One of the application's own limits has refused it."""
     is_awaited: bool = False
     """It is in ``UsageCounts.under_way``."""
+    has_place: bool = False
+    """Its application has no limits, and it is counted by ``ApplicationLimits.take_place``."""
     is_cut_off: bool = False
     """It is limited only because the site cannot get a larger share."""
     is_cut_short: bool = False

@@ -94,8 +94,8 @@ class RequestRecorder:
                     self._late.keep(sender, sent_tenant, request_id, outcome)
                 elif outcome.is_entry and (outcome.ending is Ending.STOPPED or outcome.is_cut_short):
                     self._late.bill(outcome)
-            if outcome.permit is not None:
-                self._settle(outcome.permit, outcome)
+            if outcome.account:
+                self._settle(outcome)
             status = _counted_status(outcome)
             is_failed = status >= CLIENT_ERROR
             self._state.history.note(WHOLE_SITE, status, outcome.took_s, is_received=is_received)
@@ -166,6 +166,9 @@ class RequestRecorder:
                 outcome.is_limited = True
                 outcome.is_cut_off = isinstance(error, ShareUsedUp)
                 raise
+        elif outcome.is_entry and outcome.account:
+            outcome.has_place = True
+            limits.take_place(outcome.account)
         if routing.model.follows_demand:
             self._state.demand.note_arrival(routing)
         return outcome.permit
@@ -178,7 +181,11 @@ class RequestRecorder:
         if outcome.account in state.applications or not (is_served_here or is_alone):
             raise Busy("this site is retired", why="it can no longer report usage", mend="ask another site")
 
-    def _settle(self, permit: Permit, outcome: RequestOutcome) -> None:
+    def _settle(self, outcome: RequestOutcome) -> None:
+        if outcome.has_place:
+            self._state.application_limits.free_place(outcome.account)
+        if (permit := outcome.permit) is None:
+            return
         usage = outcome.usage
         is_served = outcome.ending in (Ending.ANSWERED, Ending.STOPPED) or outcome.is_cut_short
         is_billed = outcome.is_entry and (is_served or outcome.is_rejected)

@@ -147,3 +147,15 @@ async def test_calls_are_no_requests(limits):
     assert await begin_run(limits, limits.admit("shop", CODE)).admit(WRITER)
     limits.set_entries(make_entries(requests_at_once=1))
     assert limits.find_token_allowance("shop") is None
+
+
+async def test_a_limit_that_is_withdrawn_and_set_again_counts_the_requests_that_still_run(limits):
+    permit = limits.admit("shop", WRITER)
+    limits.set_entries({})
+    limits.set_entries(make_entries(requests_at_once=1))
+    with pytest.raises(OverLimit):
+        limits.admit("shop", WRITER)
+    limits.finish(permit, 1, 1, is_billed=True)
+    limits.admit("shop", WRITER)
+    with pytest.raises(OverLimit):
+        limits.admit("shop", WRITER)
