@@ -74,6 +74,14 @@ class Client:
         """Raise ``ScopeLacking`` unless it may call the route for this model."""
         self.application.require(self.scope.needs({"model": model}))
 
+    def may_use(self, model: str) -> bool:
+        """Whether it may call the route for this model."""
+        try:
+            self.require(model)
+        except ScopeLacking:
+            return False
+        return True
+
 
 _Handler = Callable[[web.Request, Client], Awaitable[web.StreamResponse]]
 _JsonResponder = Callable[
@@ -206,7 +214,7 @@ class OpenAiApi:
 
     async def model(self, request: web.Request, client: Client) -> web.Response:
         """``GET /v1/models/M``."""
-        name, version = self._reference(request.match_info["model"])
+        name, version = self._reference(client, request.match_info["model"])
         client.require(name)
         if self._state.view.versions(name):
             found = resolve(self._state.view, name, version or None)
@@ -359,17 +367,19 @@ class OpenAiApi:
             response.body = form(text) if written is None else written
         return response
 
-    def _reference(self, model: str) -> tuple[str, str]:
+    def _reference(self, client: Client, model: str) -> tuple[str, str]:
         """Return the model's name and version; the version may be empty.
 
-        Applications may also use the name that the model has at its upstream, such as ``llama3.2:3b``.
+        Applications may also use the name that the model has at its upstream, such as ``llama3.2:3b``. Only the
+        client's own models count, so that the result says nothing about those of other applications.
         """
         name, _, version = model.partition(":")
         view = self._state.view
-        if not any(version in ("", one.version) for one in view.versions(name)):
-            for one in view.upstream_models():
-                if one.is_default and is_same_model(one.name_at_upstream, model):
-                    return one.name, ""
+        if any(version in ("", known.version) for known in view.versions(name)) and client.may_use(name):
+            return name, version
+        for known in view.upstream_models():
+            if known.is_default and is_same_model(known.name_at_upstream, model) and client.may_use(known.name):
+                return known.name, ""
         return name, version
 
     def _choose(self, request: web.Request, client: Client, model: str) -> None:
@@ -378,7 +388,7 @@ class OpenAiApi:
         Raises:
             NotFound: there is none of this name.
         """
-        name, version = self._reference(model)
+        name, version = self._reference(client, model)
         client.require(name)
         if not self._state.view.versions(name):
             raise _no_model(name)

@@ -61,7 +61,9 @@ async def answer_each(
                 raise UsageError("the answers are too large together", mend="send fewer prompts")
         return None
 
-    tasks = [asyncio.create_task(work()) for _ in range(AT_ONCE)]
+    # The request holds one place. Taking more would make the application's other requests fail.
+    has_one_place = outcome.permit is not None and outcome.permit.limits_concurrency
+    tasks = [asyncio.create_task(work()) for _ in range(1 if has_one_place else AT_ONCE)]
     try:
         for done in asyncio.as_completed(tasks):
             if (failed := await done) is not None:

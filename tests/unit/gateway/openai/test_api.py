@@ -1,5 +1,6 @@
 """Answers that the client gets when the model has finished."""
 
+import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -10,6 +11,7 @@ from unittest.mock import AsyncMock, Mock, patch
 import pytest
 
 from agent.foundation.errors import NotFound, UsageError
+from agent.gateway.core.application_limits import ApplicationLimits
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai import api
@@ -17,8 +19,10 @@ from agent.gateway.openai.api import Client, OpenAiApi
 from agent.gateway.requests.authorization import RUN_MODEL
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.view import View
+from agent.serving.error_responses import ScopeLacking
 from agent.serving.language.openai_response_bodies import openai_error
 from agent.serving.token_authentication import Application
+from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel, ViewChange, model_key
 from tests.gateway_routes import ROUTES
 
@@ -35,6 +39,7 @@ class Site:
         self.pieces, self.status = pieces, status
         self.asked: list[InferenceRequest] = []
         self.key: str | None = None
+        self.outcome = RequestOutcome()
         state = SimpleNamespace(view=View(ViewChange(bytes(32), "a", "DE", False, known=(MODEL, CODE))))
         self.models = SimpleNamespace(respond=lambda asked, outcome, respond: respond(asked, outcome))
         self.api = OpenAiApi(
@@ -47,7 +52,7 @@ class Site:
 
     async def recorded(self, request: Any, answer: Any) -> Any:
         asked = InferenceRequest("r", RoutingRequest(MODEL), None, b"", 0.0, idempotency_key=self.key)
-        return await answer(request, asked, RequestOutcome())
+        return await answer(request, asked, self.outcome)
 
     async def last_answer(self, request: InferenceRequest, _: RequestOutcome) -> InferenceResponse:
         self.asked.append(request)
@@ -138,3 +143,47 @@ async def test_an_answer_in_the_client_s_own_api_is_not_translated() -> None:
     request = SimpleNamespace(headers={}, match_info={}, content=b'{"model": "smol", "input": "a"}')
     response = await site.api.translate("/responses", request, CLIENT)
     assert response.body == b'{"id": 7}'
+
+
+@pytest.mark.parametrize("other", ["acme-desk", "m1"])
+async def test_a_servers_name_for_a_model_resolves_among_the_models_of_the_token(other):
+    known = tuple(
+        KnownModel(model_key(name, "1"), name, "1", True, (), kind_name="upstream", name_at_upstream="m1")
+        for name in (other, "zeta-letters")
+    )
+    site = Site()
+    site.api._state.view = View(ViewChange(bytes(32), "a", "DE", False, known=known))
+
+    async def describe(own_model):
+        client = Client(Application("zeta", frozenset({f"infer:{own_model}"})), RUN_MODEL)
+        response = await site.api.model(SimpleNamespace(headers={}, match_info={"model": "m1"}), client)
+        return json.loads(response.body)["id"]
+
+    assert await describe("zeta-letters") == "zeta-letters"
+    with pytest.raises(ScopeLacking, match="lacks the scope infer:m1") as refused:
+        await describe("unrelated")
+    assert refused.value.scope == "infer:m1"
+
+
+@pytest.mark.parametrize(("limit", "expected"), [("requests_at_once", 1), ("requests_per_day", 4)])
+async def test_several_prompts_run_one_at_a_time_under_a_limit_of_requests_at_once(limit, expected):
+    usage = {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}
+    site = Site({"text": "b", "finish_reason": "stop", "usage": usage})
+    site.api._state.limits = SimpleNamespace(request_bytes_max=1 << 20)
+    limits = ApplicationLimits()
+    limits.set_entries({"me": ApplicationEntry("application", "me", **{limit: 4})})
+    site.outcome.permit = limits.admit("me", MODEL)
+    answer = site.last_answer
+    waiting = []
+
+    async def answer_slowly(request, outcome):
+        response = await answer(request, outcome)
+        await asyncio.sleep(0)
+        waiting.append(len(site.asked) - len(waiting))
+        return response
+
+    site.last_answer = answer_slowly
+    response = await site.ask("/v1/completions", prompt=list("abcdef"))
+    limits.close()
+    assert len(json.loads(response.body)["choices"]) == 6
+    assert max(waiting) == expected
