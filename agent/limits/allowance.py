@@ -11,7 +11,7 @@ from typing import Final
 
 from agent.foundation.state_machine_interface import NEVER
 from agent.limits.meter import Meter
-from agent.limits.terms import DAY_S, MINUTE_S, QUOTAS, count_set_aside, find_end, find_period
+from agent.limits.terms import DAY_S, MINUTE_S, QUOTAS, find_end, find_period, share_places
 from agent.wire.limit_messages import RUN_BYTES, Count, Grant, Limit, LimitReport
 from agent.wire.usage_records import QUARTER_S
 
@@ -223,9 +223,14 @@ class Allowance:
     def _has_room(self, meter: Meter, now: float) -> bool:
         if meter.limit is not Limit.REQUESTS_AT_ONCE:
             return meter.find_room(self._scale) >= 1 and bool(self._share or not self._needs_first_grant(meter))
-        if meter.held >= self._own_places and self._is_competing(meter, now):
-            return False
-        return meter.find_room(self._places_scale) >= 1
+        if meter.held < min(self._own_places, meter.size):
+            return True
+        return self._has_share_of_places(meter) and not self._is_competing(meter, now)
+
+    def _has_share_of_places(self, meter: Meter) -> bool:
+        """Whether the site has taken less than its share of the places that were free at its last grant."""
+        free = meter.size - meter.held_elsewhere - meter.held_reported
+        return meter.left >= 1 and meter.held < meter.held_reported + share_places(free, self._places_scale)
 
     def _is_competing(self, meter: Meter, now: float) -> bool:
         """Whether other sites would take a free place at the same moment, and the coordinator can assign it."""
@@ -257,7 +262,7 @@ class Allowance:
         return Refusal(meter.limit, meter.size, wait_s, is_cut_off=is_cut_off)
 
     def _note_lack_of_places(self, meter: Meter, now: float) -> None:
-        if meter.find_room(self._places_scale) >= 1:  # a place is free, and only has to be set aside
+        if self._has_share_of_places(meter):  # a place is free, and only has to be set aside
             self._insists_until = now + INSISTING_S
         elif now - self._refused_at.get(meter.limit, -NEVER) < INSISTING_S:
             self._insists_until = now + INSISTING_S
@@ -377,7 +382,7 @@ class Allowance:
         free = meter.size - meter.held_elsewhere - meter.held_reported
         self._own_places = meter.held_reported + min(free, 0)
         if wants_places:
-            self._own_places += count_set_aside(free, self._places_scale)
+            self._own_places += share_places(free, self._places_scale)
 
     def _stagger(self, meter: Meter) -> None:
         """Let a random number of other sites go first, or all would take the next free request at the same moment."""

@@ -10,7 +10,7 @@ from typing import Final
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.limits.tally import Tally
-from agent.limits.terms import MINUTE_S, PERIODS_KEPT, QUOTAS, RATES, count_set_aside, find_fullest, find_period
+from agent.limits.terms import MINUTE_S, PERIODS_KEPT, QUOTAS, RATES, find_fullest, find_period, share_places
 from agent.wire.limit_messages import AMOUNT_MAX, Balance, Count, Grant, Limit, LimitReport
 
 DEMAND_S: Final = 60.0
@@ -150,7 +150,7 @@ class Ledger:
         limit = Limit.REQUESTS_AT_ONCE
         free = self.limits.get(limit, 0) - self._held[limit]
         if free > 0:
-            places = reporter.held.get(limit, 0) + count_set_aside(free, scale)
+            places = reporter.held.get(limit, 0) + share_places(free, scale)
             self._set_held(reporter, reporter.held | {limit: places})
 
     def _set_held(self, reporter: _Reporter, held: dict[Limit, int]) -> None:

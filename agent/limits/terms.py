@@ -88,6 +88,10 @@ def find_fullest(size: int) -> int:
     return (1 + DEBT_MINUTES_MAX) * size - 1
 
 
-def count_set_aside(free: int, scale: float) -> int:
-    """Return how many of the free places a site gets that asks for some; ``scale``: 1 divided by its share."""
-    return 1 + int((free - 1) / scale) if free > 0 else 0
+def share_places(free: int, scale: float) -> int:
+    """Return how many of the free places a site may take; ``scale``: 1 divided by its share.
+
+    Shares are rounded down, so that they add up to no more than is free. Each site may take one all the same, or a
+    small limit would admit nothing.
+    """
+    return max(1, int(free / scale)) if free > 0 else 0

@@ -270,3 +270,9 @@ def test_an_unused_site_of_a_small_cluster_knows_whether_all_places_are_taken(af
     assert burst(world, world.sites[2], 2) == 0
     world.run(5)
     assert world.ask(world.sites[0], APP) is None
+
+
+def test_three_sites_with_equal_demand_stay_within_four_places_when_their_bursts_come_together():
+    world = make_world(requests_at_once=4)
+    waves = [send_wave(world, world.sites[1:], 6) for _ in range(6)]
+    assert all(3 <= wave <= 4 for wave in waves[1:]), waves
