@@ -92,7 +92,11 @@ class LateUsage:
     def bill(self, outcome: RequestOutcome) -> None:
         """Add to usage and limits later what ``outcome`` lacks. Call it before that is counted."""
         model = outcome.model
-        if model is None or (outcome.has_begun and model.kind.takes_text):  # each piece has brought its figures
+        if model is None:
+            return
+        if outcome.has_begun and model.kind.takes_text:  # each piece has brought its figures
+            if _limits_concurrency(outcome) and len(self._billing) < REQUESTS_MAX:
+                self._await_end(outcome, model.name)
             return
         if not (outcome.has_begun or outcome.has_parts):  # keepalives also come while a server hangs
             outcome.compute_us = 0
@@ -103,23 +107,23 @@ class LateUsage:
             self._count(outcome, UNKNOWN, now)
             return
 
-        # A language model stops at once. Other runs go on, so a client that hangs up could start any number of them.
-        limits = self._state.application_limits
-        keeps_place = outcome.permit is not None and outcome.permit.limits_concurrency and not model.kind.takes_text
-        if keeps_place:
-            limits.take_place(outcome.account)
-
         def count(task: asyncio.Task[Spent]) -> None:
-            self._billing.remove(task)
-            if keeps_place:
-                limits.free_place(outcome.account)
             self._state.usage.under_way -= outcome.is_awaited
             self._count(outcome, UNKNOWN if task.cancelled() else task.result(), now)
 
-        task = asyncio.create_task(_add_up_last(outcome.stopped_attempts, model.name, monotonic_s()))
-        self._billing.add(task)
         self._state.usage.under_way += outcome.is_awaited
-        task.add_done_callback(count)
+        self._await_end(outcome, model.name).add_done_callback(count)
+
+    def _await_end(self, outcome: RequestOutcome, model: str) -> asyncio.Task[Spent]:
+        """Keep the request's place until its model has stopped, or a client that hangs up could start any number."""
+        task = asyncio.create_task(_add_up_last(outcome.stopped_attempts, model, monotonic_s()))
+        self._billing.add(task)
+        task.add_done_callback(self._billing.remove)
+        if _limits_concurrency(outcome):
+            limits = self._state.application_limits
+            limits.take_place(outcome.account)
+            task.add_done_callback(lambda _: limits.free_place(outcome.account))
+        return task
 
     def _count(self, outcome: RequestOutcome, spent: Spent, now: float) -> None:
         usage = NO_USAGE.plus(spent.ran)
@@ -144,6 +148,10 @@ class LateUsage:
         except AtollError:
             return UNKNOWN
         return Spent(read_report(answer.headers.get(OUTCOME_HEADER)), is_partial=answer.status != HTTPStatus.OK)
+
+
+def _limits_concurrency(outcome: RequestOutcome) -> bool:
+    return outcome.permit is not None and outcome.permit.limits_concurrency
 
 
 async def _add_up_last(attempts: list[StoppedAttempt], model: str, left_s: float) -> Spent:

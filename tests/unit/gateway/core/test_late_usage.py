@@ -49,15 +49,16 @@ async def site():
     site.limits.close()
 
 
-@pytest.mark.parametrize(("model", "is_free_at_once"), [(SCAN, False), (CHAT, True)])
-async def test_a_run_that_goes_on_after_its_client_has_left_keeps_its_place(site, model, is_free_at_once):
+@pytest.mark.parametrize(("model", "has_begun"), [(SCAN, False), (CHAT, False), (CHAT, True)])
+async def test_a_run_that_goes_on_after_its_client_has_left_keeps_its_place(site, model, has_begun):
     site.limits.set_entries(ONE_PLACE)
     end = asyncio.get_running_loop().create_future()
     with suppress(asyncio.CancelledError), ExitStack() as running:
         outcome = site.admit(running, model)
+        outcome.has_begun = has_begun
         outcome.stopped_attempts.append(StoppedAttempt("r", model.name, "hub", monotonic_s(), lambda: end))
         raise asyncio.CancelledError
-    assert site.has_place() == is_free_at_once
+    assert not site.has_place()
     end.set_result(Spent())
     await asyncio.gather(*site.late._billing)
     assert site.has_place()

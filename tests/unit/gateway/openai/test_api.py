@@ -168,6 +168,7 @@ async def test_a_servers_name_for_a_model_resolves_among_the_models_of_the_token
 @pytest.mark.parametrize(("limit", "expected"), [("requests_at_once", 1), ("requests_per_day", 4)])
 async def test_several_prompts_run_one_at_a_time_under_a_limit_of_requests_at_once(limit, expected):
     usage = {"prompt_tokens": 1, "completion_tokens": 1, "total_tokens": 2}
+    usage["prompt_tokens_details"] = {"cached_tokens": 0}
     site = Site({"text": "b", "finish_reason": "stop", "usage": usage})
     site.api._state.limits = SimpleNamespace(request_bytes_max=1 << 20)
     limits = ApplicationLimits()
