@@ -76,6 +76,10 @@ class Allowance:
         self.zone = zone
         self.pace = WIRED
         self.meters: dict[Limit, Meter] = {}
+        self._rates: list[Meter] = []
+        self._request_meters: list[Meter] = []
+        """Those that do not count tokens."""
+        self._request_rate: Meter | None = None
         self.granted_at = -NEVER
         self.is_recounted = False
         """As in the last grant."""
@@ -120,6 +124,9 @@ class Allowance:
         self.meters = {limit: self.meters.get(limit) or Meter(limit, size) for limit, size in limits.items()}
         for limit, meter in self.meters.items():
             meter.size = limits[limit]
+        self._rates = [meter for meter in self.meters.values() if meter.is_rate]
+        self._request_meters = [meter for meter in self.meters.values() if not meter.counts_tokens]
+        self._request_rate = self.meters.get(Limit.REQUESTS_PER_MINUTE)
         self.hold(0, 0)
         self._turn(now)
 
@@ -148,13 +155,15 @@ class Allowance:
         self.advance(now)
         self._demand += 1
         refusal = None
-        for meter in self.meters.values():
-            if tokens is None and meter.counts_tokens:
-                continue
+        for meter in self._request_meters if tokens is None else self.meters.values():
             if meter.is_quota and meter.used >= meter.size:
                 self._demand -= 1
                 return self._refuse_used_up(meter, now)
-            if not self._has_room(meter, now):
+            if meter.counts_places:
+                is_beyond = not self._has_place(meter, now)
+            else:
+                is_beyond = meter.find_room(self._scale) < 1 or (not self._share and self._needs_first_grant(meter))
+            if is_beyond:
                 found = self._refuse(meter, now)
                 if refusal is None or found.retry_after_s > refusal.retry_after_s:
                     refusal = found
@@ -163,8 +172,8 @@ class Allowance:
             return refusal
 
         self._admitted += 1
-        if Limit.REQUESTS_PER_MINUTE in self.meters:
-            self.meters[Limit.REQUESTS_PER_MINUTE].charge(1, self._scale)
+        if self._request_rate is not None:
+            self._request_rate.charge(1, self._scale)
             self._pending_since = min(self._pending_since, now)
         self.hold(1, tokens or 0)
         return None
@@ -174,11 +183,15 @@ class Allowance:
         self.advance(now)
         for meter in self.meters.values():
             if meter.counts_tokens:
-                meter.charge(billed_tokens, self._scale)
+                if billed_tokens:
+                    meter.charge(billed_tokens, self._scale)
             elif meter.is_quota:
                 meter.charge(billed_requests, self._scale)
-            rest = max(0.0, meter.size - meter.used)
-            if meter.is_quota and meter.pending * self._scale > UNPACED_PART * rest:
+            if (
+                meter.is_quota
+                and meter.pending
+                and meter.pending * self._scale > UNPACED_PART * (meter.size - meter.used)
+            ):
                 self._urgent_left = max(1.0, self._urgent_left)
         self._last_tokens = billed_tokens or self._last_tokens
         self._pending_since = min(self._pending_since, now)
@@ -194,7 +207,8 @@ class Allowance:
                 meter.held = self._running_tokens
             elif not meter.is_rate:
                 meter.held = self._running
-            self._is_urgent = self._is_urgent or meter.has_news(self._scale)
+            if (meter.pending or meter.held != meter.held_reported) and meter.has_news(self._scale):
+                self._is_urgent = True
 
     def check_call(self, spent: int, now: float) -> Refusal | None:
         """Say whether a running request's code may call a model; ``spent``: the tokens of its calls so far.
@@ -220,9 +234,7 @@ class Allowance:
         self._has_changed = True
         self.hold(0, tokens)
 
-    def _has_room(self, meter: Meter, now: float) -> bool:
-        if meter.limit is not Limit.REQUESTS_AT_ONCE:
-            return meter.find_room(self._scale) >= 1 and bool(self._share or not self._needs_first_grant(meter))
+    def _has_place(self, meter: Meter, now: float) -> bool:
         if meter.held < min(self._own_places, meter.size):
             return True
         return self._has_share_of_places(meter) and not self._is_competing(meter, now)
@@ -246,7 +258,7 @@ class Allowance:
         return meter.is_quota and is_beyond and self._admitted >= UNHEARD_REQUESTS
 
     def _refuse(self, meter: Meter, now: float) -> Refusal:
-        if meter.limit is Limit.REQUESTS_AT_ONCE:
+        if meter.counts_places:
             self._note_lack_of_places(meter, now)
         self._refused_at[meter.limit] = now
 
@@ -270,8 +282,8 @@ class Allowance:
 
     def advance(self, now: float) -> None:
         """Bring the meters to this time."""
-        for meter in self.meters.values():
-            if meter.is_rate:
+        for meter in self._rates:
+            if meter.used or meter.assumed:
                 meter.drain(now - self._advanced_at)
         self._advanced_at = now
         if now >= self._turns_at:
@@ -366,7 +378,7 @@ class Allowance:
             if meter is not None and balance.limit in counts and balance.period == meter.period:
                 meter.settle(counts[balance.limit], balance, self._scale)
                 self._stagger(meter)
-                if meter.limit is Limit.REQUESTS_AT_ONCE:
+                if meter.counts_places:
                     self._count_own_places(meter, wants_places=report.wants_places)
         self.granted_at = now
         self.is_recounted = grant.is_recounted
