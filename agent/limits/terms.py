@@ -86,3 +86,12 @@ def describe_balance(balance: Balance, size: int, zone: tzinfo) -> dict[str, Any
 def find_fullest(size: int) -> int:
     """Return the most that a rate's bucket holds: after ``DEBT_MINUTES_MAX``, it has room for one."""
     return (1 + DEBT_MINUTES_MAX) * size - 1
+
+
+def share_places(free: int, scale: float) -> int:
+    """Return how many of the free places a site may take; ``scale``: 1 divided by its share.
+
+    Shares are rounded down, so that they add up to no more than is free. Each site may take one all the same, or a
+    small limit would admit nothing.
+    """
+    return max(1, int(free / scale)) if free > 0 else 0
