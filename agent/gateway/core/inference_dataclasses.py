@@ -1,8 +1,11 @@
 """An inference request and its response, as the gateway's parts pass them on."""
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
+
+import orjson
 
 from agent.foundation.errors import AtollError
 from agent.foundation.read_only_dataclass import read_only
@@ -11,8 +14,9 @@ from agent.gateway.core.called_tokens import CalledTokens
 from agent.gateway.core.stopped_work import StoppedAttempt
 from agent.routing.decisions.attempt_log import Attempt
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import CALL_LIMITED, SERVER_ERROR
+from agent.serving.error_responses import CALL_LIMITED, OK, SERVER_ERROR
 from agent.serving.fair_queue import Priority
+from agent.serving.language.model_interface import SERVER_RETRY_AFTER
 from agent.serving.model_signature import Signature
 from agent.serving.request_endings import TIMED_OUT
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
@@ -122,6 +126,14 @@ class InferenceResponse:
     def is_call_limited(self) -> bool:
         """Whether the application's limits have stopped the model's code. No other site or model may be asked then."""
         return self.work.error_status == CALL_LIMITED
+
+    @property
+    def retry_after_for_client(self) -> str | None:
+        """A model server's own ``Retry-After`` comes first. It travels in the body, which every release passes on."""
+        if self.status != OK and SERVER_RETRY_AFTER.encode() in bytes(self.body):
+            with suppress(ValueError, LookupError, TypeError):
+                return str(int(orjson.loads(self.body)[SERVER_RETRY_AFTER]))
+        return self.retry_after
 
     @property
     def is_failure(self) -> bool:

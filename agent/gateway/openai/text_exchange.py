@@ -1,7 +1,6 @@
 """Puts a request's JSON into the tensor that language models take, and gets the JSON of their answers."""
 
 import base64
-from contextlib import suppress
 from typing import Any
 
 import orjson
@@ -13,15 +12,7 @@ from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.requests.headers import priority_of
-from agent.serving.error_responses import OK
-from agent.serving.language.model_interface import (
-    AFTER_REQUEST,
-    BEFORE_REQUEST,
-    BINARY,
-    BINARY_HEADERS,
-    SERVER_RETRY_AFTER,
-    TAKES_BINARY,
-)
+from agent.serving.language.model_interface import AFTER_REQUEST, BEFORE_REQUEST, BINARY, BINARY_HEADERS, TAKES_BINARY
 from agent.serving.plain_output_conversion import JSON
 
 
@@ -54,17 +45,9 @@ def response_of(asked: InferenceRequest, answer: InferenceResponse) -> web.Respo
 def headers_of(asked: InferenceRequest, answer: InferenceResponse) -> dict[str, str]:
     """Return the headers of the response that begins with this answer."""
     headers = {SERVED_BY_HEADER: answer.served_by, ID_HEADER: asked.id}
-    if (retry_after := server_retry_after(answer) or answer.retry_after) is not None:
+    if (retry_after := answer.retry_after_for_client) is not None:
         headers[RETRY_AFTER] = retry_after
     return headers
-
-
-def server_retry_after(answer: InferenceResponse) -> str | None:
-    """Return the ``Retry-After`` of a model server's error. It travels in the body, which every release passes on."""
-    if answer.status != OK:
-        with suppress(ValueError, LookupError, TypeError):
-            return str(int(orjson.loads(answer.body)[SERVER_RETRY_AFTER]))
-    return None
 
 
 def allow_binary(content: dict[str, Any], asked: InferenceRequest) -> bool:

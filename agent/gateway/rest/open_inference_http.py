@@ -530,8 +530,9 @@ def answer_headers(answered: InferenceResponse, *, is_for_site: bool) -> dict[st
     else:
         headers["Content-Type"] = "application/octet-stream"
         headers[HEADER_NAME] = str(answered.json_bytes)
-    if answered.retry_after is not None:
-        headers[RETRY_AFTER] = answered.retry_after
+    # To another site, the header would say that this whole site is busy.
+    if answered.status != OK and (after := answered.retry_after if is_for_site else answered.retry_after_for_client):
+        headers[RETRY_AFTER] = after
     if answered.run_report:
         headers[RUN_HEADER] = answered.run_report
     if is_for_site and (report := write_report(answered.work)):
