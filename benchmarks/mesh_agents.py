@@ -210,7 +210,7 @@ class Atoll(Agent):
     """Atoll's control process (``mesh_site``), real keys and database."""
 
     peer = "atoll"
-    _MEMBER = re.compile(rb": (\S+) is (alive|suspect|dead|left)(?: \(was \S+\))?$")
+    _MEMBER = re.compile(rb": (\S+) (?:is|has) (alive|suspect|dead|left)(?: \(was \S+\))?$")
     _KNOWN = re.compile(rb": (\d+) other sites are known from before")
     _KINDS: ClassVar[dict[bytes, Kind]] = {b"alive": "up", b"dead": "down", b"left": "down"}
 
