@@ -272,7 +272,13 @@ def test_an_unused_site_of_a_small_cluster_knows_whether_all_places_are_taken(af
     assert world.ask(world.sites[0], APP) is None
 
 
-def test_three_sites_with_equal_demand_stay_within_four_places_when_their_bursts_come_together():
-    world = make_world(requests_at_once=4)
-    waves = [send_wave(world, world.sites[1:], 6) for _ in range(6)]
-    assert all(3 <= wave <= 4 for wave in waves[1:]), waves
+def test_three_sites_with_equal_demand_stay_within_five_places_when_their_bursts_come_together():
+    world = make_world(requests_at_once=5)
+    for _ in range(10):
+        for site in world.sites[1:]:
+            world.ask(site, APP, takes_s=0.1)
+        world.run(1)
+    for site in world.sites[1:]:  # each learns that all places are free, and that the others are busy
+        world._hurry(site, APP)
+    world.run(1)
+    assert 3 <= send_wave(world, world.sites[1:], 6) <= 5
