@@ -15,6 +15,7 @@ from functools import partial
 from agent.election.committee_selection import Seat, choose_committee
 from agent.election.unique_ballots import PROPOSER_BYTES, quorum_of
 from agent.federation.committee_repair import READ_TIMEOUT_S, CommitteeChange, Remains
+from agent.federation.end_announcement import end_in
 from agent.federation.standby import Standby
 from agent.federation.state.effect_queue import JobEnv, seats_of
 from agent.federation.state.job_register import Register
@@ -22,7 +23,7 @@ from agent.federation.state.job_register_transitions import ENDED, JobValue, dec
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.mesh_calls import Accept, Ballot, Buried, Read, ReadReply, Reply
+from agent.wire.mesh_calls import Accept, Ballot, Buried, Declined, Read, ReadReply, Reply, StandingWanted
 
 SETTLE_S = 10.0
 """Time to hear of sites that have joined since the backup, and of an old machine that still runs."""
@@ -151,7 +152,7 @@ class Succession:
         self._asking = {self._me, *(seat.site for seat in seats if seat.site in alive)}
         read = Read(self._job.id, wants_committed=True, succeeds=lost)
         for site in sorted(self._asking - {self._me}):
-            self._outbox.ask(site, read, READ_TIMEOUT_S, partial(self._answered, lost, site))
+            self._outbox.ask(site, read, READ_TIMEOUT_S, partial(self._read_ended, lost, site))
         self._answered(lost, self._me, self.answer(self._me, lost, self._register.remembered()), now)
 
     def _is_candidate(self, lost: SiteId, seats: list[Seat]) -> bool:
@@ -162,6 +163,19 @@ class Succession:
         voters = [seat for seat in seats if not seat.is_outdated]
         living = [seat for seat in voters if seat.site in alive]
         return len(living) >= quorum_of(len(voters)) and choose_committee(self._job.id, living, 1) == (self._me,)
+
+    def _read_ended(self, lost: SiteId, site: SiteId, reply: Reply | None, now: float) -> None:
+        """Take a site's answer. One that cannot vote is asked again, because it may know that the job has ended."""
+
+        def told(standing: Reply | None, at: float) -> None:
+            if (end := end_in(standing)) is not None:
+                standing = ReadReply(None, None, committed=encode_value(end))
+            self._answered(lost, site, standing, at)
+
+        if isinstance(reply, Declined):
+            self._outbox.ask(site, StandingWanted(self._job.id), READ_TIMEOUT_S, told)
+        else:
+            self._answered(lost, site, reply, now)
 
     def _answered(self, lost: SiteId, site: SiteId, reply: Reply | None, now: float) -> None:
         self._asking.discard(site)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from agent.federation.state.effect_queue import JobEnv
-from agent.federation.state.job_register_transitions import JobValue, decode
+from agent.federation.state.job_register_transitions import ENDED, JobValue, decode
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
 from agent.wire.mesh_calls import Done, Notice, Reply, Standing, StandingWanted
@@ -23,6 +23,18 @@ RANDOM_SITES = 2
 SKIPPED_MAX = 8
 """Most sites in a row that are skipped because they do not answer, or run a version that passes no notice on."""
 CALL_TIMEOUT_S = 5.0
+
+
+def end_in(reply: Reply | None) -> JobValue | None:
+    """The job's last value, if this reply to ``StandingWanted`` says that the job has finished or failed.
+
+    A restored site declines to read the register, because a read counts as a vote, and it never rejoins a job that
+    is over. It still answers ``StandingWanted``, and an end that it has read stays true whatever it has forgotten.
+    """
+    with contextlib.suppress(Malformed):  # written by a newer version
+        if isinstance(reply, Standing) and (value := decode(reply.committed)) and value.state in ENDED:
+            return value
+    return None
 
 
 class EndAnnouncement:

@@ -21,7 +21,7 @@ from agent.election.reader import UNSETTLED
 from agent.federation.committee_repair import CommitteeChange, MemberReplacement
 from agent.federation.committee_succession import SETTLE_S, Succession
 from agent.federation.committee_upkeep import CommitteeUpkeep
-from agent.federation.end_announcement import EndAnnouncement
+from agent.federation.end_announcement import EndAnnouncement, end_in
 from agent.federation.job_following import Following, Role
 from agent.federation.read_schedule import QUIET_S, ReadSchedule
 from agent.federation.rounds.aggregator import Aggregator, SharedParts
@@ -592,7 +592,18 @@ class JobMachine:
         if self._informant in others:
             asked.add(self._informant)
         for site in sorted(asked):
-            self.register.ask_for_report(site, now)
+            self.register.ask_for_report(site, now, self._ask_for_end)
+
+    def _ask_for_end(self, site: SiteId) -> None:
+        """Ask a site that cannot vote whether the job has ended."""
+
+        def answered(reply: mesh_calls.Reply | None, now: float) -> None:
+            if (end := end_in(reply)) is not None:
+                self.register.hear(site, end, now, is_answer=True)
+
+        # A site outside the residency has the value without its metrics, and this site would keep it so for good.
+        if self._context.may_hold(self.job, site) or not self._context.may_hold(self.job, self._me):
+            self._outbox.ask(site, mesh_calls.StandingWanted(self.job.id), self.register.timeout_s(), answered)
 
     def _adopt(self, value: JobValue, now: float) -> None:
         """Go on from the committed ``value``, unless a later one is known already."""

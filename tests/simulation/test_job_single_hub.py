@@ -316,3 +316,41 @@ def test_the_new_hub_votes_alone_once_the_old_one_is_retired(seed):
     fleet.until(lambda: fleet.first.id not in fleet.roster.members)
     assert fleet.roster.members == (fleet.spare.id,)
     fleet.finish()
+
+
+def finished_with_a_restored_shop(seed):
+    """The shop knows the end and never votes again, because it does not rejoin a job that is over."""
+    fleet = Shops(seed, 1, repeat=None)
+    (shop,) = fleet.shops
+    backup = fleet.backup(fleet.first)
+    fleet.until(lambda: shop.machine.is_over)
+    fleet.wait(5)
+    fleet.restore(fleet.backup(shop))
+    return fleet, backup
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("is_restored", [True, False])
+@pytest.mark.parametrize("is_ordered", [True, False])
+def test_a_recovered_hub_learns_the_end_from_a_shop_that_cannot_vote(seed, is_restored, is_ordered):
+    fleet, backup = finished_with_a_restored_shop(seed)
+    end = fleet.value
+    hub = fleet.first if is_restored else fleet.spare
+    if is_restored:
+        fleet.restore(backup)
+    else:
+        fleet.lose(fleet.first)
+        fleet.switch_on(hub)
+    if is_ordered:
+        fleet.until(lambda: hub.machine.succession.is_needed and fleet.shops[0].id in hub.machine._context.alive())
+        fleet.feed(hub, RecoverRegister((), (hub.id,)))
+    fleet.until(lambda: hub.machine.is_over, 60)
+    assert hub.machine.value == end == fleet.value
+
+
+def test_a_new_shop_learns_the_end_from_a_shop_that_cannot_vote():
+    fleet, _ = finished_with_a_restored_shop(0)
+    fleet.switch_off(fleet.first)
+    fleet.switch_on(fleet.spare)
+    fleet.until(lambda: fleet.spare.machine.is_over)
+    assert fleet.spare.machine.value == fleet.value

@@ -448,8 +448,11 @@ class Register:
 
         self._outbox.ask(site, call, trips.call_timeout_s(site, self.members), ended)
 
-    def ask_for_report(self, site: SiteId, now: float) -> None:
-        """Ask ``site`` who holds the register and what it holds, since no majority answers."""
+    def ask_for_report(self, site: SiteId, now: float, declined: Callable[[SiteId], None] = lambda _: None) -> None:
+        """Ask ``site`` who holds the register and what it holds, since no majority answers.
+
+        ``declined`` is called if the site cannot vote.
+        """
         self.hear(self._me, self._newest(), now)
         if site in self._reporting or len(self._reporting) >= REPORTS_AWAITED_MAX:
             return
@@ -458,6 +461,8 @@ class Register:
         def answered(reply: mesh_calls.Reply | None, at: float) -> None:
             self._reporting.discard(site)
             self._take_report(site, reply, at, is_answer=True)
+            if isinstance(reply, mesh_calls.Declined):
+                declined(site)
 
         message = mesh_calls.Read(self._job.id, wants_committed=True)
         self._outbox.ask(site, message, self.timeout_s(), answered)
