@@ -38,9 +38,18 @@ SECOND_SUM = (
 class AdminCommittees:
     """Changes which sites hold the registers of jobs."""
 
-    def __init__(self, driver: Driver, audit: AuditLog, barred: Callable[[JobMachine], Awaitable[set[SiteId]]]) -> None:
-        """``barred`` finds the members that run but cannot vote, such as restored ones."""
-        self._driver, self._audit, self._barred = driver, audit, barred
+    def __init__(
+        self,
+        driver: Driver,
+        audit: AuditLog,
+        barred: Callable[[JobMachine], Awaitable[set[SiteId]]],
+        ended_at: Callable[[JobMachine], Awaitable[list[str]]],
+    ) -> None:
+        """``barred`` finds the members that run but cannot vote, such as restored ones.
+
+        ``ended_at`` names the sites at which the job is over.
+        """
+        self._driver, self._audit, self._barred, self._ended_at = driver, audit, barred, ended_at
 
     async def replace(self, job: str, gone: str, by: str) -> Json:
         """Replace ``gone`` in the job's committee with ``by`` (empty: the best living site).
@@ -96,7 +105,7 @@ class AdminCommittees:
 
         Raises:
             NotFound: no such job, or no such site.
-            Refused: a majority is left, or a member that is left out is not revoked.
+            Refused: the job is over at some site, a majority is left, or a member that is left out is not revoked.
             Busy: it is not done yet.
         """
         machine = await self._running(job, is_claimed=False)
@@ -118,6 +127,12 @@ class AdminCommittees:
         if machine.register.voters().have(left):
             raise Refused("a majority of the committee is left", mend="use atoll job replace for one that is gone")
         self._check_barred(machine, {member for member in present if member not in left}, new)
+        if ended_at := await self._ended_at(machine):
+            raise Refused(
+                f"{job} is over",
+                why=f"{ended_at[0]} knows its end, and a takeover would train it a second time",
+                mend=f"keep {ended_at[0]} running until atoll job list shows the end here too",
+            )
         names = ", ".join(members)
         lost = ", ".join(name_of(site, one) for one in present if one not in left)
         text = f"register taken over by the operator; committee: {names}; lost: {lost}"
@@ -128,11 +143,12 @@ class AdminCommittees:
         self._driver.feed(JobEventReceived(machine.job.id, RecoverRegister(tuple(left), new)))
         await self._until(
             machine,
-            lambda: machine.value is not None and machine.value.recoveries > before,
+            lambda: machine.is_over or (machine.value is not None and machine.value.recoveries > before),
             "the job is not taken over yet",
         )
         value = machine.value
-        assert value is not None
+        if value is None or value.recoveries <= before:
+            raise Refused(f"{job} is over", why="this site has just learned its end", mend=f"see atoll job show {job}")
         found = {**self._committee(machine), "epoch": value.epoch, "round": value.round}
         warnings = [ANEW] * (had_rounds and not value.round) + [SECOND_SUM] * machine.job.privacy.secure_sum
         return {**found, "warning": "; ".join(warnings)} if warnings else found

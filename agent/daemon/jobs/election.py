@@ -6,21 +6,24 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.site_names import name_of
 from agent.daemon.jobs.participants import OFFLINE
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.election.unique_ballots import quorum_of
+from agent.federation.end_announcement import end_in
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.rounds.aggregator_takeover import NOT_ALLOWED, NOT_APPROVED, STILL_FETCHING, STILL_READING
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
-from agent.wire.mesh_calls import Call, Declined, Read, ReadReply, Reply, Standing, StandingWanted
+from agent.wire.mesh_calls import Buried, Call, Declined, Read, ReadReply, Reply, Standing, StandingWanted
 
 ASK_TIMEOUT_MAX_S = 5.0
 """A person is waiting."""
 REASONS_SHOWN_MAX = 3
+GONE = "it was revoked or retired"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +75,19 @@ async def barred_members(site: Site, mesh: MeshClient, machine: JobMachine) -> s
     return {member for member, told in zip(members, reports, strict=True) if told.standing and told.silent_because}
 
 
+async def sites_that_know_end(site: Site, mesh: MeshClient, machine: JobMachine) -> list[str]:
+    """The names of the living sites which say that the job has finished or failed."""
+    members = {name_of(site, member.site): member for member in site.swim.members().values() if member.state == "alive"}
+
+    async def knows_end(name: str) -> bool:
+        member, call = members[name], StandingWanted(machine.job.id)
+        _, reply = await mesh.call(member.site, member.record.endpoint, call, ASK_TIMEOUT_MAX_S)
+        return isinstance(reply, Buried) or end_in(reply) is not None
+
+    found = await ask_fleet(members, knows_end, wait_s=ASK_TIMEOUT_MAX_S, sites_max=None)
+    return sorted(name for name, has_ended in found.answers.items() if has_ended)
+
+
 def _needs_none(machine: JobMachine) -> bool:
     return machine.is_over or machine.job.is_paused
 
@@ -89,7 +105,8 @@ def explained(job: str, reports: Sequence[MemberReport]) -> Json:
 def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
     silent = [one.name for one in reports if one.silent_because]
     if len(reports) - len(silent) < quorum_of(len(reports)):
-        return "no_majority", *_no_majority(job, len(reports), silent)
+        gone = {report.name for report in reports if report.silent_because == GONE}
+        return "no_majority", *_no_majority(job, len(reports), silent, gone)
     standings = {one.name: one.standing for one in reports if one.standing is not None}
     able = {name: one for name, one in standings.items() if not one.cannot_aggregate}
     if not able and all(one.standing or one.silent_because for one in reports):
@@ -118,16 +135,24 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
     return "under_way", "the committee is electing one", ""
 
 
-def _no_majority(job: str, members: int, silent: Sequence[str]) -> tuple[str, str]:
+def _no_majority(job: str, members: int, silent: Sequence[str], gone: set[str]) -> tuple[str, str]:
+    if members == 1 and gone:
+        return f"the committee's only member, {silent[0]}, does not vote", (
+            f"wait until another site has taken the job over, or has learned its end; atoll job recover {job} SITE"
+            " ends the wait for sites that are offline"
+        )
     if members == 1:
         return f"the committee's only member, {silent[0]}, does not vote", (
             "start it, restore it from a backup, or revoke it if it is lost permanently; the job then goes on by"
             f" itself, and atoll job recover {job} ends its wait for sites that are offline"
         )
     why = f"{quorum_of(members)} of the committee's {members} members must vote, and"
-    return f"{why} {', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not", (
-        "start them, or see atoll doctor if they run; if they are lost permanently, revoke them"
-        f" and use atoll job recover {job}"
+    why = f"{why} {', '.join(silent)} {'does' if len(silent) == 1 else 'do'} not"
+    if not (startable := [name for name in silent if name not in gone]):
+        return why, f"they cannot come back; use atoll job recover {job}"
+    return why, (
+        f"start {', '.join(startable) if gone else 'them'}, or see atoll doctor if they run; if they are lost"
+        f" permanently, revoke them and use atoll job recover {job}"
     )
 
 
@@ -162,7 +187,7 @@ async def _ask(site: Site, mesh: MeshClient, machine: JobMachine, who: SiteId) -
         own = machine.standing(monotonic_s())
         return MemberReport(name, own, own.cannot_vote)
     if site.identities.is_gone(who):
-        return MemberReport(name, silent_because="it was revoked or retired")
+        return MemberReport(name, silent_because=GONE)
     if member is None or member.state in OFFLINE:
         return MemberReport(name, silent_because=OFFLINE[member.state if member else "dead"])
     endpoint = member.record.endpoint

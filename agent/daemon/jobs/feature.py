@@ -23,7 +23,7 @@ from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_note import code_part
 from agent.daemon.jobs.code_reviews import AdminReviews
 from agent.daemon.jobs.committees import AdminCommittees
-from agent.daemon.jobs.election import barred_members
+from agent.daemon.jobs.election import barred_members, sites_that_know_end
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.output import AdminJobLog
@@ -122,7 +122,12 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *code.routes(),
             *row_trials.routes(),
             *reviews.routes(),
-            *AdminCommittees(driver, audit, lambda machine: barred_members(site, core.mesh, machine)).routes(),
+            *AdminCommittees(
+                driver,
+                audit,
+                lambda machine: barred_members(site, core.mesh, machine),
+                lambda machine: sites_that_know_end(site, core.mesh, machine),
+            ).routes(),
             *AdminInclusionAudit(driver, store, blobs).routes(),
             *AdminJobLog(driver, core.trainers.logs).routes(),
             *result_routes.routes(results),

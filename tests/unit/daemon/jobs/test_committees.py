@@ -94,7 +94,8 @@ class Site:
         driver = SimpleNamespace(site=site, feed=self.feed, watch=lambda _: lambda: None)
         self.barred = AsyncMock(return_value=set())
         audit = cast("AuditLog", SimpleNamespace(write=self.write))
-        self.admin = AdminCommittees(cast("Driver", driver), audit, self.barred)
+        self.ended_at = AsyncMock(return_value=[])
+        self.admin = AdminCommittees(cast("Driver", driver), audit, self.barred, self.ended_at)
 
     def _find(self, job: str) -> Machine:
         if job != JOB:
@@ -211,4 +212,20 @@ async def test_only_the_restored_member_itself_recovers_a_committee_of_one() -> 
     site = Site(recovered)
     site.machine.committee, site.barred.return_value = (PARIS,), {PARIS}
     with pytest.raises(Refused, match="paris cannot vote"):
+        await site.admin.recover(JOB, ("berlin",))
+
+
+async def test_a_job_that_has_ended_at_another_site_is_not_taken_over():
+    site = Site(recovered)
+    site.identities.gone, site.ended_at.return_value = {PARIS, ROME}, ["oslo"]
+    with pytest.raises(Refused, match="is over") as refusal:
+        await site.admin.recover(JOB, ("berlin",))
+    assert "oslo knows its end" in refusal.value.why
+    assert site.order == []
+
+
+async def test_a_recovery_that_finds_the_end_says_so():
+    site = Site(lambda machine, _: setattr(machine, "is_over", True))
+    site.identities.gone = {PARIS, ROME}
+    with pytest.raises(Refused, match="is over"):
         await site.admin.recover(JOB, ("berlin",))

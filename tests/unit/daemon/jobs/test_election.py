@@ -55,3 +55,13 @@ def test_nobody_is_asked_for_an_approval_that_may_have_been_given() -> None:
         assert explained("j", [*undecided, member("c", cannot_aggregate=why)])["mend"].startswith("wait")
     assert explained("j", [*undecided, silent("c")])["mend"].startswith("if the code is approved at c,")
     assert "approve the" not in explained("j", [member("a", cannot_aggregate=NOT_ALLOWED)])["mend"]
+
+
+def test_nobody_is_told_to_start_or_revoke_a_revoked_member():
+    revoked = [MemberReport(name, silent_because="it was revoked or retired") for name in "ab"]
+    for reports in (revoked[:1], [*revoked, member("c")]):
+        mend = explained("j", reports)["mend"]
+        assert "atoll job recover j" in mend
+        assert "start" not in mend
+        assert "revoke" not in mend
+    assert explained("j", [*revoked, silent("c")])["mend"].startswith("start c,")
