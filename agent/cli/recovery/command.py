@@ -20,6 +20,7 @@ from agent.cli.recovery.installation import install_site, restore_settings, rest
 from agent.cli.recovery.losses import (
     describe_budgets,
     describe_database,
+    describe_jobs,
     describe_lost_disk,
     list_lost_models,
     read_recovered_settings,
@@ -232,6 +233,8 @@ class Recovery:
                 mend="check the name; to begin with an empty site, add --without-backup",
             )
         report.lost += await list_lost_models(core, self.workspace.settings, self._sources)
+        if all(source.origin for source in self._sources):  # else its own disk is left
+            describe_jobs(core, report)
         if self._args.without_backup:
             report.check.append(
                 "if atoll backups list shows a backup from before the loss, a second recovery adds it within 90 days"

@@ -24,6 +24,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
 from agent.daemon.models.holdings import ask_which_held
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.wire.catalog_documents import Job
 
 _DATABASE = "application tokens, code approvals and audit entries"
 
@@ -42,6 +43,15 @@ async def list_lost_models(core: Core, settings: SiteSettings, sources: Sequence
     await ask_fleet(living_names(core.site), ask, sites_max=None)
     lost = [f"{version.name}:{version.version}" for version in versions if missing.intersection(version.blobs)]
     return [f"the files of {listed(lost)}, which no responding site has: push them again"] if lost else []
+
+
+def describe_jobs(core: Core, report: Report) -> None:
+    """Say that a new disk lacks the files of jobs, which no backup holds."""
+    if jobs := [job.id for job in core.site.catalog.of_kind(Job) if not job.is_cancelled]:
+        report.check.append(
+            f"backups hold no parameters of jobs ({listed(jobs)}): once the agent runs, atoll job result fetches them"
+            " if another site still has them; if none has, submit the job again"
+        )
 
 
 def describe_database(sources: Sequence[Source], report: Report, *, has_fleet: bool) -> None:

@@ -103,10 +103,10 @@ class AdminJobResults:
         if part == "best":
             if value.best is None:
                 raise NotFound(f"no round of {job} was evaluated, so none is known as the best")
-            return await self._here(machine, value.best.parameters)
+            return await self._parameters(machine, value.best.parameters)
         assert value.parameters is not None, "a round was committed"
         if part == "final":
-            return await self._here(machine, value.parameters)
+            return await self._parameters(machine, value.parameters)
         if part == "folder" and not await self._has_base_folder(machine):
             raise NotFound(f"the base of {job} is no directory")
         if part == "model" and machine.job.publish_as:
@@ -123,6 +123,20 @@ class AdminJobResults:
                 why=PERSONAL if findings.is_personal else value.reason,
             )
         return await self._exported(machine, result_of(machine.job, value.best, value.parameters), part)
+
+    async def _parameters(self, machine: JobMachine, digest: Digest) -> Path:
+        """As ``_here``, with an error that says how to get parameters back."""
+        try:
+            return await self._here(machine, digest)
+        except Unreachable as error:
+            raise Unreachable(
+                f"the parameters of {machine.job.id} cannot be fetched: {error.what}",
+                why=error.why,
+                mend=(
+                    "start the sites that took part. Backups hold no parameters: if all those sites were restored or"
+                    " recovered, use the files of an earlier atoll job result, or submit the job again"
+                ),
+            ) from error
 
     async def _has_base_folder(self, machine: JobMachine) -> bool:
         if machine.job.publish_as or not machine.job.base:
