@@ -36,7 +36,7 @@ from agent.daemon.jobs.metrics import (
     underway,
 )
 from agent.daemon.jobs.observation import observe
-from agent.daemon.jobs.participants import JobCohorts
+from agent.daemon.jobs.participants import JobCohorts, with_former_participants
 from agent.daemon.jobs.privacy_report import AdminPrivacy
 from agent.daemon.jobs.results import AdminJobResults
 from agent.drivers.blobs.blob_store import BlobStore
@@ -220,6 +220,9 @@ class AdminJobs:
         rows = (await read_rows(self._store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value
         rounds = self._rounds(machine.job, rows, value)
+        sites = (
+            with_former_participants(participants.rows, rounds, self._party) if machine.is_over else participants.rows
+        )
         return {
             **self._brief(machine),
             "committee": [self._name(site) for site in machine.committee],
@@ -236,7 +239,7 @@ class AdminJobs:
             "begin_by": machine.job.begin_by_s or None,
             "end_by": machine.job.end_by_s or None,
             "value": None if value is None else _plain(asdict(value)),
-            "participants": participants.rows,
+            "participants": sites,
             "participants_unanswered": participants.unanswered,
             "unanswered": merge_unanswered([{"unanswered": participants.unanswered}, privacy, region or {}]),
             **await job_warnings(machine, self._blobs, self._name),

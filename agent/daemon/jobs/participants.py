@@ -211,5 +211,13 @@ class JobCohorts:
         }
 
 
+def with_former_participants(rows: list[Json], rounds: Iterable[Json], name: Callable[[Json], str]) -> list[Json]:
+    """Add to the rows of an ended job the sites that its rounds name: it has no aggregator that could list them."""
+    sites = {name(update): update["site"] for round_ in rounds for update in round_["counted"]}
+    sites |= {update["name"]: update["site"] for round_ in rounds for update in round_["left_out"]}
+    former = sorted(sites.keys() - {row["name"] for row in rows})
+    return [*rows, *({"site": sites[party], "state": "over", "reason": "", "name": party} for party in former)]
+
+
 def _cannot_be_called(why: str) -> str:
     return f"cannot be called from the aggregator: {why}" if why else ""

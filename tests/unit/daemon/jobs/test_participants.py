@@ -53,3 +53,13 @@ async def test_sites_beyond_the_aggregators_report_are_named():
 async def test_a_complete_list_names_no_site():
     found = await list_participants(ASKED_MAX, "alive")
     assert not found.unanswered
+
+
+def test_an_ended_job_lists_each_site_of_its_rounds_once():
+    own = {"site": "berlin", "name": "berlin", "state": "over", "reason": ""}
+    rounds = [
+        {"counted": [{"site": "berlin"}, {"site": "lyon"}], "left_out": []},
+        {"counted": [{"site": "lyon"}], "left_out": [{"site": "rome", "name": "rome"}]},
+    ]
+    rows = participants.with_former_participants([own], rounds, lambda update: update["site"])
+    assert [(row["name"], row["state"]) for row in rows] == [("berlin", "over"), ("lyon", "over"), ("rome", "over")]
