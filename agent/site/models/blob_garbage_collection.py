@@ -113,18 +113,29 @@ class BlobRetention:
         versions = [one for one, _ in self._site_blobs.versions.published()]
         for version in (*versions, *self._catalog.of_kind(ModelVersion)):
             if (version.name, version.version) not in served:
-                retired = self._is_retired(version)
-                text = f"model {version.name}:{version.version}{', retired' if retired else ''}"
-                use = BlobUse.UNNAMED if retired else BlobUse.NAMED
+                text, use = self._describe_unserved(version)
                 for digest in version.blobs:
                     found[digest].append((text, use))
         for digest, text, use in (*self._list_spares(), *self._list_job_files()):
             found[digest].append((text, use))
         return found
 
+    def _describe_unserved(self, version: ModelVersion) -> tuple[str, BlobUse]:
+        text, places = f"model {version.name}:{version.version}", self._site_blobs.file_places
+        if self._is_retired(version):
+            return f"{text}, retired", BlobUse.UNNAMED
+        if self._site_blobs.held.isdisjoint(version.blobs) or not places.is_excluded_here(version):
+            return text, BlobUse.NAMED
+        if places.is_kept_within_residency(version):
+            return f"{text}, outside its residency", BlobUse.UNNAMED
+        # This may be the last copy: the model was pushed here, or its label names a group that is not defined yet.
+        return f"{text}, outside its residency, kept until a site within it serves it", BlobUse.NAMED
+
     def _list_spares(self) -> Iterator[tuple[Digest, str, BlobUse]]:
         spares = self._site_blobs.spare_files
         for version in spares.list_kept():
+            if self._site_blobs.file_places.is_excluded_here(version):
+                continue
             for digest in version.blobs:
                 use = BlobUse.WANTED if spares.is_fetching(digest) else BlobUse.NAMED
                 yield digest, f"model {version.name}:{version.version}, a spare copy", use

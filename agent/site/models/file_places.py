@@ -59,6 +59,19 @@ class FilePlaces:
         records = [record for site in sites if (record := self.living_record(site)) is not None]
         return [record.site for record in sorted(records, key=lambda record: record.is_metered)]
 
+    def is_excluded_here(self, version: ModelVersion) -> bool:
+        """Whether the version's residency forbids its files at this site."""
+        return not is_within(self._own_place.jurisdiction, version.residency, self._identities.groups)
+
+    def is_kept_within_residency(self, version: ModelVersion) -> bool:
+        """Whether a running site within the version's residency serves it, or had it first.
+
+        A site outside cannot ask for more proof, because it is told nothing about the files.
+        """
+        holders = filter(None, map(self._identities.get, self.list_likely_holders(version)))
+        groups = self._identities.groups
+        return any(is_within(holder.claims.jurisdiction, version.residency, groups) for holder in holders)
+
     def list_keepers(self, version: ModelVersion) -> list[SiteId]:
         """Return the sites that may keep a spare copy, best first. Those that fetch the files anyway cost nothing."""
         deployment = self._deployed.deployment(version.name)

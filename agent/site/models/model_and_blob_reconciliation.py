@@ -182,10 +182,11 @@ class SiteBlobs:
             self._fetch_spare,
             emit,
         )
+        self.file_places = FilePlaces(claims, swim, identities, self.versions, deployed, self.leads)
         self.copy_repair = CopyRepair(
             swim=swim,
             index=self.index,
-            places=FilePlaces(claims, swim, identities, self.versions, deployed, self.leads),
+            places=self.file_places,
             spares=self.spare_files,
             held=held,
             list_in_use=self.versions.in_use,

@@ -250,3 +250,38 @@ def test_collecting_spares_the_upload_of_a_push():
     world.feed(node, CollectRequested(1, frozenset({NOBODYS})))
     assert forgotten(node) == []
     assert collected(world, node) == (NOBODYS.hex(),)
+
+
+def narrowed_to_germany(world, serving):
+    """A French site that has served ``m:1``, and a German one that serves it if ``serving`` names it."""
+    german, french = world.add("DE"), world.add("FR")
+    world.meet(french, german)
+    world.run(2)
+    for node in (german, french):
+        world.feed(node, BlobStored(model().manifest))
+    world.submit(german, model(), deployment(sites=serving))
+    world.run(5)
+    assert french.stage() == "ready"
+    world.submit(german, model(residency=("DE",)))
+    world.run(5)
+    return german, french
+
+
+@pytest.mark.parametrize("is_collected", [True, False])
+def test_a_site_that_a_narrower_label_excludes_deletes_the_file(is_collected):
+    world = World()
+    german, french = narrowed_to_germany(world, ())
+    if is_collected:
+        collected(world, french)
+    else:
+        french.site.blob_retention.keep_unnamed_for(LOOK_S)
+        world.run(3 * LOOK_S)
+    assert (forgotten(french), forgotten(german)) == ([model().manifest], [])
+
+
+def test_an_excluded_site_keeps_what_may_be_the_last_copy():
+    world = World()
+    _, french = narrowed_to_germany(world, ("site-2",))
+    assert collected(world, french) == ()
+    ((text, _),) = french.site.blob_retention.references()[model().manifest]
+    assert "kept until a site within it serves it" in text
