@@ -16,6 +16,7 @@ from agent.wire.documents.stream import Stream
 
 NAMES_SHOWN_MAX = 8
 _KEEP = "; to keep it there, name those sites too or leave out the placement options"
+_CORRECT = "; otherwise correct the residency or the sites"
 
 
 def confirm_losses(
@@ -43,7 +44,9 @@ def confirm_losses(
     withdrawn = {b.model for b in bodies if isinstance(b, Deployment) and not b.is_active}
     losses = [row for row in rows if row["losing"] and row["model"] not in withdrawn]
     texts = [f"{abridged(row['losing'], NAMES_SHOWN_MAX)} would lose {clean(row['model'])}" for row in losses]
-    confirm(confirmation, "; ".join(texts), _KEEP if texts else "", is_needed=is_needed, holdings=holdings)
+    conflicts = [*dict.fromkeys(clean(text) for row in losses for text in row.get("conflicts", ()))]
+    keep = _CORRECT if conflicts else _KEEP if texts else ""
+    confirm(confirmation, "; ".join([*conflicts, *texts]), keep, is_needed=is_needed, holdings=holdings)
     return {row["model"]: row | {"is_confirmed": bool(texts or _refusals(holdings))} for row in rows}
 
 
@@ -54,6 +57,8 @@ def plan_changes(client: AdminClient, changes: Sequence[Sequence[Body]]) -> tupl
         told = client.post("/1/publishing/plan", {"bodies": [base64.b64encode(body).decode() for body in packed]})
         plans += told["plans"]
         holdings += told.get("holdings", ())
+        for text in told.get("warnings", ()):
+            note(f"atoll: WARNING: {clean(text)}")
     return plans, holdings
 
 

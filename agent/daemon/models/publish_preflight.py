@@ -9,7 +9,7 @@ from typing import cast
 from aiohttp import web
 
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX
-from agent.catalog.deployment_impact import Holder, lose
+from agent.catalog.deployment_impact import Holder, list_label_conflicts, list_shared_files, lose
 from agent.catalog.deployment_site_matching import lacking_packages, place_of, selects
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
 from agent.daemon.api.logins import LOGIN, Login, this_site
@@ -68,7 +68,7 @@ class AdminPublishing:
 
         Keys: model, expected (names of the living sites that it selects) and losing (names of sites that have
         the model now and would not). For some kinds also lacking: the selected sites that are unfit for the kind,
-        which are not among the expected ones.
+        which are not among the expected ones. If a label is at fault, also conflicts: sentences that say how.
         """
         published = self._site.versions.all_versions()
         given = {(b.name, b.version): b for b in bodies if isinstance(b, ModelVersion)}
@@ -92,11 +92,20 @@ class AdminPublishing:
             ]
             losing = lose(before, (body, version), holders, groups)
             rows.append({"model": body.model, "expected": sorted(expected), "losing": losing})
+            if conflicts := list_label_conflicts(body, version, holders, groups):
+                rows[-1]["conflicts"] = conflicts
             if why_unfit(version.kind):
                 lacking = {one.name for one in unfit_sites(self._site, version.kind)}
                 rows[-1]["expected"] = sorted({*expected} - lacking)
                 rows[-1]["lacking"] = sorted({*expected} & lacking)
         return rows
+
+    def warnings(self, bodies: Sequence[Body]) -> list[str]:
+        """Name the versions that share a file with one among ``bodies`` under another residency label."""
+        given = {(body.name, body.version): body for body in bodies if isinstance(body, ModelVersion)}
+        versions, groups = (self._site.versions.all_versions() | given).values(), self._site.identities.groups
+        found = (text for version in given.values() for text in list_shared_files(version, versions, groups))
+        return list(dict.fromkeys(found))
 
     async def affected_holdings(self, bodies: Sequence[Body], plans: Sequence[Json]) -> list[Json]:
         """The work at sites that would lack its model; see ``DeployImpact``."""
@@ -257,7 +266,7 @@ class AdminPublishing:
                 raise UsageError("bodies: expected base64 text") from None
             plans = self.plan(bodies)
             holdings = await self.affected_holdings(bodies, plans)
-            return answer({"plans": plans, "holdings": holdings})
+            return answer({"plans": plans, "holdings": holdings, "warnings": self.warnings(bodies)})
 
         async def reason(request: web.Request) -> web.Response:
             site, model = request.query.get("site", ""), request.query.get("model", "")

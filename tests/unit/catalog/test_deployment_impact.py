@@ -1,9 +1,12 @@
 """``agent.catalog.deployment_impact``: the sites that would lose a model by a change of its deployment."""
 
-from agent.catalog.deployment_impact import Holder, lose
+from dataclasses import replace
+
+from agent.catalog.deployment_impact import Holder, list_label_conflicts, list_shared_files, lose
 from agent.catalog.deployment_site_matching import SiteProperties
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.residency_matching import Group
 
 
 def version(number="1", residency=()):
@@ -46,3 +49,24 @@ def test_a_site_that_hands_a_model_over_loses_it_again_only_if_it_must_stop_at_o
     moved = Deployment("m", "1", ("c",)), version()
     assert lose(moved, (Deployment("m", "2", ("c",)), version("2")), SITES, ()) == []
     assert lose(moved, (Deployment("m", "2", ("c",)), version("2", ("FR",))), SITES, ()) == ["a", "b"]
+
+
+EU = (Group("EU", ("DE", "FR")),)
+
+
+def test_an_excluded_site_and_an_undefined_group_are_conflicts():
+    at_c = Deployment("m", "1", ("c",))
+    assert list_label_conflicts(at_c, version("1", ("DE",)), SITES, ()) == ["c is in FR, outside the residency DE"]
+    (text,) = list_label_conflicts(at_c, version("1", ("EU",)), SITES, ())
+    assert text.startswith("EU is neither a country nor a group")
+    assert list_label_conflicts(at_c, version("1", ("EU", "ch")), SITES, EU) == []
+    assert list_label_conflicts(at_c, version(), SITES, ()) == []
+
+
+def test_a_shared_file_is_reported_whichever_version_has_the_wider_label():
+    german, european = version("1", ("DE",)), version("2", ("EU",))
+    (text,) = list_shared_files(german, [german, european], EU)
+    assert text.startswith("m:1 may be stored only in DE, but shares a file with m:2, which may be stored in EU")
+    assert list_shared_files(european, [german], EU) == [text]
+    harmless = [version("3", ("de",)), replace(version("4"), is_retired=True), replace(version("5"), manifest=b"x")]
+    assert list_shared_files(german, harmless, EU) == []

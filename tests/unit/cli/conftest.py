@@ -14,6 +14,7 @@ import pytest
 from aiohttp import web
 
 from agent import __version__
+from agent.catalog.deployment_impact import list_shared_files
 from agent.cli.main import main
 from agent.daemon.alerts.alerting import Alerting
 from agent.daemon.api.http_server import AdminServer
@@ -72,6 +73,7 @@ class CannedSite:
     def __init__(self) -> None:
         self.error: AtollError | None = None
         self.asked: list[object] = []
+        self.conflicts: list[str] = []
         self.bodies: list[Body] = []
         self.known: list[Body] = []
         self.older_sites: list[str] = []
@@ -405,6 +407,12 @@ class CannedSite:
     def signer_scope(self, _author, _query):
         return {}
 
+    def warnings(self, bodies):
+        versions = [body for body in self.known if isinstance(body, ModelVersion)]
+        given = [body for body in bodies if isinstance(body, ModelVersion)]
+        others = [old for old in versions if key_of(old) not in map(key_of, given)]
+        return [text for version in given for text in list_shared_files(version, others, ())]
+
     async def affected_holdings(self, _bodies, _plans):
         return []
 
@@ -418,6 +426,7 @@ class CannedSite:
                 selects = "berlin" in (body.sites or ("berlin",)) and "DE" in (label or ("DE",))
                 expected = ["berlin"] if selects else []
                 rows.append({"model": body.model, "expected": expected, "losing": self.losing})
+                rows[-1]["conflicts"] = self.conflicts
         return rows
 
     async def reason(self, site: str, model: str) -> str:

@@ -509,3 +509,18 @@ def test_a_repeated_push_believes_a_site_rather_than_older_gossip_about_it(canne
     )
     canned.model_states = [("refused", "")] * 3 + [("ready", "")]
     assert push().code == code
+
+
+def test_a_push_warns_once_of_the_same_file_without_its_label(canned, push):
+    digest = digest_of(encode(build([b"\x08\x09model"])))
+    canned.known.append(ModelVersion("open", "3", digest, 7, "onnx", ()))
+    found = push("--residency", "DE")
+    assert found.code == 0
+    assert found.err.count("shares a file with open:3, which may be stored anywhere") == 1
+
+
+def test_a_label_that_excludes_the_named_site_is_named_before_the_loss(canned, push):
+    canned.losing, canned.conflicts = ["berlin"], ["lyon is in FR, outside the residency DE"]
+    found = push("--residency", "DE", "--sites", "lyon")
+    assert found.code == 1
+    assert "lyon is in FR, outside the residency DE; berlin would lose magika" in found.err
