@@ -203,8 +203,8 @@ def _find_why_hopeless(model: TryModel, situation: Situation, now: float, *, sin
     refusal = refusal_since(situation, model.routing, now - 3 * REFUSED_AT_ONCE_S)
     return DeadlineExceeded(
         f"model {name!r} was not loaded before the request's deadline",
-        why="it had no copy, and the load goes on" if refusal is None else refusal.reason,
-        mend="ask again; with replicas_min = 1, a copy is always ready",
+        why="it had no replica, and the load goes on" if refusal is None else refusal.reason,
+        mend="ask again; with replicas_min = 1, a replica is always ready",
     )
 
 
