@@ -17,6 +17,7 @@ from agent.drivers.network import request_heartbeat
 from agent.drivers.network.harmless_exceptions import is_closed_connection
 from agent.drivers.network.http_client import ClosedBeforeSending
 from agent.drivers.system.link_timeouts import kernel_round_trip_s, kernel_silence_s
+from agent.drivers.system.linux_calls import TCP_NOTSENT_LOWAT
 from agent.foundation.errors import Malformed
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.serving.multiplexing import Answer, AnsweringEnd, CallingEnd
@@ -48,7 +49,7 @@ class MultiplexedConnection(asyncio.Protocol, Generic[End]):
         transport.set_write_buffer_limits(UNSENT_BYTES)
         if self._socket is not None:
             with contextlib.suppress(OSError):  # closed, or no TCP socket
-                self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+                self._socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
 
     def pause_writing(self) -> None:
         """See ``asyncio.Protocol``."""

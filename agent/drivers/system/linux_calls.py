@@ -3,7 +3,7 @@
 A Python has only what the headers knew with which it was compiled, and conda-forge compiles with old ones. The numbers
 are the same on x86-64 and arm64.
 
-Sources: memfd_create(2), fcntl(2), syncfs(2), pidfd_open(2), pidfd_send_signal(2).
+Sources: memfd_create(2), fcntl(2), syncfs(2), pidfd_open(2), pidfd_send_signal(2), tcp(7).
 """
 
 import ctypes
@@ -16,6 +16,7 @@ F_GET_SEALS: Final = 1034
 F_SEAL_SEAL: Final = 1
 F_SEAL_SHRINK: Final = 2
 F_SEAL_GROW: Final = 4
+TCP_NOTSENT_LOWAT: Final = 25
 
 _MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434

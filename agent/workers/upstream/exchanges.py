@@ -81,6 +81,8 @@ class ServerActivity:
     progress_at: float = -math.inf
     """When it has last written a token or an answer."""
     timed_out_at: float = -math.inf
+    stalled_at: float = -math.inf
+    """When an answer has timed out after it had begun, while the server wrote nothing for any request."""
     unanswered: int = 0
     """The requests that were given up since ``progress_at``."""
     probe_at: float = 0.0

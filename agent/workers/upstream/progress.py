@@ -69,6 +69,12 @@ def is_at_work(exchange: Exchange, now: float) -> bool:
     return exchange.activity.progress_at >= max(exchange.begun_at + QUICK_S, now - AT_WORK_S)
 
 
+def is_at_stalled_server(exchange: Exchange) -> bool:
+    """Whether another request has shown that the server hangs, so that this one need not wait for its own limit."""
+    activity = exchange.activity
+    return not exchange.reading.has_text and activity.stalled_at > max(activity.progress_at, exchange.begun_at)
+
+
 def find_timeout_at(exchange: Exchange, timeouts: ServerTimeouts, now: float) -> float:
     """Return when the request times out. A time after ``now`` may be too early, and is to be asked for again then."""
     limit_s = _find_limit_s(exchange, timeouts)

@@ -17,7 +17,14 @@ from agent.workers.runtime.exceptions import Terminated
 from agent.workers.upstream.exchanges import Exchange, ServerActivity
 from agent.workers.upstream.idle_connections import IdleConnections
 from agent.workers.upstream.model_server_answers import ServerAnswers
-from agent.workers.upstream.progress import QUICK_S, find_timeout_at, is_at_work, needs_probe, start_probe
+from agent.workers.upstream.progress import (
+    QUICK_S,
+    find_timeout_at,
+    is_at_stalled_server,
+    is_at_work,
+    needs_probe,
+    start_probe,
+)
 from agent.workers.upstream.request_copies import hedge_if_late
 from agent.workers.upstream.server_pool import ServerPool
 
@@ -97,13 +104,17 @@ class RequestWatch:
     def _check_silence(self, exchange: Exchange, now: float) -> None:
         if needs_probe(exchange, self._pool.places, now) and exchange.attempt.software not in FEW_SLOTS:
             start_probe(exchange, self._model)
-        if now < exchange.timeout_at:
-            return
-        exchange.timeout_at = find_timeout_at(exchange, self.timeouts, now)
-        if now >= exchange.timeout_at:
-            exchange.silent_s = now - exchange.progress_at
-            exchange.activity.timed_out_at = now
-            exchange.connection.end()
+        activity = exchange.activity
+        if not is_at_stalled_server(exchange):
+            if now >= exchange.timeout_at:
+                exchange.timeout_at = find_timeout_at(exchange, self.timeouts, now)
+            if now < exchange.timeout_at:
+                return
+            if exchange.reading.has_text and now - activity.progress_at >= self.timeouts.between_tokens_s:
+                activity.stalled_at = now
+        exchange.silent_s = now - exchange.progress_at
+        activity.timed_out_at = now
+        exchange.connection.end()
 
     def _hedge(self, exchange: Exchange, now: float) -> None:
         """If a request is late, find out whether its server hangs, and end the connection then so that it moves on."""

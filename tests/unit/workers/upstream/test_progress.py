@@ -137,6 +137,21 @@ async def test_a_silent_server_fails_the_request_at_its_limit(server, wait, requ
     assert {reply.ran.answer_tokens for reply in replies} == {int(TOKEN in events)}
 
 
+@pytest.mark.parametrize("is_answering", [False, True])
+async def test_a_whole_answer_leaves_a_server_at_which_a_stream_has_stalled(server, wait, is_answering):
+    async with running(server, chat(stream=True), requests=4) as (worker, _, stream):
+        whole = asyncio.create_task(worker.replies(**chat()))
+        await until(lambda: len(server.slow) == 2)
+        server.hangs = not is_answering
+        server.send(TOKEN)
+        await wait(*[30.5] * 17)
+        await until(stream.done)
+        await wait(1)
+        assert whole.done() != is_answering
+        server.slow[1].put("")
+        assert (await whole)[-1].status == (200 if is_answering else 503)
+
+
 async def test_the_timeouts_are_settings(server, wait):
     async with running(server, chat(stream=True)) as (worker, _, task):
         worker.set_timeouts(ServerTimeouts(first_token_s=5))
