@@ -4,8 +4,7 @@ A connection comes from the pool of HTTP connections, which has dialed and verif
 a revocation, a move or the failure of its relay. A site of release 0.5 or earlier answers the upgrade with 404, and
 gets its requests over HTTP.
 
-Requests with large bodies have a second connection. On a slow link or through a relay, seconds of their chunks wait in
-buffers that this process cannot reorder.
+There may be a few connections to one site; see ``serving.connection_lanes``.
 """
 
 import asyncio
@@ -24,8 +23,8 @@ from agent.wire.multiplexed_frames import PATH, PROTOCOL
 ASK_AGAIN_S: Final = 60.0
 """A site that has declined may have been upgraded by then."""
 
-Key = tuple[SiteId, str, int, str, bool]
-"""Site, host, port, the jurisdiction for which requests were routed, and whether their bodies are large."""
+Key = tuple[SiteId, str, int, str, int]
+"""Site, host, port, the jurisdiction for which requests were routed, and the lane."""
 
 
 class Multiplexed(NamedTuple):

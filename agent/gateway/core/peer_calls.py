@@ -51,13 +51,14 @@ from agent.gateway.core.outcome_reports import OUTCOME_HEADER
 from agent.gateway.core.relay_watch import RelayWatch
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
 from agent.routing.decisions.situation import extended_deadline
+from agent.serving.connection_lanes import ConnectionLanes
 from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
 from agent.serving.multiplexing import Answer
 from agent.serving.request import HEADER_NAME
 from agent.serving.tenants import has_room
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import RemoteSite, ViewChange
-from agent.wire.multiplexed_frames import INLINE_BYTES_MAX, pack_head, unpack_head
+from agent.wire.multiplexed_frames import pack_head, unpack_head
 
 CONNECT_TIMEOUT_S = 3.0
 HIDDEN_CONNECT_TIMEOUT_S = 7.0
@@ -277,6 +278,7 @@ class PeerClient:
         self._by_tenant: dict[tuple[SiteId, str], int] = {}
         """Requests under way to each site for each tenant."""
         self._multiplexed = MultiplexedPool(self._pool, body_bytes_max)
+        self._lanes = ConnectionLanes()
         self._relays = RelayWatch((self._pool, self._long_pool), doubt)
 
     def close_refused(self) -> int:
@@ -462,7 +464,7 @@ class PeerClient:
         if not self._multiplexed.has_declined(remote.site):
             return True
         if self._multiplexed.is_time_to_ask(remote.site):
-            self._open(remote, _key(remote, b""))
+            self._open(remote, _key(remote, 0))
         return False
 
     def _open(self, remote: RemoteSite, key: Key) -> "asyncio.Task[Multiplexed | None]":
@@ -473,7 +475,8 @@ class PeerClient:
         return context.run(self._multiplexed.open, key, self._server(remote), connect_timeout_s(remote))
 
     async def _send_multiplexed(self, request: _Outgoing, limit: asyncio.Timeout) -> PeerResponse:
-        key = _key(request.remote, request.body)
+        now_s = clock.monotonic_s()
+        key = _key(request.remote, self._lanes.choose(request.tenant, request.path, len(request.body), now_s))
         found = self._multiplexed.find(key)
         is_cold = found is None
         if found is None:
@@ -495,6 +498,7 @@ class PeerClient:
                 if request.on_answer is None:
                     raise aiohttp.ClientPayloadError("it sends several answers, but one was asked for")
                 has_begun = True
+                self._lanes.note_answer(request.path, len(answer.body), now_s)
                 await request.pass_on(_response_of(answer, is_cold=True), limit)
                 connection.consume(answer)
                 answer = await connection.read(call)
@@ -504,6 +508,7 @@ class PeerClient:
             raise
         finally:
             connection.finish(call)
+        self._lanes.note_answer(request.path, len(answer.body), now_s)
         return _response_of(answer, is_cold=is_cold or has_begun)
 
     # --- over HTTP -------------------------------------------------------------------------------
@@ -568,8 +573,8 @@ class PeerClient:
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
 
-def _key(remote: RemoteSite, body: bytes) -> Key:
-    return remote.site, remote.host, remote.data_port, remote.jurisdiction, len(body) > INLINE_BYTES_MAX
+def _key(remote: RemoteSite, lane: int) -> Key:
+    return remote.site, remote.host, remote.data_port, remote.jurisdiction, lane
 
 
 def _response_of(answer: Answer, *, is_cold: bool) -> PeerResponse:

@@ -68,6 +68,8 @@ class _Reading:
     deadline: float | None
     chunks: list[Data] = field(default_factory=list)
     size: int = 0
+    promised: int = 0
+    """Memory that is kept for the rest of the body."""
     room: asyncio.Future[None] | None = None
     """Done when there is memory for more; None if reading is not paused."""
 
@@ -86,7 +88,8 @@ class BodyReader:
     """Reads bodies, and pauses when they take too much memory together.
 
     A paused client waits as it would for a slow network. If incomplete bodies alone fill the memory, the one that began
-    first continues, so that they do not all wait for each other.
+    first continues, so that they do not all wait for each other. When memory gets short, a body continues only if its
+    application has room for the rest of it and of those before it. Otherwise a burst would fill the memory with halves.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -94,7 +97,7 @@ class BodyReader:
         self.bytes_max = bytes_max
         self._held = 0
         self._held_by: dict[str, int] = {}
-        """By application."""
+        """By application, including what is promised."""
         self._complete: dict[str, int] = {}
         """Complete bodies in memory, by application. Their requests will end and free the memory."""
         self._reading: dict[_Reading, None] = {}
@@ -162,7 +165,7 @@ class BodyReader:
     def release(self, reading: _Reading) -> None:
         """End the block of ``body``."""
         self._held -= reading.size
-        add_count(self._held_by, reading.application, -reading.size)
+        add_count(self._held_by, reading.application, -reading.size - reading.promised)
         if reading in self._reading:
             del self._reading[reading]
         else:
@@ -175,6 +178,7 @@ class BodyReader:
                 await body.wait()
             if body.size > INLINE_BYTES_MAX:  # until there is memory, the stream's window holds the sender back
                 await self._wait_for_room(reading, reading.deadline or 0.0)
+                self._promise(reading, body.size)
             for chunk in body.take():
                 self._take(reading, chunk)
 
@@ -202,6 +206,7 @@ class BodyReader:
                         begun += await self._wait_for_room(reading, deadline)
                     finally:
                         request[PAUSED] = False
+                    self._promise(reading, request.content_length or 0)
                     self._take(reading, content.read_nowait())
         except TimeoutError:
             raise too_slow(reading.size, monotonic_s() - begun) from None
@@ -214,7 +219,9 @@ class BodyReader:
         reading.chunks.append(chunk)
         reading.size += len(chunk)
         self._held += len(chunk)
-        add_count(self._held_by, reading.application, len(chunk))
+        kept = min(reading.promised, len(chunk))
+        reading.promised -= kept
+        add_count(self._held_by, reading.application, len(chunk) - kept)
         if reading.size > reading.bytes_max:
             raise self._too_large(reading.bytes_max)
 
@@ -224,12 +231,20 @@ class BodyReader:
         coming = len(self._reading) * READ_BYTES
         return self._held + coming < (BODIES_AT_ONCE - BODIES_OF_ONE) * self.bytes_max
 
+    def _promise(self, reading: _Reading, announced: int) -> None:
+        """Keep memory for the rest of a body, if there is little left."""
+        if not reading.promised and announced > reading.size and not self._has_plenty_of_room():
+            reading.promised = announced - reading.size
+            add_count(self._held_by, reading.application, reading.promised)
+
     def _has_room(self, reading: _Reading) -> bool:
         application = reading.application
         if self._held >= BODIES_AT_ONCE * self.bytes_max and (
             self._complete or reading is not next(iter(self._reading))
         ):
             return False
+        if reading.promised:
+            return True
         return self._held_by.get(application, 0) < BODIES_OF_ONE * self.bytes_max or not (
             application in self._complete or any(one.application == application for one in self._before(reading))
         )

@@ -101,6 +101,14 @@ async def test_requests_share_one_connection_and_large_ones_a_second(peers, site
     assert (peers.under_way, site.bodies._held) == ({}, 0)
 
 
+async def test_requests_with_large_answers_and_the_frames_of_other_tenants_get_further_connections(peers, site) -> None:
+    for model, connections in (("mask", 1), ("mask", 2), ("echo", 2)):
+        await infer(peers, site.remote, model, headers={"Copies": "100000" if model == "mask" else "1"})
+        assert len(site.transports) == connections
+    await infer(peers, site.remote, body=bytes(60_000), headers={peer_calls.TENANT_HEADER: "camera"})
+    assert len(site.transports) == 3
+
+
 async def test_nothing_is_sent_before_the_caller_allows_it(peers, site) -> None:
     async def refuse(_) -> None:
         raise Busy("the disk is full")
