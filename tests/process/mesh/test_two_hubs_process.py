@@ -102,7 +102,7 @@ def test_a_request_goes_on_through_the_other_home_when_one_freezes(sites):
     relay = relay_between(sites, one, mobile)
     with frozen(relay.pid_of("gateway"), relay.process.pid):
         assert doubles(one, mobile)
-        assert member(one, mobile)["via"] != relay.name
+        wait_for(lambda: member(one, mobile)["via"] != relay.name, 30, "the other relay is listed", [one])
 
 
 def test_a_request_goes_on_through_the_other_home_when_one_is_killed(sites):

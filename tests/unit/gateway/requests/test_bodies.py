@@ -25,18 +25,17 @@ class Upload:
 
 
 async def test_most_bodies_that_fit_run_at_once_when_many_arrive_side_by_side():
-    reader, running, peak = BodyReader(LIMIT), 0, 0
+    reader, running = BodyReader(LIMIT), []
 
     async def ask():
-        nonlocal running, peak
         with suppress(Busy):
-            async with reader.multiplexed_body(Upload(), "chat", monotonic_s() + 10):
-                running += 1
-                peak = max(peak, running)
+            async with reader.multiplexed_body(Upload(), "chat", monotonic_s() + 10) as body:
+                running.append(len(body))
                 await asyncio.sleep(60)
-                running -= 1
 
-    await asyncio.gather(*(ask() for _ in range(40)))
+    asking = asyncio.gather(*(ask() for _ in range(40)))
+    await asyncio.sleep(5)  # before the first refusal frees memory
     fitting = BODIES_OF_ONE * LIMIT // SIZE
-    assert 2 * fitting / 3 <= peak <= fitting + 1
+    assert 2 * fitting / 3 <= len(running) <= fitting + 1
+    await asking
     assert (reader._held, reader._held_by) == (0, {})
