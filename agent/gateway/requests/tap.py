@@ -143,7 +143,7 @@ class Tap:
         if model not in self.models:
             raise NotFound(
                 f"this site keeps no requests for model {model!r:.80}",
-                mend="its operator can allow that with `collect` in a data set; see docs/train/learning.md",
+                mend="its operator can allow that with `collect` in a dataset; see docs/train/learning.md",
             )
         await asyncio.shield(self._send())  # the request itself may still be waiting
         query = urlencode({"model": model, "application": _name_in_samples(application)})

@@ -47,7 +47,7 @@ def feedback_routes(gateway: Gateway) -> list[Route]:
         return web.Response(body=taken, content_type=JSON)
 
     entry = operation(
-        "Label an earlier request of this application, if a data set of this site collects the model's requests",
+        "Label an earlier request of this application, if a dataset of this site collects the model's requests",
         as_json(Component("FeedbackResponse", object_of({"labelled": COUNT}))),
         (*MODEL_ERRORS, *BODY_ERRORS, 500),
         body=as_json(_REQUEST),

@@ -95,11 +95,11 @@ class LlamaServerModel:
         for url in urls:
             if PROJECTOR not in self.files:
                 raise UsageError(
-                    "this model takes no pictures", mend="if it has a projector file, push it again with --projector"
+                    "this model takes no images", mend="if it has a projector file, push it again with --projector"
                 )
             if url.startswith(("http", "file:")):
                 raise UsageError(
-                    "a picture is given by its URL",
+                    "an image is given by its URL",
                     why="a site fetches nothing for a request",
                     mend="send its content: data:image/png;base64,...",
                 )

@@ -41,11 +41,11 @@ def converted(urls: Sequence[str]) -> Sequence[str]:
     lines = "".join("".join(one.rpartition(",")[2].split()) + "\n" for one in urls)
     done = run_process(module_command(__name__), TIMEOUT_S, stdin=lines.encode())
     if done.is_late:
-        raise UsageError(f"decoding the pictures takes more than {TIMEOUT_S:g} s", mend="send fewer")
+        raise UsageError(f"decoding the images takes more than {TIMEOUT_S:g} s", mend="send fewer")
     found = done.text.split()
     if done.failure:
         raise UsageError(
-            f"picture {len(found) + 1} cannot be read",
+            f"image {len(found) + 1} cannot be read",
             why=done.reason,
             mend="send a file such as JPEG or PNG: data:image/png;base64,...",
         )
@@ -75,7 +75,7 @@ def main() -> None:
         except Exception as error:  # noqa: BLE001 - decoders raise many kinds for damaged files
             sys.exit(error.why if isinstance(error, UsageError) else type(error).__name__)
         if (written := written + len(url)) > OUTPUT_BYTES_MAX:
-            sys.exit(f"decoded, the pictures have more than {OUTPUT_BYTES_MAX >> 20} MiB")
+            sys.exit(f"decoded, the images have more than {OUTPUT_BYTES_MAX >> 20} MiB")
         sys.stdout.write(f"{url}\n")
         sys.stdout.flush()
 

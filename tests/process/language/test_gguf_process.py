@@ -190,7 +190,7 @@ def test_the_clients_of_responses_and_messages_get_what_a_chat_completion_writes
         assert len({answer({**source, "data": b64encode(FILES[one]).decode()}) for one in same}) == 1
         with pytest.raises(anthropic.BadRequestError, match="fetches nothing"):
             answer({"type": "url", "url": f"http://{paris.http}/v2/health/live"})
-        with pytest.raises(anthropic.BadRequestError, match="picture 1 cannot be read"):
+        with pytest.raises(anthropic.BadRequestError, match="image 1 cannot be read"):
             answer({**source, "data": "AAAA"})
 
 

@@ -47,7 +47,7 @@ def test_the_ram_cache_gets_the_rest_of_the_memory_for_texts() -> None:
 def test_pictures_need_a_projector_and_must_be_in_the_request() -> None:
     request = {"messages": about(picture("red"))}
     model(1, PROJECTOR).prepare(request)
-    with pytest.raises(UsageError, match="takes no pictures"):
+    with pytest.raises(UsageError, match="takes no images"):
         model().prepare(request)
     for url in ("https://example.org/a.png", "file:///a.png"):
         with pytest.raises(UsageError, match="fetches nothing"):

@@ -41,5 +41,5 @@ def test_every_kind_of_file_becomes_a_plain_one():
     ids=range(4),
 )
 def test_what_cannot_be_decoded_is_named(file, told):
-    with pytest.raises(UsageError, match=f"picture 2 cannot be read.*{told}"):
+    with pytest.raises(UsageError, match=f"image 2 cannot be read.*{told}"):
         converted([url(FILES["grey"]), url(file)])
