@@ -77,8 +77,8 @@ def continue_lane(request: Request, lane: list[Attempt], situation: Situation, n
         return _switch_to_stand_in(last, target, situation, now) if _needs_stand_in(request, last) else None
     if not isinstance(last.result, AtollError):
         return None
-    step = _after_lost_replica(request, lane, target, situation, now) if target.routing.model.follows_demand else None
-    return step or _go_to_next_version(request, last, target, situation, now)
+    retry = _after_lost_replica(request, lane, target, situation, now) if target.routing.model.follows_demand else None
+    return retry or _go_to_next_version(request, last, target, situation, now)
 
 
 def _current_version(routing: RoutingRequest, situation: Situation) -> RoutingRequest:
