@@ -161,6 +161,11 @@ class CallingEnd(_End):
         """Whether ``take_output`` should be called."""
         return bool(self._frames or self._turns)
 
+    @property
+    def incoming_bytes(self) -> int:
+        """What is missing of the answers that have begun to arrive."""
+        return sum(download.missing for download in self._downloads.values()) if self._downloads else 0
+
     def request(self, head: bytes, body: bytes, tenant: str) -> int:
         """Begin a stream, and return its number."""
         self._last_stream = stream = self._last_stream + 1

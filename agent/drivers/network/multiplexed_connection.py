@@ -139,6 +139,11 @@ class CallingConnection(MultiplexedConnection[CallingEnd]):
         """Whether a request waits for an answer."""
         return bool(self._calls)
 
+    @property
+    def incoming_bytes(self) -> int:
+        """What is missing of the answers that have begun to arrive."""
+        return self._end.incoming_bytes if self._calls else 0
+
     def send(self, head: bytes, body: bytes, tenant: str) -> Call:
         """Send a request. ``finish`` must follow, unless its last answer has been read."""
         if self._is_retired or self._transport.is_closing():

@@ -18,13 +18,14 @@ from agent.drivers.network.http_client import Server
 from agent.drivers.network.multiplexed_connection import CallingConnection
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.ids import SiteId
+from agent.serving.connection_lanes import Destination
 from agent.wire.multiplexed_frames import PATH, PROTOCOL
 
 ASK_AGAIN_S: Final = 60.0
 """A site that has declined may have been upgraded by then."""
 
-Key = tuple[SiteId, str, int, str, int]
-"""Site, host, port, the jurisdiction for which requests were routed, and the lane."""
+Key = tuple[Destination, int]
+"""With the lane."""
 
 
 class Multiplexed(NamedTuple):
@@ -49,6 +50,11 @@ class MultiplexedPool:
         """Return the connection, if it is open."""
         found = self._open.get(key)
         return found if found is not None and found.connection.is_usable else None
+
+    def incoming_bytes(self, destination: Destination, lane: int) -> int:
+        """Return what is missing of the answers that have begun to arrive on a connection."""
+        found = self._open.get((destination, lane))
+        return found.connection.incoming_bytes if found is not None else 0
 
     def has_declined(self, site: SiteId) -> bool:
         """Whether the site takes requests only over HTTP, as far as is known."""
@@ -85,7 +91,7 @@ class MultiplexedPool:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _upgrade(self, key: Key, server: Server, connect_timeout_s: float) -> Multiplexed | None:
-        site = key[0]
+        site = key[0][0]
         if site in self._declined_at:
             self._declined_at[site] = monotonic_s()
         on_silence = partial(self._pool.abort_idle, site)

@@ -51,7 +51,7 @@ from agent.gateway.core.outcome_reports import OUTCOME_HEADER
 from agent.gateway.core.relay_watch import RelayWatch
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
 from agent.routing.decisions.situation import extended_deadline
-from agent.serving.connection_lanes import ConnectionLanes
+from agent.serving.connection_lanes import ConnectionLanes, Destination
 from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
 from agent.serving.multiplexing import Answer
 from agent.serving.request import HEADER_NAME
@@ -278,7 +278,7 @@ class PeerClient:
         self._by_tenant: dict[tuple[SiteId, str], int] = {}
         """Requests under way to each site for each tenant."""
         self._multiplexed = MultiplexedPool(self._pool, body_bytes_max)
-        self._lanes = ConnectionLanes()
+        self._lanes = ConnectionLanes(self._multiplexed.incoming_bytes)
         self._relays = RelayWatch((self._pool, self._long_pool), doubt)
 
     def close_refused(self) -> int:
@@ -464,7 +464,7 @@ class PeerClient:
         if not self._multiplexed.has_declined(remote.site):
             return True
         if self._multiplexed.is_time_to_ask(remote.site):
-            self._open(remote, _key(remote, 0))
+            self._open(remote, (_destination(remote), 0))
         return False
 
     def _open(self, remote: RemoteSite, key: Key) -> "asyncio.Task[Multiplexed | None]":
@@ -475,8 +475,14 @@ class PeerClient:
         return context.run(self._multiplexed.open, key, self._server(remote), connect_timeout_s(remote))
 
     async def _send_multiplexed(self, request: _Outgoing, limit: asyncio.Timeout) -> PeerResponse:
-        now_s = clock.monotonic_s()
-        key = _key(request.remote, self._lanes.choose(request.tenant, request.path, len(request.body), now_s))
+        now_s, destination, size = clock.monotonic_s(), _destination(request.remote), len(request.body)
+        lane = self._lanes.enter(destination, request.tenant, request.path, size, now_s)
+        try:
+            return await self._send_in_lane(request, limit, (destination, lane), now_s)
+        finally:
+            self._lanes.leave(destination, lane, request.tenant, size)
+
+    async def _send_in_lane(self, request: _Outgoing, limit: asyncio.Timeout, key: Key, now_s: float) -> PeerResponse:
         found = self._multiplexed.find(key)
         is_cold = found is None
         if found is None:
@@ -573,8 +579,8 @@ class PeerClient:
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
 
-def _key(remote: RemoteSite, lane: int) -> Key:
-    return remote.site, remote.host, remote.data_port, remote.jurisdiction, lane
+def _destination(remote: RemoteSite) -> Destination:
+    return remote.site, remote.host, remote.data_port, remote.jurisdiction
 
 
 def _response_of(answer: Answer, *, is_cold: bool) -> PeerResponse:
