@@ -29,6 +29,8 @@ BODIES_AT_ONCE = 4
 """Bodies of the largest allowed size that may be in memory at once."""
 BODIES_OF_ONE = 3
 """How many of these one application may have, so that there is always memory for the requests of others."""
+PROMISE_AFTER = 1 / 8
+"""Memory is kept for the rest of a body once this part has arrived. A client that only announces a size gets none."""
 
 
 PAUSED: web.RequestKey[bool] = web.RequestKey("paused", bool)
@@ -233,7 +235,8 @@ class BodyReader:
 
     def _promise(self, reading: _Reading, announced: int) -> None:
         """Keep memory for the rest of a body, if there is little left."""
-        if not reading.promised and announced > reading.size and not self._has_plenty_of_room():
+        is_under_way = announced * PROMISE_AFTER <= reading.size < announced
+        if is_under_way and not reading.promised and not self._has_plenty_of_room():
             reading.promised = announced - reading.size
             add_count(self._held_by, reading.application, reading.promised)
 

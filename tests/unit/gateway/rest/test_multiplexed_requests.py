@@ -105,8 +105,11 @@ async def test_requests_with_large_answers_and_the_frames_of_other_tenants_get_f
     for model, connections in (("mask", 1), ("mask", 2), ("echo", 2)):
         await infer(peers, site.remote, model, headers={"Copies": "100000" if model == "mask" else "1"})
         assert len(site.transports) == connections
+    waiting = infer(peers, site.remote, "slow", body=bytes(60_000))
     await infer(peers, site.remote, body=bytes(60_000), headers={peer_calls.TENANT_HEADER: "camera"})
     assert len(site.transports) == 3
+    site.may_end.set()
+    await waiting
 
 
 async def test_nothing_is_sent_before_the_caller_allows_it(peers, site) -> None:
