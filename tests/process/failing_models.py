@@ -209,13 +209,14 @@ class Case:
 
 
 LONG_CHAT = chat("Hello", stream=True, max_tokens=900)
-DAMAGED_CALL = {"role": "assistant", "tool_calls": [{"type": "function", "function": {}}]}
+WRITES_NO_UTF8 = chat("Hello", logit_bias={"96": 100})
+"""Token 96 is the byte 0xA1. llama-server fails on a text that is made of it."""
 CASES = {
     "onnx": Case(publish_onnx, {"x": [1.0, 2.0]}, {"x": [1.0, 2.0, 3.0]}, None),
     "code": Case(publish_code, {"count": 1}, {"count": 0}, {"count": 500}),
     "language": Case(publish_language, chat("Hello"), chat("~"), LONG_CHAT),
     "upstream": Case(publish_upstream, chat("Hello"), chat("fail"), chat("break", stream=True)),
-    "gguf": Case(publish_gguf, chat("Hello"), chat("", messages=[DAMAGED_CALL, *chat("Hello")["messages"]]), LONG_CHAT),
+    "gguf": Case(publish_gguf, chat("Hello"), WRITES_NO_UTF8, LONG_CHAT),
     "pipeline": Case(publish_pipeline, {"inputs": ["the truck"] * 32}, {"inputs": UNKNOWN_LETTER}, None),
     "transformers": Case(publish_transformers, {"inputs": "the truck"}, {"inputs": UNKNOWN_LETTER}, None),
     "load": Case(publish_load, {"size": 2.5}, {"size": 1000}, None),
