@@ -25,14 +25,14 @@ import psutil
 from PIL import Image
 from report import Row, publish, row
 
-from agent.bundles.code_bundle import SourceFile
 from agent.drivers.training.code_resource_monitor import LIMITS
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
-from agent.federation.job_spec import parse_job_spec
-from agent.federation.state.job_register_transitions import blob_digest
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.code_bundle import SourceFile
+from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.federation.state.job_register_transitions import blob_digest
+from agent.logic.training.trainer_messages import LocalData
 
 MEMORY_MIB = 1024
 COUNTS = (12_500, 25_000, 50_000)

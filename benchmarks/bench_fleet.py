@@ -39,11 +39,11 @@ import report
 from report import Row, row
 
 from agent.foundation.state_machine_interface import NEVER
+from agent.logic.site.restored_state import StoredState
+from agent.logic.site.site_events_and_effects import CallReceived
 from agent.simulation.fleet.phases import Figures, run_phase
 from agent.simulation.fleet.scenario import FleetScenario
 from agent.simulation.fleet.world import Fleet
-from agent.site.restored_state import StoredState
-from agent.site.site_events_and_effects import CallReceived
 from agent.wire.mesh_calls import Push
 
 SIZES, GATEWAY_SIZES, REAL_SIZES = ((10, 30, 100, 300, 1000), (10, 30, 100, 300, 1000, 5000), (6, 12, 24, 48))

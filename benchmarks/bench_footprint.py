@@ -28,8 +28,8 @@ from daemon_cluster import Daemon, make_cluster, running, scratch, start_togethe
 from report import CONTROL_MEMORY_GOAL_MIB, Row, publish, row
 from serving_models import MAGIKA
 
-from agent.audit.hash_chain import ENTRIES_MAX, AuditChain, Decision, Head
 from agent.drivers.database.store import Store
+from agent.logic.audit.hash_chain import ENTRIES_MAX, AuditChain, Decision, Head
 
 RATE_PER_S = 2
 END_ENTRIES = 10_000

@@ -51,10 +51,10 @@ from PIL import Image
 from report import Row, publish, row
 from threadpoolctl import threadpool_limits
 
-from agent.learning.drift import REFERENCE_WINDOWS, WINDOW_S, Drift
-from agent.learning.evidence import case_of
-from agent.learning.sampling import DAY_S, Sampler
-from agent.streams.answers import Result
+from agent.logic.learning.drift import REFERENCE_WINDOWS, WINDOW_S, Drift
+from agent.logic.learning.evidence import case_of
+from agent.logic.learning.sampling import DAY_S, Sampler
+from agent.logic.streams.answers import Result
 from tests.cameras import cached
 
 KINDS = ("turned", "dark", "unchanged")

@@ -42,8 +42,8 @@ from onnx import TensorProto, helper
 from report import Row, publish, row, show
 from serving_site import save_model
 
-from agent.membership.settings import METERED_SYNC_S, Settings
-from agent.site.mesh.inbound_reachability import METERED_PAUSE_S
+from agent.logic.membership.settings import METERED_SYNC_S, Settings
+from agent.logic.site.mesh.inbound_reachability import METERED_PAUSE_S
 
 PARTS = ("requests", "failover", "deaths", "punching", "idle", "counter")
 SMALL_BYTES, LARGE_BYTES = 1024, 4_000_000

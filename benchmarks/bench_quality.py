@@ -23,10 +23,10 @@ import harness  # noqa: F401 - makes the tests' helpers importable
 import numpy as np
 from report import publish, row
 
-from agent.learning.drift import WINDOW_S, Drift
-from agent.learning.metrics import added
-from agent.learning.quality_alerts import falls, moves
-from agent.learning.sampling import DAY_S
+from agent.logic.learning.drift import WINDOW_S, Drift
+from agent.logic.learning.metrics import added
+from agent.logic.learning.quality_alerts import falls, moves
+from agent.logic.learning.sampling import DAY_S
 from agent.workers.learning.quality_watch import SHARE_DAYS
 
 SITES, YEARS, YEAR, FAULT_DAY, PATIENCE = 20, 8, 365, 60, 30

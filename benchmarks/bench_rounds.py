@@ -19,10 +19,10 @@ from rounds_faults import Tally, five_sites, furthest, trouble, view
 from rounds_idle import idle_jobs
 from rounds_power import cuts
 
-from agent.election.acceptor import Acceptor
-from agent.election.committee_reconfiguration import pinned
-from agent.election.proposer import Ask, Proposer, Replied
 from agent.foundation.ids import JobId, SiteId
+from agent.logic.election.acceptor import Acceptor
+from agent.logic.election.committee_reconfiguration import pinned
+from agent.logic.election.proposer import Ask, Proposer, Replied
 
 CHANGES = 120
 CLIENT_KILLS = 12

@@ -19,13 +19,13 @@ import harness
 import numpy as np
 from report import Row, publish, row
 
-from agent.federation.state import events as job_events
 from agent.foundation.ids import Digest
+from agent.logic.federation.state import events as job_events
+from agent.logic.training.update_ranges import cut, parts_of
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site import JobScenario
 from agent.simulation.job_site_effects import PART, RANGE, SimulatedEffects
 from agent.simulation.job_world import JobWorld
-from agent.training.update_ranges import cut, parts_of
 from agent.workers.aggregation.blockwise import blocks, make_all
 from agent.workers.aggregation.parameter_files import Parameters, Stored, parse, write
 from agent.workers.aggregation.rules.mean import Mean

@@ -33,9 +33,9 @@ from agent.foundation.ids import Digest, SiteId
 from agent.gateway import __main__ as gateway
 from agent.gateway.core.metrics import MODELS_MAX
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.site_eligibility import RoutingRequest, resolve
-from agent.site.gateway_view_changes import ViewChanges
-from agent.site.site_events_and_effects import CallReceived, GatewayChanged
+from agent.logic.routing.site_eligibility import RoutingRequest, resolve
+from agent.logic.site.gateway_view_changes import ViewChanges
+from agent.logic.site.site_events_and_effects import CallReceived, GatewayChanged
 from agent.wire import gateway_control_messages as messages
 from agent.wire.gateway_settings import GatewayLimits, GatewaySettings
 from agent.wire.membership_records import STATEMENTS, Endpoint, Served, Signed, SiteRecord
@@ -53,7 +53,7 @@ class Fleet:
 
     def __init__(self, sites: int, models: int, versions: int, blobs: int) -> None:
         # imported here, so that the gateway's process has only what a real one has
-        from tests.unit.site.sites_of_one_cluster import World, model
+        from tests.unit.logic.site.sites_of_one_cluster import World, model
 
         self.world, self._rng, self._models = World(), Random(sites), models
         node = self.world.add()

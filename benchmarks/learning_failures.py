@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from report import Row, row
 
-from agent.learning.decision import decide
-from agent.learning.evidence import Evidence, case_of
-from agent.learning.failure_decision import add_counts, compare_on_failures, inherit
-from agent.learning.failures import Reading
-from agent.streams.answers import Result
+from agent.logic.learning.decision import decide
+from agent.logic.learning.evidence import Evidence, case_of
+from agent.logic.learning.failure_decision import add_counts, compare_on_failures, inherit
+from agent.logic.learning.failures import Reading
+from agent.logic.streams.answers import Result
 from agent.wire.internal.learning_messages import Candidate, CollectionTerms
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.kept_alarms import KeptAlarms

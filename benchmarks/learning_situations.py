@@ -10,13 +10,13 @@ from itertools import product
 import numpy as np
 from report import Row, row
 
-from agent.learning.class_veto import ROWS_ENOUGH
-from agent.learning.decision import FEEDBACK_MIN, PICKS_MAX, decide
-from agent.learning.disputes import Picks, gain
-from agent.learning.evidence import Evidence, case_of
-from agent.learning.feedback_bias import FeedbackCounts
-from agent.learning.metrics import added, is_error, recalls, totals_of, value
-from agent.learning.silence import outcome_of
+from agent.logic.learning.class_veto import ROWS_ENOUGH
+from agent.logic.learning.decision import FEEDBACK_MIN, PICKS_MAX, decide
+from agent.logic.learning.disputes import Picks, gain
+from agent.logic.learning.evidence import Evidence, case_of
+from agent.logic.learning.feedback_bias import FeedbackCounts
+from agent.logic.learning.metrics import added, is_error, recalls, totals_of, value
+from agent.logic.learning.silence import outcome_of
 from agent.wire.membership_records import Comparison
 
 SEEDS = range(2000, 2200)

@@ -4,7 +4,7 @@ import json
 import sys
 from itertools import permutations
 
-from agent.membership.settings import Settings
+from agent.logic.membership.settings import Settings
 from agent.simulation.membership_world import MembershipWorld, site_id
 from agent.simulation.network import Faults
 

@@ -285,8 +285,8 @@ class Atoll(Agent):
 def make_identities(folder: Path, sites: int) -> None:
     """Identity folders ``n0 ..`` of one cluster, as ``atoll init`` and ``atoll join`` leave them."""
     from agent.drivers.system import keystore
-    from agent.identity.certificates import issue_site
-    from agent.identity.claims import Claims
+    from agent.logic.identity.certificates import issue_site
+    from agent.logic.identity.claims import Claims
 
     at = datetime.now(UTC)
     founder = keystore.found_cluster(

@@ -131,7 +131,7 @@ def _idle_bytes(sites: int) -> float:
 # --- memory --------------------------------------------------------------------------------------
 def memory() -> dict[str, float]:
     """Growth of one real site's process for each member: state machine, registry and envelope keys."""
-    from agent.identity.known_identities import KnownIdentities
+    from agent.logic.identity.known_identities import KnownIdentities
 
     cluster = _Cluster()
     site, sealer, identities = cluster.first()
@@ -153,7 +153,7 @@ class _Cluster:
     """Keys of all sites, from one seed."""
 
     def __init__(self) -> None:
-        from agent.identity.certificates import make_issuer, make_root
+        from agent.logic.identity.certificates import make_issuer, make_root
 
         self.entropy = Random(SEED).randbytes
         self.root = make_root(self.entropy, NOW)
@@ -164,8 +164,8 @@ class _Cluster:
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
         from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-        from agent.identity.certificates import cluster_id, issue_site, site_id
-        from agent.identity.claims import Claims
+        from agent.logic.identity.certificates import cluster_id, issue_site, site_id
+        from agent.logic.identity.claims import Claims
         from agent.wire.membership_records import STATEMENTS, Endpoint, Passport, Signed, SiteRecord
 
         private = Ed25519PrivateKey.from_private_bytes(self.entropy(32))
@@ -198,15 +198,15 @@ class _Cluster:
 
     def first(self) -> tuple[Any, Any, Any]:
         """The site under test, its envelope and its registry."""
-        from agent.identity.certificates import cluster_id, verify_passport
-        from agent.identity.gossip_encryption import Sealer
-        from agent.identity.known_identities import KnownIdentities, SiteSigner
-        from agent.identity.trust_log import TrustLog
-        from agent.identity.trust_log_entries import Genesis
-        from agent.identity.trust_log_signing import sign_entry
-        from agent.membership.settings import Settings
-        from agent.site.restored_state import SiteCapabilities, StoredState
-        from agent.site.site import Site
+        from agent.logic.identity.certificates import cluster_id, verify_passport
+        from agent.logic.identity.gossip_encryption import Sealer
+        from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
+        from agent.logic.identity.trust_log import TrustLog
+        from agent.logic.identity.trust_log_entries import Genesis
+        from agent.logic.identity.trust_log_signing import sign_entry
+        from agent.logic.membership.settings import Settings
+        from agent.logic.site.restored_state import SiteCapabilities, StoredState
+        from agent.logic.site.site import Site
         from agent.wire.membership_records import Endpoint
 
         private, gossip, passport, _ = self.member(1)
@@ -242,7 +242,7 @@ class _Cluster:
 
     def introduce(self, site: Any, page: bytes) -> None:
         """Pass a page as a member's call does; ignore the effects."""
-        from agent.site.site_events_and_effects import CallReceived
+        from agent.logic.site.site_events_and_effects import CallReceived
         from agent.wire.mesh_calls import CALLS
 
         site.step(CallReceived(1, site.me, CALLS.unpack(page)), 1.0)

@@ -27,7 +27,7 @@ with memory_tuning.importing():
     from agent.daemon.models import feature as models
     from agent.daemon.models.serving_supervisor import GatewayProcess
     from agent.foundation.ids import SiteId
-    from agent.site.site_events_and_effects import Discovered, DrainRequested
+    from agent.logic.site.site_events_and_effects import Discovered, DrainRequested
     from agent.wire.membership_records import Endpoint
 
 COMMAND_BYTES_MAX = 4096

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 from placement_scenario import HOUR_S, Scenario
 
-from agent.catalog.replica_placement import ReplicaCandidate, holders
+from agent.logic.catalog.replica_placement import ReplicaCandidate, holders
 
 
 class Outcome(NamedTuple):

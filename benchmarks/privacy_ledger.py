@@ -7,12 +7,12 @@ distributions (PLD) give a nearly exact epsilon, which the ledger's must not be 
 from dp_accounting import GaussianDpEvent, PoissonSampledDpEvent, pld
 from report import Row, row
 
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.ids import JobId
-from agent.training.budget.accountant import epsilon_of
-from agent.training.budget.ledger import Ledger
-from agent.training.budget.plan import metrics_noise, plan_for
-from agent.training.privacy_floor import PrivacyFloor
+from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.training.budget.accountant import epsilon_of
+from agent.logic.training.budget.ledger import Ledger
+from agent.logic.training.budget.plan import metrics_noise, plan_for
+from agent.logic.training.privacy_floor import PrivacyFloor
 
 TITLE = "The ledger's epsilon beside dp-accounting's"
 ROWS, DELTA = 7500, 1e-5

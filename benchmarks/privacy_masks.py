@@ -23,9 +23,9 @@ from secure_sum_task import SITES, SURVIVORS, change_of, error_of, samples_of
 from training_flower import OFFLINE, PACKAGE
 from training_processes import environment
 
-from agent.training.secure_sums.cohort import Cohort, threshold_of
-from agent.training.secure_sums.envelopes import Envelope, Tally, opening_masks, tally_of
-from agent.training.secure_sums.site_secret import SECRET_BYTES, SiteSecret, public_key
+from agent.logic.training.secure_sums.cohort import Cohort, threshold_of
+from agent.logic.training.secure_sums.envelopes import Envelope, Tally, opening_masks, tally_of
+from agent.logic.training.secure_sums.site_secret import SECRET_BYTES, SiteSecret, public_key
 from agent.wire.catalog_documents import NO_PRIVACY
 from agent.wire.messagepack_codec import pack, unpack
 from agent.workers.aggregation import masking

@@ -23,10 +23,10 @@ from training_mnist import MNIST, ROOT, SITES, load, write_idx
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.trial_runner import JobTrial
 from agent.drivers.training.processes import Trainers
-from agent.federation.job_spec import parse_job_spec
-from agent.federation.state.job_register_transitions import blob_digest
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import LocalData
+from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.federation.state.job_register_transitions import blob_digest
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import NO_PRIVACY, Job, Privacy
 from agent.workers.aggregation.parameter_files import Stored, parse
 

@@ -14,7 +14,7 @@ from training_mnist import MNIST, SITES
 
 from agent.cli.jobs.trial_runner import JobTrial
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
 
 TITLE = "Small updates, with real trainers on one machine"

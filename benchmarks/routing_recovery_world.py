@@ -28,8 +28,8 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.rest.open_inference_http import _response
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served

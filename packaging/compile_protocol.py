@@ -17,7 +17,7 @@ from grpc_tools import protoc
 AGENT = Path(__file__).parent.parent / "agent"
 SOURCES = {
     AGENT / "gateway/grpc/open_inference.desc": AGENT / "gateway/grpc/open_inference.proto",
-    AGENT / "serving/onnx/onnx_schema.desc": Path(str(files("onnx")), "onnx-ml.proto"),
+    AGENT / "logic/serving/onnx/onnx_schema.desc": Path(str(files("onnx")), "onnx-ml.proto"),
 }
 
 

@@ -10,10 +10,10 @@ import pandas as pd
 from agent.cli.models.table_files import table_library
 from agent.client.fitted_models import save_fitted
 from agent.client.values import body_of, row_of
-from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import FREE, Signature, TensorSpec
-from agent.serving.named.questions import Message, read_question
-from agent.serving.request import parse_request
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
+from agent.logic.serving.named.questions import Message, read_question
+from agent.logic.serving.request import parse_request
 from agent.workers.runtime.tensors import array_of
 from agent.workers.tables.decision import decide
 from agent.workers.tables.graph import session_of

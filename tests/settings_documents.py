@@ -1,7 +1,7 @@
 """Documents with settings, written as in a file."""
 
-from agent.catalog.settings_documents import with_attempt
-from agent.catalog.toml_format import read
+from agent.logic.catalog.settings_documents import with_attempt
+from agent.logic.catalog.toml_format import read
 from agent.wire.catalog_documents import Document, FleetSettings, Stamp
 from agent.wire.documents.kinds import BODIES
 

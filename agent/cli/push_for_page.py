@@ -20,7 +20,7 @@ from agent.cli.shared import unexpected_errors
 from agent.cli.shared.caller import command_caller
 from agent.cli.shared.client import Json
 from agent.foundation.errors import AtollError
-from agent.identity.document_signing import check_names
+from agent.logic.identity.document_signing import check_names
 from agent.wire.catalog_documents import Body
 from agent.wire.documents.kinds import BODIES
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from agent.client.frames import pandas
 from agent.client.values import body_of, is_a
-from agent.serving.named.column_tensors import DATA_FRAME, read_outputs
-from agent.serving.named.model_names import ModelNames
-from agent.serving.named.questions import Message, most_rows
+from agent.logic.serving.named.column_tensors import DATA_FRAME, read_outputs
+from agent.logic.serving.named.model_names import ModelNames
+from agent.logic.serving.named.questions import Message, most_rows
 
 BATCH_CELLS_MAX: Final = 120_000
 """As float64, they fit into a MiB."""

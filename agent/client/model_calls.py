@@ -13,8 +13,6 @@ from itertools import chain
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from agent.bundles.cell_values import OTHERS
-from agent.bundles.column_kinds import column_name
 from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, endpoint_of, gateway_response
 from agent.cli.models.infer import model_path, streamed_answers
 from agent.cli.shared.client import read_body
@@ -25,12 +23,14 @@ from agent.client.nearest.failover import ID_HEADER, KEY_HEADER, RESIDENCY_HEADE
 from agent.client.progress import Progress, RowProgress, warn
 from agent.client.values import JSON, body_of, is_a, is_missing, key_text, request_id, row_of
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
-from agent.serving.error_responses import TooLarge
-from agent.serving.named.column_tensors import TAKES_COLUMNS
-from agent.serving.named.model_names import NOTE, PERSON_FIELDS, ModelNames, read_names
-from agent.serving.named.questions import Message
-from agent.serving.named.rows import RowReader
-from agent.serving.request import HEADER_NAME
+from agent.logic.bundles.cell_values import OTHERS
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.error_responses import TooLarge
+from agent.logic.serving.named.column_tensors import TAKES_COLUMNS
+from agent.logic.serving.named.model_names import NOTE, PERSON_FIELDS, ModelNames, read_names
+from agent.logic.serving.named.questions import Message
+from agent.logic.serving.named.rows import RowReader
+from agent.logic.serving.request import HEADER_NAME
 
 BUSY_S = 30.0
 """Long enough for a model to load. A site that is busy for longer has a reason that the user should read."""

@@ -22,9 +22,9 @@ from typing import Any, Final
 
 import numpy as np
 
-from agent.bundles.code_bundle import REQUIREMENTS
 from agent.cli.models.table_packages import pin_packages
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import REQUIREMENTS
 
 CONSTANT_CHARS_MAX: Final = 10_000
 """A longer one is rather data, which a person cannot review."""

@@ -13,7 +13,7 @@ from agent.cli.shared.client import Json, read_body
 from agent.client import frames
 from agent.client.progress import warn
 from agent.foundation.errors import Unreachable
-from agent.serving.usage.sums import COLUMNS
+from agent.logic.serving.usage.sums import COLUMNS
 from agent.wire.usage_records import REPORT_BYTES_MAX
 
 if TYPE_CHECKING:

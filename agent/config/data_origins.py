@@ -1,7 +1,7 @@
 """The origins that a site's settings define."""
 
-from agent.bundles.column_kinds import column_name
 from agent.config.settings import SiteSettings
+from agent.logic.bundles.column_kinds import column_name
 from agent.wire.origin import Origin
 
 

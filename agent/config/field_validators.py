@@ -13,8 +13,8 @@ from agent.foundation.errors import UsageError
 from agent.foundation.public_urls import host_of_public_url
 from agent.foundation.toml_reading import Matches
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
-from agent.serving.fair_queue import read_share
-from agent.site.transfer_hours import read_hours
+from agent.logic.serving.fair_queue import read_share
+from agent.logic.site.transfer_hours import read_hours
 from agent.wire.limits import NAME_CHARS_MAX
 
 HOST_CHARS_MAX = 64
@@ -265,7 +265,7 @@ def daily_hours(value: object) -> str | None:
 
 
 def application_weight(value: object) -> str | None:
-    """An application's weight, as ``agent.serving.fair_queue.read_share`` reads it."""
+    """An application's weight, as ``agent.logic.serving.fair_queue.read_share`` reads it."""
     try:
         read_share(str(value))
     except UsageError as error:

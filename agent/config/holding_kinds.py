@@ -23,7 +23,7 @@ class Outcome(NamedTuple):
 
     action: Literal["keep", "hand over", "warn", "refuse", "plan"]
     """``refuse``: unless the operator insists. ``plan``: it depends on placement or residency, and the operation's plan
-    (``agent.catalog.deployment_impact``, ``agent.daemon.moves``) names what is affected."""
+    (``agent.logic.catalog.deployment_impact``, ``agent.daemon.moves``) names what is affected."""
     text: str = ""
     """What the operator is told; empty: nothing."""
 

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from agent.catalog.settings_documents import precedence, values_of
 from agent.config.delegation import Setting, is_delegated, is_in_paths, needs_delegation, settings_in, why_never
 from agent.config.read import parse, problems_together, text_of
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import Malformed
 from agent.foundation.toml_reading import KeyPath, Problem, keys_of, parse_toml, read_table
+from agent.logic.catalog.settings_documents import precedence, values_of
 from agent.wire.catalog_documents import FleetSettings
 
 FILE = "file"

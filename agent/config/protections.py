@@ -12,13 +12,13 @@ from functools import cache
 from types import MappingProxyType
 from typing import Any
 
-from agent.catalog.settings_documents import packed_values, values_of
 from agent.config.declarations import ANY, entries
 from agent.config.layers import Layers, OwnFile, layered, refusal_of
 from agent.foundation.errors import Malformed
 from agent.foundation.setting_declaration import IsStricter
 from agent.foundation.toml_reading import KeyPath
-from agent.upgrades.settings_state import SettingsState, body_of
+from agent.logic.catalog.settings_documents import packed_values, values_of
+from agent.logic.upgrades.settings_state import SettingsState, body_of
 from agent.wire.catalog_documents import FleetSettings
 
 

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from operator import attrgetter
 from pathlib import Path
 
-from agent.bundles.cell_values import ClassNumbers
 from agent.config.delegation import problems_of_fleet
 from agent.config.field_validators import is_loopback, is_nobodys, program_name, split_host_port
 from agent.config.sandbox_paths import problems_of_sandbox
@@ -16,6 +15,7 @@ from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
+from agent.logic.bundles.cell_values import ClassNumbers
 from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
 
 DEFAULT_PATH = Path("/etc/atoll/atoll.toml")

@@ -5,7 +5,7 @@ from itertools import pairwise
 from typing import Any
 
 from agent.config.sections.streams import SourcePart
-from agent.streams.line_sides import SIDES, Points, inner_side
+from agent.logic.streams.line_sides import SIDES, Points, inner_side
 
 _MIDDLE = 0.5 + 0.5j
 _ENDS = 2

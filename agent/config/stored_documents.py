@@ -1,4 +1,4 @@
-"""The file with the documents that a site runs with (``agent.upgrades.settings_state``).
+"""The file with the documents that a site runs with (``agent.logic.upgrades.settings_state``).
 
 It is beside the site's keys: a site may need these settings to reach the others, so they go into its backups.
 """
@@ -13,7 +13,7 @@ from agent.drivers.system import keystore
 from agent.drivers.system.file_descriptors import lock_folder
 from agent.drivers.system.state_files import read_state_file
 from agent.foundation.errors import AtollError, Corruption
-from agent.upgrades.settings_state import SettingsState, at_start, body_of, gone_back, to_start_with
+from agent.logic.upgrades.settings_state import SettingsState, at_start, body_of, gone_back, to_start_with
 from agent.wire.limits import DOCUMENT_BYTES_MAX, SETTINGS_PER_SITE_MAX
 from agent.wire.messagepack_codec import pack, unpack
 

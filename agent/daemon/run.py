@@ -43,8 +43,8 @@ from agent.daemon.witnesses.feature import wait_for_witnesses, wire_witnesses
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.site.site_events_and_effects import LeaveRequested, StopAnnounced
-from agent.upgrades.settings_state import packed_progress
+from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
+from agent.logic.upgrades.settings_state import packed_progress
 
 NOTICE_S = 2.0
 """Time for the news of a restart to reach other sites, which then hold the requests that nobody else can answer."""

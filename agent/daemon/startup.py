@@ -42,12 +42,12 @@ from agent.drivers.network import tls
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.foundation.errors import ConfigError
-from agent.identity.known_identities import KnownIdentities, SiteSigner
-from agent.membership.settings import Settings as SwimSettings
-from agent.site.jobs import submitted_s
-from agent.site.mesh.duplicate_identities import make_mark
-from agent.site.site import Site
-from agent.site.site_events_and_effects import SiteEvent
+from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
+from agent.logic.membership.settings import Settings as SwimSettings
+from agent.logic.site.jobs import submitted_s
+from agent.logic.site.mesh.duplicate_identities import make_mark
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import SiteEvent
 from agent.wire.mesh_calls import Introduction
 
 _SWIM_SETTINGS = {

@@ -21,8 +21,8 @@ from agent.daemon.startup import open_core
 from agent.daemon.trust.feature import wire_trust
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy
-from agent.site.mesh.peer_candidate_addresses import RETRY_MAX_S
-from agent.site.site_events_and_effects import DrainRequested, SyncRequested
+from agent.logic.site.mesh.peer_candidate_addresses import RETRY_MAX_S
+from agent.logic.site.site_events_and_effects import DrainRequested, SyncRequested
 from agent.wire.questions import CHALLENGE, NOTHING
 
 T = TypeVar("T")

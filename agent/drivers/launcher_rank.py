@@ -21,9 +21,9 @@ from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.trainer_client import WAITING_LOOKS, check_confined
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.errors import Malformed
-from agent.training import launched_ranks as names
-from agent.training.launched_ranks import MESSAGE_BYTES_MAX, SILENT_S_MAX, Order, RankState
-from agent.training.trainer_messages import (
+from agent.logic.training import launched_ranks as names
+from agent.logic.training.launched_ranks import MESSAGE_BYTES_MAX, SILENT_S_MAX, Order, RankState
+from agent.logic.training.trainer_messages import (
     AttemptFailed,
     LoadReply,
     LoadRequest,

@@ -89,7 +89,7 @@ class Unreachable(RemoteFault):
     """A peer could not be reached or did not answer in time."""
 
     def __init__(self, what: str, *, why: str = "", mend: str = "", cause: str = "") -> None:
-        """``cause``: one of ``agent.site.unreachable_reason_codes``, where it is known."""
+        """``cause``: one of ``agent.logic.site.unreachable_reason_codes``, where it is known."""
         super().__init__(what, why=why, mend=mend)
         self.cause = cause
 

@@ -27,11 +27,11 @@ from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import AtollError, Corruption, Refused
 from agent.foundation.state_entries import StateFile
 from agent.foundation.text_file_encoding import plain_pem
-from agent.identity.certificates import read_passport, site_id
 from agent.installer.order_check import Package, check_order, remember_removed
 from agent.installer.version_folders import VersionFolders
-from agent.upgrades.release_rollout import release_id
-from agent.upgrades.version_switch import (
+from agent.logic.identity.certificates import read_passport, site_id
+from agent.logic.upgrades.release_rollout import release_id
+from agent.logic.upgrades.version_switch import (
     BackOrdered,
     KeepOnly,
     Observed,

@@ -10,13 +10,13 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from agent.distribution.manifest import Manifest, parse
 from agent.foundation.errors import Refused
 from agent.foundation.ids import Digest
-from agent.identity.release_signature import check_release
-from agent.identity.trust_log_entries import RemoveAdmin, read_entry
-from agent.upgrades.release_rollout import is_newer, release_id, why_no_consent
-from agent.upgrades.version_switch import BackOrdered, may_give_up
+from agent.logic.distribution.manifest import Manifest, parse
+from agent.logic.identity.release_signature import check_release
+from agent.logic.identity.trust_log_entries import RemoveAdmin, read_entry
+from agent.logic.upgrades.release_rollout import is_newer, release_id, why_no_consent
+from agent.logic.upgrades.version_switch import BackOrdered, may_give_up
 from agent.wire.catalog_documents import Release
 from agent.wire.installer_messages import REMOVED_MAX, InstallerOrder, Journal, Phase
 

@@ -21,8 +21,8 @@ from agent.drivers.system.installer_files import JOURNAL, VERSIONS, load_journal
 from agent.drivers.system.state_files import PUBLIC, replace_file
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Corruption, StoreFault
-from agent.upgrades.release_archive import contents, read_index
-from agent.upgrades.version_switch import KeepOnly, SetSymlink, StoreJournal
+from agent.logic.upgrades.release_archive import contents, read_index
+from agent.logic.upgrades.version_switch import KeepOnly, SetSymlink, StoreJournal
 from agent.wire.installer_messages import Journal, Phase
 from agent.wire.messagepack_codec import pack
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from random import Random
 
-from agent.federation.state.job_register_transitions import EPOCH_JUMP
+from agent.logic.federation.state.job_register_transitions import EPOCH_JUMP
 from agent.simulation.job_site import JobScenario
 from agent.simulation.job_world import simulate
 

@@ -14,10 +14,10 @@ from hashlib import sha256
 from math import nan
 from typing import Any
 
-from agent.distribution.manifest import build, digest_of, encode
-from agent.federation.rounds.evaluation import SiteEvaluations
-from agent.federation.state.job_register_transitions import Contribution, Contributions, Evaluation, JobValue
 from agent.foundation.ids import Digest, SiteId
+from agent.logic.distribution.manifest import build, digest_of, encode
+from agent.logic.federation.rounds.evaluation import SiteEvaluations
+from agent.logic.federation.state.job_register_transitions import Contribution, Contributions, Evaluation, JobValue
 from agent.wire.messagepack_codec import unpack
 from agent.wire.secure_sum_messages import SumCohort
 

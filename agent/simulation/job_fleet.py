@@ -14,31 +14,31 @@ from hashlib import sha256
 from itertools import count
 from random import Random
 
-from agent.bundles.code_bundle import RECIPE, CodeBundle, SourceFile
-from agent.election.committee_reconfiguration import CommitteeRoster
-from agent.election.committee_selection import Seat, choose_committee
-from agent.federation.job_state_machine import Restored
-from agent.federation.rounds.participant import Update
-from agent.federation.rounds.sum_contribution import SUM_KEY, StoredSums
-from agent.federation.standby import RECOVERY_KEY, RecoveryState
-from agent.federation.state import events as job_events
-from agent.federation.state.events import JobEffect, JobEvent
-from agent.federation.state.history import read_back
-from agent.federation.state.job_register_transitions import Contributions, JobValue
-from agent.federation.state.region import regional
-from agent.federation.state.tombstone import TABLE, Tombstone
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
+from agent.logic.bundles.code_bundle import RECIPE, CodeBundle, SourceFile
+from agent.logic.election.committee_reconfiguration import CommitteeRoster
+from agent.logic.election.committee_selection import Seat, choose_committee
+from agent.logic.federation.job_state_machine import Restored
+from agent.logic.federation.rounds.participant import Update
+from agent.logic.federation.rounds.sum_contribution import SUM_KEY, StoredSums
+from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
+from agent.logic.federation.state import events as job_events
+from agent.logic.federation.state.events import JobEffect, JobEvent
+from agent.logic.federation.state.history import read_back
+from agent.logic.federation.state.job_register_transitions import Contributions, JobValue
+from agent.logic.federation.state.region import regional
+from agent.logic.federation.state.tombstone import TABLE, Tombstone
+from agent.logic.site.jobs import SiteJobs
+from agent.logic.training.parameter_header import header_of
+from agent.logic.training.safetensors_header import start_label
 from agent.simulation.job_checks import EFFECTS_AT_ONCE_MAX, Chosen, JobRecording, named
 from agent.simulation.job_recorder import Choice, JobRecorder, named_by, value_of
 from agent.simulation.job_site import AGAIN, JOB, JobScenario, JobSite, Row, dispatch
 from agent.simulation.job_site_effects import SimulatedContext, SimulatedEffects, carries, parts_named
 from agent.simulation.network import Faults, Network
 from agent.simulation.secure_sums.effects import SimulatedSums
-from agent.site.jobs import SiteJobs
-from agent.training.parameter_header import header_of
-from agent.training.safetensors_header import start_label
 from agent.wire.catalog_documents import Job, Privacy, Region
 from agent.wire.mesh_calls import Accept, Call, Notice, Reply
 from agent.wire.messagepack_codec import unpack

@@ -5,12 +5,12 @@ from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from typing import Any
 
-from agent.federation.state import events as job_events
-from agent.federation.state.events import JobEffect
-from agent.federation.state.job_register_transitions import ENDED, JobValue, decode
-from agent.federation.state.tombstone import TABLE
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
+from agent.logic.federation.state import events as job_events
+from agent.logic.federation.state.events import JobEffect
+from agent.logic.federation.state.job_register_transitions import ENDED, JobValue, decode
+from agent.logic.federation.state.tombstone import TABLE
 from agent.simulation.job_checks import ASKS_PER_SECOND_MAX, Dropped
 from agent.simulation.job_site import FleetAccess, JobSite, whole
 from agent.wire.messagepack_codec import unpack

@@ -6,18 +6,18 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Literal, Protocol
 
-from agent.bundles.error_summary import Cause
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.state import events as job_events
-from agent.federation.state.events import JobEffect, JobEvent
-from agent.federation.state.tombstone import TABLE, Tombstone, read
 from agent.foundation.database_write_requests import Delete
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
+from agent.logic.bundles.error_summary import Cause
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.state import events as job_events
+from agent.logic.federation.state.events import JobEffect, JobEvent
+from agent.logic.federation.state.tombstone import TABLE, Tombstone, read
+from agent.logic.site.jobs import SiteJobs
+from agent.logic.site.models.blob_labels import BlobLabels
 from agent.simulation.job_checks import JobRecording
 from agent.simulation.network import Faults, Network
-from agent.site.jobs import SiteJobs
-from agent.site.models.blob_labels import BlobLabels
 from agent.wire.catalog_documents import Job, Repeat
 from agent.wire.mesh_calls import Declined
 

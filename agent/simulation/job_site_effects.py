@@ -5,13 +5,13 @@ from collections.abc import Callable, Mapping, Sequence
 from hashlib import sha512
 from itertools import count
 
-from agent.election.committee_selection import Seat
-from agent.federation.state import events as job_events
-from agent.federation.state.events import JobEvent, Metrics, Work
 from agent.foundation.ids import Digest, SiteId
+from agent.logic.election.committee_selection import Seat
+from agent.logic.federation.state import events as job_events
+from agent.logic.federation.state.events import JobEvent, Metrics, Work
+from agent.logic.training.update_ranges import parts_of
 from agent.simulation.job_checks import carried_of, mean_of, metrics_of, named
 from agent.simulation.job_site import FleetAccess, JobSite
-from agent.training.update_ranges import parts_of
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Summand, UpdateParts
 from agent.wire.messagepack_codec import pack, unpack

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 
-from agent.federation.state.events import LookAgain, Observed, RecoverRegister, ViewChanged
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
+from agent.logic.federation.state.events import LookAgain, Observed, RecoverRegister, ViewChanged
 from agent.simulation.job_checks import JobRecording, NetworkCut, named, rounds_due, violations
 from agent.simulation.job_fleet import BASE, CODE, START, Fleet, JobsUnderTest, TightLoop
 from agent.simulation.job_site import JobScenario, JobSite

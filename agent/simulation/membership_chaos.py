@@ -9,10 +9,10 @@ from dataclasses import dataclass, field, replace
 from random import Random
 
 from agent.foundation.ids import SiteId, short
-from agent.identity.gossip_encryption import Sealer
-from agent.membership.events import Introduced, LocalChanged
-from agent.membership.settings import Settings
-from agent.membership.swim import Swim
+from agent.logic.identity.gossip_encryption import Sealer
+from agent.logic.membership.events import Introduced, LocalChanged
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import Swim
 from agent.simulation.membership_attacker import Attacker
 from agent.simulation.membership_checks import Violation
 from agent.simulation.membership_encrypted_world import LinkedSealer, RevokingNotary, SealedWorld

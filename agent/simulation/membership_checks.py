@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from math import inf
 
 from agent.foundation.ids import SiteId, short
-from agent.membership.events import MemberChanged, RecordChanged, SwimEffect
-from agent.membership.swim import Swim
+from agent.logic.membership.events import MemberChanged, RecordChanged, SwimEffect
+from agent.logic.membership.swim import Swim
 from agent.wire.membership_records import STATEMENTS, SiteRecord
 
 PROVEN_MAX = 100_000

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from agent.foundation.errors import Malformed, NotFound
 from agent.foundation.ids import SiteId
 from agent.foundation.signer_interface import Signer
-from agent.identity.gossip_encryption import SHORT_ID_BYTES, Sealer
-from agent.membership.events import (
+from agent.logic.identity.gossip_encryption import SHORT_ID_BYTES, Sealer
+from agent.logic.membership.events import (
     Heard,
     LocalChanged,
     PortRefused,
@@ -29,8 +29,8 @@ from agent.membership.events import (
     SyncEnded,
     SyncWith,
 )
-from agent.membership.settings import Settings
-from agent.membership.swim import Swim
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import Swim
 from agent.simulation.membership_encrypted_world_checks import FleetChecks
 from agent.simulation.membership_world import SYNC_TIMEOUT_S, FakeNotary, MembershipSite, MembershipWorld, site_id
 from agent.simulation.network import Faults

@@ -28,9 +28,9 @@ from hashlib import blake2b
 from math import inf
 
 from agent.foundation.ids import SiteId, short
-from agent.membership.events import IsolationChanged, MemberChanged, RecordChanged, SwimEffect
-from agent.membership.suspicion import ACCUSERS_KEPT
-from agent.membership.swim import Swim
+from agent.logic.membership.events import IsolationChanged, MemberChanged, RecordChanged, SwimEffect
+from agent.logic.membership.suspicion import ACCUSERS_KEPT
+from agent.logic.membership.swim import Swim
 from agent.simulation.membership_checks import MembershipChecks, Violation
 from agent.wire.limits import PACKET_BYTES_MAX, RUMOR_BYTES_MAX
 from agent.wire.membership_records import STATEMENTS, Accusation, Signed, SiteRecord

@@ -6,7 +6,8 @@ The rules are those of ``membership_encrypted_world_checks``. A shop that reache
 from dataclasses import replace
 
 from agent.foundation.ids import SiteId
-from agent.membership.settings import Settings
+from agent.logic.membership.settings import Settings
+from agent.logic.site.mesh.peer_candidate_addresses import RETRY_MAX_S
 from agent.simulation.membership_chaos import (
     AGREED_WITHIN_S,
     TROUBLE_S,
@@ -17,7 +18,6 @@ from agent.simulation.membership_chaos import (
 from agent.simulation.membership_nat_world import NatWorld
 from agent.simulation.nat import SILENT_S
 from agent.simulation.network import Faults
-from agent.site.mesh.peer_candidate_addresses import RETRY_MAX_S
 
 SITES_PER_HUB = 10
 INTERNET = Faults(delay_min_s=0.005, delay_mean_s=0.005)

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 from agent.foundation.ids import SiteId, short
 from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER
-from agent.identity.claims import Claims
-from agent.identity.gossip_encryption import FORWARD_BYTES, FORWARDS_MAX
-from agent.membership.events import (
+from agent.logic.identity.claims import Claims
+from agent.logic.identity.gossip_encryption import FORWARD_BYTES, FORWARDS_MAX
+from agent.logic.membership.events import (
     IsolationChanged,
     LocalChanged,
     MemberChanged,
@@ -28,15 +28,15 @@ from agent.membership.events import (
     SyncEnded,
     SyncWith,
 )
-from agent.membership.gossip_paths import GossipPaths, Hop
-from agent.membership.home_selection import HomeSelection
+from agent.logic.membership.gossip_paths import GossipPaths, Hop
+from agent.logic.membership.home_selection import HomeSelection
+from agent.logic.site.mesh.connection_planning import ConnectionPlanner, Way
+from agent.logic.site.mesh.inbound_reachability import InboundReachability
+from agent.logic.site.mesh.peer_candidate_addresses import RETRY_MAX_S
+from agent.logic.site.site_events_and_effects import CallEnded, Then
 from agent.simulation.membership_encrypted_world import Datagram, SealedWorld
 from agent.simulation.membership_world import IP_UDP_BYTES, SYNC_TIMEOUT_S, MembershipSite
 from agent.simulation.nat import PORT, ConnectionEnd, Router
-from agent.site.mesh.connection_planning import ConnectionPlanner, Way
-from agent.site.mesh.inbound_reachability import InboundReachability
-from agent.site.mesh.peer_candidate_addresses import RETRY_MAX_S
-from agent.site.site_events_and_effects import CallEnded, Then
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.membership_records import Address, Closed, Endpoint, Feature, SiteRecord
 from agent.wire.mesh_calls import DialedBack

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from statistics import median
 
 from agent.foundation.ids import SiteId
-from agent.membership.settings import Settings
-from agent.membership.swim import Swim
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import Swim
 from agent.simulation.membership_chaos import LAN, TROUBLE_S, MembershipUnderTest, live
 from agent.simulation.membership_nat_chaos import live_behind_nat
 from agent.simulation.membership_world import MembershipWorld

@@ -16,8 +16,8 @@ from typing import Any
 from agent.foundation.ids import SiteId
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.identity.gossip_encryption import SHORT_ID_BYTES
-from agent.membership.events import (
+from agent.logic.identity.gossip_encryption import SHORT_ID_BYTES
+from agent.logic.membership.events import (
     Heard,
     Introduced,
     IsolationChanged,
@@ -33,14 +33,14 @@ from agent.membership.events import (
     SyncEnded,
     SyncWith,
 )
-from agent.membership.records_and_accusations import read_statement
-from agent.membership.settings import Settings
-from agent.membership.swim import Swim
+from agent.logic.membership.records_and_accusations import read_statement
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import Swim
+from agent.logic.site.mesh.member_sync import MemberSync
+from agent.logic.site.mesh.membership_discovery_and_sync import PAGES_MAX
+from agent.logic.site.mesh.simultaneous_join_batching import JoinBatching
 from agent.simulation.membership_checks import MembershipChecks
 from agent.simulation.network import Faults, Network
-from agent.site.mesh.member_sync import MemberSync
-from agent.site.mesh.membership_discovery_and_sync import PAGES_MAX
-from agent.site.mesh.simultaneous_join_batching import JoinBatching
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
 from agent.wire.membership_records import Accusation, Endpoint, Feature, Passport, Signed, SiteRecord

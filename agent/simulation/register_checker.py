@@ -13,7 +13,7 @@ from functools import lru_cache
 from math import inf
 from typing import Annotated, Literal
 
-from agent.election.committee_reconfiguration import CommitteeRoster
+from agent.logic.election.committee_reconfiguration import CommitteeRoster
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost, Range, omitted, pack, unpack
 

@@ -17,9 +17,12 @@ from hashlib import sha256
 from itertools import count
 from random import Random
 
-from agent.election.acceptor import Acceptor, RegisterCall, RegisterReply, state_of
-from agent.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, pinned, released, replaced
-from agent.election.proposer import (
+from agent.foundation.database_write_requests import Put, Scalar
+from agent.foundation.ids import JobId, SiteId
+from agent.foundation.state_machine_interface import NEVER, Machine, Woke
+from agent.logic.election.acceptor import Acceptor, RegisterCall, RegisterReply, state_of
+from agent.logic.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, pinned, released, replaced
+from agent.logic.election.proposer import (
     Ask,
     ChangeDeclined,
     Decided,
@@ -31,10 +34,7 @@ from agent.election.proposer import (
     RegisterEvent,
     Replied,
 )
-from agent.election.reader import Reader
-from agent.foundation.database_write_requests import Put, Scalar
-from agent.foundation.ids import JobId, SiteId
-from agent.foundation.state_machine_interface import NEVER, Machine, Woke
+from agent.logic.election.reader import Reader
 from agent.simulation.network import Faults, Network
 from agent.simulation.register_checker import (
     OPERATIONS_MAX,
@@ -57,7 +57,7 @@ ChangeOf = Callable[[ClientOperation], Change]
 
 
 def change_of(operation: ClientOperation) -> Change:
-    """The idempotent change of a claim or commit, as in ``agent.federation``."""
+    """The idempotent change of a claim or commit, as in ``agent.logic.federation``."""
 
     def change(value: bytes | None) -> bytes | Refusal:
         ledger = Ledger(0, 0, 0, ()) if value is None else read(value)

@@ -14,7 +14,7 @@ from random import Random
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.routing.decisions.attempt_log import (
+from agent.logic.routing.decisions.attempt_log import (
     Attempt,
     AttemptLog,
     Deliver,
@@ -27,11 +27,11 @@ from agent.routing.decisions.attempt_log import (
     TryModel,
     Verdict,
 )
-from agent.routing.decisions.bookkeeping import record
-from agent.routing.decisions.choose import choose
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OK, SERVER_ERROR, UNAVAILABLE, deadline_exceeded, status_of
-from agent.serving.request_endings import Ending, ending_of
+from agent.logic.routing.decisions.bookkeeping import record
+from agent.logic.routing.decisions.choose import choose
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import OK, SERVER_ERROR, UNAVAILABLE, deadline_exceeded, status_of
+from agent.logic.serving.request_endings import Ending, ending_of
 from agent.simulation.simulated_site import SimulatedRequest, SimulatedSite
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.membership_records import Served

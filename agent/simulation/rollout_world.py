@@ -14,7 +14,8 @@ from hashlib import sha256
 from random import Random
 from typing import Literal
 
-from agent.catalog.rollout import (
+from agent.foundation.ids import SiteId
+from agent.logic.catalog.rollout import (
     GONE_BACK,
     GONE_ON,
     LocalVersion,
@@ -24,8 +25,7 @@ from agent.catalog.rollout import (
     restored,
     waves,
 )
-from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
-from agent.foundation.ids import SiteId
+from agent.logic.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.simulation.network import Faults, Network
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import Condition, RolloutProgress, Stage

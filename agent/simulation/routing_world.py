@@ -12,11 +12,11 @@ from random import Random
 
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.routing.decisions.attempt_log import AttemptLog, Forward, Start
-from agent.routing.decisions.choose import choose
-from agent.routing.score import QUEUE_AT_FULL
-from agent.routing.site_eligibility import RoutingRequest
-from agent.routing.site_selection import Expected
+from agent.logic.routing.decisions.attempt_log import AttemptLog, Forward, Start
+from agent.logic.routing.decisions.choose import choose
+from agent.logic.routing.score import QUEUE_AT_FULL
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.routing.site_selection import Expected
 from agent.simulation.simulated_site import SimulatedRequest, SimulatedSite
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange
 from agent.wire.membership_records import Served

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
-from agent.routing.decisions.attempt_log import Awaited
-from agent.routing.decisions.situation import Flow
-from agent.routing.retry_budget import new_hedge_budget, new_retry_budget
-from agent.routing.router import Router
-from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
+from agent.logic.routing.decisions.attempt_log import Awaited
+from agent.logic.routing.decisions.situation import Flow
+from agent.logic.routing.retry_budget import new_hedge_budget, new_retry_budget
+from agent.logic.routing.router import Router
+from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
 from agent.wire.gateway_control_messages import ViewChange
 from agent.wire.placement_messages import NoHostFound
 

@@ -266,7 +266,7 @@ class Deployment(Body):
     replaces_unproven: bool = omitted(False, compare=False)
     """The version before this one had not passed its rollout (``catalog/rollout_history.py``)."""
     replicas_max: Annotated[int, Range(0, 10_000)] = omitted(0)
-    """If set, the matching sites take the model by demand (``agent.placement``).
+    """If set, the matching sites take the model by demand (``agent.logic.placement``).
 
     Older sites read only ``replicas``, which is then ``replicas_min``, or 1 if that is 0.
     """
@@ -358,7 +358,7 @@ ROUNDS_MAX = 10_000
 
 @dataclass(frozen=True, slots=True)
 class Repeat:
-    """When a standing job trains again (``agent.federation.rounds.new_rows``)."""
+    """When a standing job trains again (``agent.logic.federation.rounds.new_rows``)."""
 
     labels_new: Counter
     """New rows that the sites must have together."""
@@ -429,7 +429,8 @@ class Job(Body):
     end_by_s: Counter = omitted(0)
     """Unix time at which the job fails if it is not over; 0: never."""
     code: OptionalDigest = omitted(b"")
-    """Manifest digest of the job's own code (``agent.bundles.code_bundle``); empty: ``recipe`` names shipped code."""
+    """Manifest digest of the job's own code (``agent.logic.bundles.code_bundle``); empty: ``recipe`` names
+    shipped code."""
     best: Annotated[str, AtMost(33)] = omitted("")
     """The metric that selects the best round; ``-mae``: the lowest. Empty: accuracy, or else the lowest loss or mse."""
     proximal: Annotated[float, Range(0.0, 100.0)] = omitted(0.0)
@@ -441,11 +442,11 @@ class Job(Body):
     precision: Precision = omitted("float32")
     """Type in which the default training computes where that is safe; parameters stay as they are."""
     wheels: OptionalDigest = omitted(b"")
-    """Manifest digest of the packages that the code brings (``agent.bundles.locked_wheels``); empty: none."""
+    """Manifest digest of the packages that the code brings (``agent.logic.bundles.locked_wheels``); empty: none."""
     has_seed_zero: bool = omitted(False)
     """The job file sets ``seed`` to 0, which otherwise means that it sets none."""
     sites_per_round: Annotated[int, Range(0, 10_000)] = omitted(0)
-    """Sites that are sampled for each round (``agent.federation.rounds.sampling``); 0: all that can train.
+    """Sites that are sampled for each round (``agent.logic.federation.rounds.sampling``); 0: all that can train.
 
     Older sites train in every round, and as aggregators count every site.
     """
@@ -461,7 +462,7 @@ class Job(Body):
     """
     patience: Annotated[int, Range(0, 10_000)] = omitted(0)
     """Stop after so many rounds that are no better than the best, which is then the result
-    (``agent.federation.rounds.early_stopping``); 0: never. For this field and the next ones see
+    (``agent.logic.federation.rounds.early_stopping``); 0: never. For this field and the next ones see
     ``CodeBundle.controls_rounds``."""
     evaluate_only: bool = omitted(False)
     """Its only round evaluates the first parameters, and no site trains."""
@@ -484,9 +485,10 @@ class Job(Body):
     repeat: Repeat | None = omitted(None)
     """Makes it a standing job, for which ``rounds`` and ``privacy.epsilon`` are those of one cycle."""
     contract: Annotated[str, AtMost(CONTRACT_BYTES_MAX)] = omitted("")
-    """What the model inherits from the served version (``agent.serving.inheritance``); see ``Capability.CONTRACTS``."""
+    """What the model inherits from the served version (``agent.logic.serving.inheritance``);
+    see ``Capability.CONTRACTS``."""
     publish_if_worse: bool = omitted(False)
-    """No metric holds the model back (``agent.federation.rounds.publication_gate``), as at an older aggregator."""
+    """No metric holds the model back (``agent.logic.federation.rounds.publication_gate``), as at older aggregators."""
     is_start_altered: bool = omitted(False)
     """With this job's base or code, ``start`` may give other answers than it did in ``start_job``."""
 

@@ -18,7 +18,7 @@ MISFITS_MAX = 1000
 Word = Annotated[str, AtMost(16)]
 """One of a few fixed words; not a ``Literal``, so that a newer version can add some."""
 NotationBits = Annotated[int, Range(0, 2**32 - 1)]
-"""An ``agent.bundles.notation.Notation``."""
+"""An ``agent.logic.bundles.notation.Notation``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,7 @@ class ColumnInfo:
 
     name: Annotated[str, AtMost(NAME_CHARS_MAX)]
     kind: Word
-    """See ``agent.bundles.column_kinds``, also for ``caveat``."""
+    """See ``agent.logic.bundles.column_kinds``, also for ``caveat``."""
     caveat: Word = omitted("")
     """What may have gone wrong when it was read; empty: nothing."""
     is_named: bool = omitted(False)

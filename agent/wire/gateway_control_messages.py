@@ -344,7 +344,7 @@ class ApplicationToken:
     hash: Identifier
     """SHA-256 of the token."""
     scopes: Annotated[tuple[Annotated[str, AtMost(70)], ...], AtMost(64)]
-    """See ``agent.serving.token_authentication``."""
+    """See ``agent.logic.serving.token_authentication``."""
     expires_at: float
     """Unix seconds; 0: never."""
     is_fleet: bool = False
@@ -528,7 +528,7 @@ class BlobUnreadable:
 
 @dataclass(frozen=True, slots=True)
 class AuditRefusal:
-    """Equal requests that labels or policies forbid; see ``agent.audit.refusals.RefusedRequests``."""
+    """Equal requests that labels or policies forbid; see ``agent.logic.audit.refusals.RefusedRequests``."""
 
     site: Site
     """This site."""

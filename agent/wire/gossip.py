@@ -1,4 +1,4 @@
-"""Gossip messages; ``agent.identity.gossip_encryption`` encrypts them."""
+"""Gossip messages; ``agent.logic.identity.gossip_encryption`` encrypts them."""
 
 from dataclasses import dataclass
 from typing import Annotated

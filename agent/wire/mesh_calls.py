@@ -99,7 +99,7 @@ Sum = Annotated[float, Range(0.0, math.inf)]
 
 @dataclass(frozen=True, slots=True)
 class MetricCounts:
-    """Sums over held-out rows, from which the built-in metrics follow (``agent.training.built_in_metrics``)."""
+    """Sums over held-out rows, from which the built-in metrics follow (``agent.logic.training.built_in_metrics``)."""
 
     rows: Counter
     loss: Sum
@@ -132,7 +132,7 @@ MEMBER_PART_BYTES = 4
 """Digest of one part of the members."""
 MEMBER_HEAD_BYTES = 21
 PackedHeads = Annotated[bytes, AtMost(MEMBER_HEAD_BYTES * MEMBERS_MAX)]
-"""Heads of members, joined (``agent.site.mesh.member_tree``)."""
+"""Heads of members, joined (``agent.logic.site.mesh.member_tree``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +159,7 @@ class DocumentHead:
 
 
 TrustEntries = Annotated[tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(1024)]
-"""Packed trust log entries (``agent.identity.trust_log_entries``), each after those it builds on."""
+"""Packed trust log entries (``agent.logic.identity.trust_log_entries``), each after those it builds on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -429,7 +429,7 @@ class NoticeReply:
     fallback: Annotated[str, AtMost(16)] = omitted("")
     """With ``differs``: only the file's names are wrong, and an export that is limited to this would agree.
 
-    See ``agent.bundles.answer_checks``.
+    See ``agent.logic.bundles.answer_checks``.
     """
     rows: Annotated[str, AtMost(16)] = omitted("")
     """The kind of rows on which the file's answers were checked. Older versions compare only its outputs."""
@@ -505,7 +505,7 @@ End = Literal["finished", "failed", "cancelled"]
 
 @dataclass(frozen=True, slots=True)
 class Buried:
-    """The job is over and deleted here except for this summary; see ``agent.federation.state.tombstone``."""
+    """The job is over and deleted here except for this summary; see ``agent.logic.federation.state.tombstone``."""
 
     job: JobName
     end: End
@@ -662,7 +662,7 @@ class IssuerKeyWanted:
 
 @dataclass(frozen=True, slots=True)
 class IssuerKeyOffer:
-    """A packed ``IssuerRequest`` (``agent.identity.issuer_certification``)."""
+    """A packed ``IssuerRequest`` (``agent.logic.identity.issuer_certification``)."""
 
     request: Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)]
 
@@ -771,7 +771,7 @@ class DialedBack:
 
 @dataclass(frozen=True, slots=True)
 class AdminProof:
-    """An admin's answer to a site's challenge (``agent.identity.admin_challenges``)."""
+    """An admin's answer to a site's challenge (``agent.logic.identity.admin_challenges``)."""
 
     author: Identifier
     """Id of the admin's key."""

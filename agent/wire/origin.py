@@ -1,4 +1,4 @@
-"""What a sample, figure, finding or log line derives from. ``agent.training.origin_policy`` says who gets it."""
+"""What a sample, figure, finding or log line derives from. ``agent.logic.training.origin_policy`` says who gets it."""
 
 from dataclasses import dataclass
 from typing import Annotated, Literal

@@ -1,4 +1,4 @@
-"""What sites tell each other to keep two copies of each model's files (``agent/site/models/copy_repair.py``)."""
+"""What sites tell each other to keep two copies of each model's files (``agent/logic/site/models/copy_repair.py``)."""
 
 from dataclasses import dataclass
 

@@ -21,17 +21,17 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from agent.bundles.cell_values import MISSING, TRUTH
-from agent.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT, column_name
-from agent.bundles.error_summary import summary_of
 from agent.foundation.errors import AtollError, Refused
-from agent.training.data_format_detection import LABEL, LABELS, Format, format_of, paths_read
-from agent.training.data_statistics.buckets import BUCKET, edges
-from agent.training.data_statistics.request import ALL, NO_CLASSES, StatisticsRequest, parse_request
-from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, VALUE_MAX, packed_moments
-from agent.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
-from agent.training.egress_policy import EgressPolicy
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.cell_values import MISSING, TRUTH
+from agent.logic.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT, column_name
+from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.data_format_detection import LABEL, LABELS, Format, format_of, paths_read
+from agent.logic.training.data_statistics.buckets import BUCKET, edges
+from agent.logic.training.data_statistics.request import ALL, NO_CLASSES, StatisticsRequest, parse_request
+from agent.logic.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, VALUE_MAX, packed_moments
+from agent.logic.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
+from agent.logic.training.egress_policy import EgressPolicy
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.data_report import ColumnInfo
 from agent.wire.messagepack_codec import unpack

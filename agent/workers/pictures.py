@@ -17,7 +17,7 @@ from PIL import Image, ImageOps
 
 from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import UsageError
-from agent.serving.input_file_type_detection import HEIC, recognize
+from agent.logic.serving.input_file_type_detection import HEIC, recognize
 
 PIXELS_MAX: Final = 64_500_000
 """Most pixels of a picture in a request. A small file can unpack to any size, and a pixel takes 4 bytes.

@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 
 from agent.cli.main import main
 from agent.daemon.trust import join_server
-from agent.identity.join_tokens import TokenRow, certify
+from agent.logic.identity.join_tokens import TokenRow, certify
 
 STEPS = ("before-the-row", "after-the-row", "after-the-certificate")
 

@@ -25,8 +25,8 @@ from preloaded import Process, preloaded
 from agent.cli.shared.client import AdminClient
 from agent.cli.site.join import SEEDS_KEY
 from agent.drivers.system import keystore
-from agent.identity.certificates import issue_site
-from agent.identity.claims import Claims
+from agent.logic.identity.certificates import issue_site
+from agent.logic.identity.claims import Claims
 
 ROOT = Path(__file__).parents[2]
 MNIST = ROOT / ".cache/mnist"

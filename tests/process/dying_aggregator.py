@@ -10,8 +10,8 @@ from pathlib import Path
 
 from agent.cli.main import main
 from agent.daemon.core.effect_runner import EffectRunner
-from agent.federation.state import events
-from agent.site.site_events_and_effects import Ask
+from agent.logic.federation.state import events
+from agent.logic.site.site_events_and_effects import Ask
 from agent.wire.mesh_calls import Keep
 from agent.wire.secure_sum_messages import SumCall
 

@@ -14,7 +14,6 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from simulated_sites import KINDS, PLACES, REGIONS
 
-from agent.catalog.rollout import in_order, rollout_id
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.mesh.members import AdminMembers
 from agent.daemon.mesh.network_status import AdminNetwork
@@ -26,9 +25,10 @@ from agent.daemon.page.model_views import PageModels
 from agent.daemon.page.sites import SiteReports, SiteViews
 from agent.daemon.upgrades.status import AdminUpgrade
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import issue_site, site_id
-from agent.site.site_events_and_effects import CallReceived
-from agent.upgrades.release_rollout import release_id
+from agent.logic.catalog.rollout import in_order, rollout_id
+from agent.logic.identity.certificates import issue_site, site_id
+from agent.logic.site.site_events_and_effects import CallReceived
+from agent.logic.upgrades.release_rollout import release_id
 from agent.wire.catalog_documents import Release, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import (
@@ -43,8 +43,8 @@ from agent.wire.membership_records import (
     Stage,
 )
 from agent.wire.mesh_calls import Introduction, Push
-from tests.unit.identity.cluster_of_keys import NOW
-from tests.unit.site.sites_of_one_cluster import World, deployment, model
+from tests.unit.logic.identity.cluster_of_keys import NOW
+from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
 
 MODELS = 20
 ROLLOUT = replace(deployment("2", "model-0"), rollout=Rollout("1", 1))

@@ -24,17 +24,17 @@ from agent.drivers.mesh.gossip_transport import GossipSocket
 from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.identity.certificates import cluster_id, issue_site, make_issuer, make_root, site_id
-from agent.identity.claims import Claims
-from agent.identity.gossip_encryption import HEADER_BYTES, SHORT_ID_BYTES, Sealer
-from agent.identity.known_identities import KnownIdentities, SiteSigner
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import Genesis
-from agent.identity.trust_log_signing import sign_entry
-from agent.membership.events import Heard, Introduced, SendGossip, SwimEvent, SyncEnded, SyncWith
-from agent.membership.gossip_paths import GossipPaths
-from agent.membership.settings import Settings
-from agent.membership.swim import Swim
+from agent.logic.identity.certificates import cluster_id, issue_site, make_issuer, make_root, site_id
+from agent.logic.identity.claims import Claims
+from agent.logic.identity.gossip_encryption import HEADER_BYTES, SHORT_ID_BYTES, Sealer
+from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import Genesis
+from agent.logic.identity.trust_log_signing import sign_entry
+from agent.logic.membership.events import Heard, Introduced, SendGossip, SwimEvent, SyncEnded, SyncWith
+from agent.logic.membership.gossip_paths import GossipPaths
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import Swim
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
 from agent.wire.membership_records import Endpoint, Passport, Served, SiteRecord

@@ -9,8 +9,8 @@ import msgpack
 from mesh_forger import Town, Townsman
 
 from agent.foundation.ids import SiteId
-from agent.identity.gossip_encryption import BODY_BYTES_MAX
-from agent.membership.events import Heard
+from agent.logic.identity.gossip_encryption import BODY_BYTES_MAX
+from agent.logic.membership.events import Heard
 from agent.wire.gossip import GOSSIP, Ack, Gossip, GossipMessage, Nack, Ping, PingRequest
 from agent.wire.limits import RUMOR_BYTES_MAX
 from agent.wire.membership_records import STATEMENTS, Accusation, Endpoint, Served, Signed, SiteRecord

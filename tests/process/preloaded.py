@@ -258,7 +258,7 @@ def load(*, has_children: bool) -> None:
         import agent.daemon.run  # noqa: PLC0415
         import tests.cpu_time  # noqa: F401, PLC0415
         from agent.drivers.system import age_encryption, keystore  # noqa: PLC0415
-        from agent.hardware import machine_type_profiles  # noqa: PLC0415
+        from agent.logic.hardware import machine_type_profiles  # noqa: PLC0415
 
         for module in pkgutil.walk_packages(agent.cli.__path__, "agent.cli."):
             if module.name != "agent.cli.demo.triton_client":  # a site runs without numpy

@@ -3,14 +3,14 @@
 import time
 from random import Random
 
-from agent.federation.job_state_machine import Restored
-from agent.federation.state.effect_queue import JobContext
-from agent.federation.state.events import ViewChanged
-from agent.federation.state.job_register_transitions import JobValue, encode_value
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.site.jobs import SiteJobs
+from agent.logic.federation.job_state_machine import Restored
+from agent.logic.federation.state.effect_queue import JobContext
+from agent.logic.federation.state.events import ViewChanged
+from agent.logic.federation.state.job_register_transitions import JobValue, encode_value
+from agent.logic.site.jobs import SiteJobs
 from agent.wire.catalog_documents import Job
 
 ME = SiteId(b"m" * 32)

@@ -22,7 +22,7 @@ ACCEPTOR = """
 import asyncio, sys
 from pathlib import Path
 from agent.drivers.database.store import Store
-from agent.election.acceptor import Acceptor
+from agent.logic.election.acceptor import Acceptor
 from agent.foundation.ids import JobId, SiteId
 from agent.wire.mesh_calls import Accept, Accepted, Ballot, Prepare, Promise
 

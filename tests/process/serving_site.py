@@ -24,14 +24,14 @@ from daemon_cluster import Daemon, patient
 from onnx import TensorProto, helper
 from preloaded import Process, preloaded
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.drivers.network.tcp_connect import set_link_options
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.drivers.system import keystore
 from agent.foundation.errors import Unreachable
-from agent.identity.certificates import issue_site
-from agent.identity.claims import Claims
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.identity.certificates import issue_site
+from agent.logic.identity.claims import Claims
 from agent.wire.gateway_control_messages import (
     FROM_GATEWAY,
     TO_GATEWAY,

@@ -23,7 +23,7 @@ from agent.daemon.page.access import PageAuthentication
 from agent.daemon.page.server import PageServer
 from agent.daemon.page.sites import SiteReports
 from agent.drivers.system import keystore
-from agent.identity.certificates import key_id
+from agent.logic.identity.certificates import key_id
 
 HOST = "127.0.21.1"
 """Not 127.0.0.1, where a connection of another process may take the port of a server that restarts."""

@@ -18,8 +18,8 @@ from agent.daemon.page.sites import SiteReports, SiteViews
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
-from agent.identity.admin_challenges import CHALLENGE_BYTES, Challenges
-from agent.identity.document_signing import check_document
+from agent.logic.identity.admin_challenges import CHALLENGE_BYTES, Challenges
+from agent.logic.identity.document_signing import check_document
 from agent.wire.catalog_documents import Body, Document, Release, Rollout, Stamp
 from agent.wire.mesh_calls import AdminProof, SiteAsked
 from agent.wire.messagepack_codec import unpack

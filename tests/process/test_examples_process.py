@@ -25,8 +25,8 @@ from daemon_cluster import ROOT, new_address, scratch, write_digits
 from preloaded import preloaded
 
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.federation.job_spec import parse_job_spec
-from agent.federation.state.job_register_transitions import blob_digest
+from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.federation.state.job_register_transitions import blob_digest
 from tests.tidy.examples import PLACEHOLDERS, Example, commands, examples, filled
 from tests.unit.workers.small_decoder import language_folder
 

@@ -29,8 +29,8 @@ def write_down(path: str) -> None:
 
 def lie(keys: list[bytes]) -> None:
     """Claim to serve these models, whatever the site has."""
-    from agent.membership import own_record  # noqa: PLC0415
-    from agent.membership.events import LocalChanged  # noqa: PLC0415
+    from agent.logic.membership import own_record  # noqa: PLC0415
+    from agent.logic.membership.events import LocalChanged  # noqa: PLC0415
     from agent.wire.membership_records import Served  # noqa: PLC0415
 
     change = own_record.OwnRecord.change

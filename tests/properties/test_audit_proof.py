@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 
-from agent.audit.export_verification import first_line, verify_export
-from agent.audit.hash_chain import START, AuditChain, Decision
-from agent.audit.witnesses import Witness, sign_head
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.identity.known_identities import KnownIdentities, SiteSigner
+from agent.logic.audit.export_verification import first_line, verify_export
+from agent.logic.audit.hash_chain import START, AuditChain, Decision
+from agent.logic.audit.witnesses import Witness, sign_head
+from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
 from agent.wire.messagepack_codec import pack
 from tests.effort import portion
-from tests.unit.identity.cluster_of_keys import NOW, Cluster, Member
+from tests.unit.logic.identity.cluster_of_keys import NOW, Cluster, Member
 
 ENTRIES, EDITS = 24, portion(1000)
 CLUSTER = Cluster()

@@ -1,8 +1,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.catalog.catalog import Catalog
 from agent.foundation.ids import Digest
+from agent.logic.catalog.catalog import Catalog
 from agent.wire.catalog_documents import Body, Document, ModelVersion, Stamp
 from agent.wire.documents.kinds import BODIES
 

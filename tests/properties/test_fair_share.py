@@ -15,8 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agent.foundation.errors import Busy
-from agent.serving.admission import Admission, Ticket
-from agent.serving.fair_queue import PRIORITY_WEIGHTS, FairQueue, Priority, QueueTurn
+from agent.logic.serving.admission import Admission, Ticket
+from agent.logic.serving.fair_queue import PRIORITY_WEIGHTS, FairQueue, Priority, QueueTurn
 from tests.effort import portion
 
 COSTS_US = (100, 500, 2000)

@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.foundation.errors import Malformed, UsageError
-from agent.serving.datatypes import DATATYPES
-from agent.serving.json_tensor_validation import flat_values
-from agent.serving.model_signature import FREE, Signature, TensorSpec
-from agent.serving.request import parse_request
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, Ring, unpack_ring
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.json_tensor_validation import flat_values
+from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
+from agent.logic.serving.request import parse_request
+from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, Ring, unpack_ring
 
 MODEL = Signature(
     "m",

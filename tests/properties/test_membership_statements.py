@@ -5,14 +5,14 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.membership.events import Heard, Introduced
-from agent.membership.settings import Settings
-from agent.membership.swim import Swim
+from agent.logic.membership.events import Heard, Introduced
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import Swim
 from agent.wire.gossip import Gossip
 from agent.wire.membership_records import Accusation, Signed, SiteRecord
 from tests.effort import portion
-from tests.unit.membership.mesh_of_statements import BOOT, Notary, signed, site
-from tests.unit.membership.mesh_of_statements import record as record_of
+from tests.unit.logic.membership.mesh_of_statements import BOOT, Notary, signed, site
+from tests.unit.logic.membership.mesh_of_statements import record as record_of
 
 NAMES = "abcdef"
 

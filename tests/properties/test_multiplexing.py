@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.foundation.errors import Malformed
-from agent.serving import multiplexing
-from agent.serving.multiplexing import (
+from agent.logic.serving import multiplexing
+from agent.logic.serving.multiplexing import (
     ANSWER_CHUNK_BYTES,
     ANSWER_WINDOW_BYTES,
     REQUEST_WINDOW_BYTES,

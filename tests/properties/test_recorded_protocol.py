@@ -12,11 +12,11 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
-from agent.identity.claims import Claims
-from agent.identity.gossip_encryption import Sealer
-from agent.identity.join_tokens import JoinRequest, TokenRow, decode_token, redeem
-from agent.identity.known_identities import KnownIdentities, SiteSigner
-from agent.identity.trust_log import TrustLog
+from agent.logic.identity.claims import Claims
+from agent.logic.identity.gossip_encryption import Sealer
+from agent.logic.identity.join_tokens import JoinRequest, TokenRow, decode_token, redeem
+from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
+from agent.logic.identity.trust_log import TrustLog
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gossip import GOSSIP
 from agent.wire.limits import PACKET_BYTES_MAX, PROTOCOL_VERSION, RUMOR_BYTES_MAX

@@ -6,14 +6,14 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.election.acceptor import Acceptor, PersistThenReply
-from agent.election.candidate_order import Candidate, claim_order
-from agent.election.committee_selection import Seat, choose_committee
-from agent.election.proposer import Ask, Decided, Outcome, Proposer, RegisterEffect, Replied
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER, Woke
+from agent.logic.election.acceptor import Acceptor, PersistThenReply
+from agent.logic.election.candidate_order import Candidate, claim_order
+from agent.logic.election.committee_selection import Seat, choose_committee
+from agent.logic.election.proposer import Ask, Decided, Outcome, Proposer, RegisterEffect, Replied
 from tests.effort import portion
 
 JOB = JobId("mnist-12345678")

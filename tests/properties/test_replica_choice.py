@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.catalog.replica_placement import TIERS, ReplicaCandidate, holders
 from agent.foundation.ids import SiteId
+from agent.logic.catalog.replica_placement import TIERS, ReplicaCandidate, holders
 
 candidates = st.lists(
     st.builds(

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
-from agent.routing.site_eligibility import RoutingRequest, check_received, evaluate_sites
-from agent.routing.view import View
+from agent.logic.routing.site_eligibility import RoutingRequest, check_received, evaluate_sites
+from agent.logic.routing.view import View
 from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange, model_key
 from agent.wire.membership_records import Served
 from agent.wire.residency_matching import Group

@@ -224,8 +224,8 @@ async def leaks(policies: int, *, is_filter_off: bool = False) -> tuple[int, int
 
 @pytest.mark.slow
 async def test_no_labelled_byte_leaves_for_a_site_without_the_label(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("agent.routing.site_selection.HEDGE_UNKNOWN_MS", 0.0)
-    monkeypatch.setattr("agent.routing.site_selection.HEDGE_MS_MIN", 0.0)
+    monkeypatch.setattr("agent.logic.routing.site_selection.HEDGE_UNKNOWN_MS", 0.0)
+    monkeypatch.setattr("agent.logic.routing.site_selection.HEDGE_MS_MIN", 0.0)
     sent, wrong = await leaks(POLICIES)
     assert sent > POLICIES / 2
     assert wrong == 0

@@ -7,8 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agent.distribution import retention
-from agent.distribution.retention import (
+from agent.foundation.ids import Digest, SiteId
+from agent.foundation.state_machine_interface import Woke
+from agent.logic.distribution import retention
+from agent.logic.distribution.retention import (
     COPIES_MIN,
     Blob,
     BlobsListed,
@@ -23,8 +25,6 @@ from agent.distribution.retention import (
     StorageFull,
     WithdrawBlob,
 )
-from agent.foundation.ids import Digest, SiteId
-from agent.foundation.state_machine_interface import Woke
 from tests.effort import portion
 
 BLOBS = [Digest(bytes([n]) * 32) for n in range(3)]

@@ -10,7 +10,7 @@ import onnxruntime as ort
 import pytest
 from onnx import TensorProto, helper, numpy_helper
 
-from agent.serving.onnx.row_independence import why_rows_depend
+from agent.logic.serving.onnx.row_independence import why_rows_depend
 from agent.workers.runtime.session import ModelSession
 
 Array = npt.NDArray[Any]

@@ -5,11 +5,11 @@ import hashlib
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.audit.hash_chain import head_of
-from agent.distribution.manifest import Manifest, build, digest_of, encode, parse
 from agent.drivers.database.store_schema import TABLES, row_hash
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.errors import Corruption, Malformed
+from agent.logic.audit.hash_chain import head_of
+from agent.logic.distribution.manifest import Manifest, build, digest_of, encode, parse
 
 
 @given(st.binary(max_size=300))

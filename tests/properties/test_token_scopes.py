@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.foundation.errors import UsageError
-from agent.serving.error_responses import ScopeLacking, Unauthenticated
-from agent.serving.token_authentication import TokenAuthenticator, check_scopes, infer, mint
+from agent.logic.serving.error_responses import ScopeLacking, Unauthenticated
+from agent.logic.serving.token_authentication import TokenAuthenticator, check_scopes, infer, mint
 from agent.wire.gateway_control_messages import ApplicationToken
 
 MODELS = st.text("ab*", min_size=1, max_size=2)

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError
-from agent.identity.certificates import key_id, make_issuer
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import (
+from agent.logic.identity.certificates import key_id, make_issuer
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import (
     Action,
     AddAdmin,
     AddIssuer,
@@ -32,9 +32,9 @@ from agent.identity.trust_log_entries import (
     revocation_of,
     seal_entry,
 )
-from agent.identity.trust_log_signing import sign_mend
+from agent.logic.identity.trust_log_signing import sign_mend
 from tests.effort import portion
-from tests.unit.identity.cluster_of_keys import Cluster
+from tests.unit.logic.identity.cluster_of_keys import Cluster
 
 NOW = datetime(2026, 5, 1, 12, 0, tzinfo=UTC)
 CLUSTER = Cluster()

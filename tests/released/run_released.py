@@ -7,6 +7,7 @@ python -m tests.released.run_released ccaae4d7 --program 68b4605d
 import argparse
 import compileall
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -40,7 +41,10 @@ CHOSEN = (
     "tests/unit/serving/test_plain_output_conversion.py",
 )
 # Modules are no interface, but one import that fails would keep a whole file of tests from running.
-MOVED_IMPORTS = {"from agent.learning.persons import keys_in\n": "from agent.learning.request_keys import keys_in\n"}
+MOVED_IMPORTS = {
+    "from agent.logic.learning.persons import keys_in\n": "from agent.logic.learning.request_keys import keys_in\n"
+}
+MOVED_MODULES = HERE / "moved_modules.txt"
 
 
 def run_git(*words: str) -> bytes:
@@ -53,6 +57,18 @@ def run_git(*words: str) -> bytes:
 def extract(commit: str, folder: Path, *paths: str) -> None:
     folder.mkdir()
     subprocess.run(["tar", "-x", "-C", folder], input=run_git("archive", commit, *paths), check=True)
+
+
+def follow_moved_modules(tree: Path) -> None:
+    """Let the release's tests call each moved module by the name that it has in the program."""
+    if not (tree / "agent/logic").exists():
+        return  # an older program, chosen with --program
+    moves = [line.split() for line in MOVED_MODULES.read_text().splitlines() if not line.startswith("#")]
+    for file in (tree / "tests").rglob("*.py"):
+        text = file.read_text()
+        for former, present in moves:
+            text = re.sub(rf"\b{re.escape(former)}\b", present, text)
+        file.write_text(text)
 
 
 def follow_moved_imports(tree: Path) -> None:
@@ -72,6 +88,7 @@ def build_tree(release: str, program: Path, tree: Path) -> None:
     extract(release, tree, ".", *(f":(exclude){name}" for name in PROGRAM))
     for name in PROGRAM:
         shutil.copytree(program / name, tree / name)
+    follow_moved_modules(tree)
     follow_moved_imports(tree)
     compileall.compile_dir(tree / "agent", quiet=1)
     for name in (".cache", ".venv"):

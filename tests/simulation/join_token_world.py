@@ -1,10 +1,9 @@
 """Simulates a join token and its issuer with power failures, thieves and guesses.
 
-The issuer's part is ``agent.identity.join_tokens.redeem`` and the order in which ``agent.daemon.trust.join_server``
-uses it: judge, make the row durable, certify, answer. A power failure may come before and after
-each of these; what was written and not synced is then lost. Judged from outside: a token admits one
-key; five wrong proofs that were answered burn it; who was admitted is answered again after a lost
-answer.
+The issuer's part is ``agent.logic.identity.join_tokens.redeem`` and the order in which
+``agent.daemon.trust.join_server`` uses it: judge, make the row durable, certify, answer. A power failure may come
+before and after each of these; what was written and not synced is then lost. Judged from outside: a token admits one
+key; five wrong proofs that were answered burn it; who was admitted is answered again after a lost answer.
 """
 
 import hashlib
@@ -19,8 +18,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
-from agent.identity.claims import Claims
-from agent.identity.join_tokens import (
+from agent.logic.identity.claims import Claims
+from agent.logic.identity.join_tokens import (
     WRONG_TRIES_MAX,
     JoinRequest,
     TokenRow,

@@ -1,7 +1,7 @@
 """Faults that the tests of membership cause on a LAN and on a WAN alike."""
 
 from agent.foundation.ids import SiteId
-from agent.membership.events import LocalChanged
+from agent.logic.membership.events import LocalChanged
 from agent.simulation.membership_world import MembershipWorld
 
 

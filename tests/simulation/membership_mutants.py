@@ -8,12 +8,12 @@ from dataclasses import replace
 from typing import Any
 
 from agent.foundation.ids import SiteId
-from agent.membership.records_and_accusations import Accusations
-from agent.membership.roster import Roster, StatementResult
-from agent.membership.rumors import Key, Rumors
-from agent.membership.settings import Settings
-from agent.membership.swim import Swim
-from agent.membership.sync_schedule import SyncPlan
+from agent.logic.membership.records_and_accusations import Accusations
+from agent.logic.membership.roster import Roster, StatementResult
+from agent.logic.membership.rumors import Key, Rumors
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import Swim
+from agent.logic.membership.sync_schedule import SyncPlan
 from agent.simulation.membership_chaos import MembershipUnderTest
 from agent.simulation.membership_encrypted_world import LinkedSealer, RevokingNotary, SealedWorld
 from agent.simulation.membership_world import FakeNotary, MembershipSite

@@ -11,7 +11,7 @@ from random import Random
 from statistics import median
 
 from agent.foundation.ids import SiteId
-from agent.membership.settings import Settings
+from agent.logic.membership.settings import Settings
 from agent.simulation.membership_world import MembershipWorld, site_id
 from agent.simulation.network import Faults
 

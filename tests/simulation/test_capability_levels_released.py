@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from agent.site.site_events_and_effects import CallReceived
+from agent.logic.site.site_events_and_effects import CallReceived
 from agent.wire.capability_levels import OWN_LEVEL, Capability, supports
 from agent.wire.mesh_calls import CALLS, Introduction, Push
-from tests.unit.site.sites_of_one_cluster import World
+from tests.unit.logic.site.sites_of_one_cluster import World
 
 pytestmark = pytest.mark.slow
 LEVELS = {"4ffc3cd": 0, "3a624c4e": 0, "e815cd27": 8, "ccaae4d7": 11, "68b4605d": 18}
@@ -20,7 +20,7 @@ HERE = Path(__file__).parent
 
 
 def run_release(commit, folder, push):
-    words = ["git", "archive", commit, "agent", "tests/unit/site", "tests/unit/identity"]
+    words = ["git", "archive", commit, "agent", "tests/unit/logic/site", "tests/unit/logic/identity"]
     done = subprocess.run(words, cwd=HERE.parents[1], capture_output=True, check=False)
     assert done.returncode == 0, f"this test needs the git history: {done.stderr.decode()}"
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:

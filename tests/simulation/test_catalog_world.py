@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from agent.catalog.catalog import Catalog
 from agent.foundation.ids import Digest
+from agent.logic.catalog.catalog import Catalog
 from agent.wire.catalog_documents import Deployment, Document, ModelVersion, Stamp
 from agent.wire.documents.kinds import BODIES, key_of
 

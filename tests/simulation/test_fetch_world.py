@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from agent.distribution.fetch_schedule import (
+from agent.foundation.state_machine_interface import Woke
+from agent.logic.distribution.fetch_schedule import (
     AvailabilityReceived,
     ChunkArrived,
     ChunkFailed,
@@ -20,7 +21,6 @@ from agent.distribution.fetch_schedule import (
     RequestChunk,
     SourceAdded,
 )
-from agent.foundation.state_machine_interface import Woke
 from tests.effort import portion
 
 RTT_S = 0.02

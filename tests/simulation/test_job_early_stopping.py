@@ -6,8 +6,8 @@ from random import Random
 import job_scenarios
 import pytest
 
-from agent.federation.rounds import aggregator
-from agent.federation.state import events
+from agent.logic.federation.rounds import aggregator
+from agent.logic.federation.state import events
 from agent.simulation.job_checks import chain
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site import JobScenario, JobSite

@@ -8,11 +8,11 @@ from random import Random
 import pytest
 from job_scenarios import CALM
 
-from agent.election.round_trips import RoundTrips
-from agent.federation.end_announcement import EndAnnouncement
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.rounds.aggregator_nomination import Nominations
-from agent.federation.state import events
+from agent.logic.election.round_trips import RoundTrips
+from agent.logic.federation.end_announcement import EndAnnouncement
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.rounds.aggregator_nomination import Nominations
+from agent.logic.federation.state import events
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site import JobScenario, JobSite
 from agent.simulation.job_world import JobWorld

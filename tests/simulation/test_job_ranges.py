@@ -5,8 +5,8 @@ from dataclasses import replace
 import job_scenarios
 import pytest
 
-from agent.federation.rounds.aggregator import Aggregator
-from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded
+from agent.logic.federation.rounds.aggregator import Aggregator
+from agent.logic.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded
 from agent.simulation.job_checks import contents
 from agent.simulation.job_site import JobScenario
 from agent.simulation.job_world import simulate

@@ -6,7 +6,7 @@ from random import Random
 import job_scenarios
 import pytest
 
-from agent.federation.state.events import AttemptEnded, BlobStored, Export, ForgetBlob, RowsCounted, WorkFailed
+from agent.logic.federation.state.events import AttemptEnded, BlobStored, Export, ForgetBlob, RowsCounted, WorkFailed
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site_effects import SimulatedEffects
 from agent.simulation.job_world import JobWorld, simulate
@@ -86,7 +86,7 @@ def test_a_cycle_waits_for_enough_rows_and_outlives_its_aggregator():
 
 
 def test_no_site_counts_before_hours_min_and_the_rest_takes_few_calls(monkeypatch):
-    monkeypatch.setattr("agent.election.committee_selection.SIZES", (3,))  # the limit is for a committee of three
+    monkeypatch.setattr("agent.logic.election.committee_selection.SIZES", (3,))  # the limit is for a committee of three
     job = Standing(hours_min=1.0)
     job.rows[2] = 10
     job.after(100)

@@ -7,12 +7,12 @@ from random import Random
 import job_scenarios
 import pytest
 
-from agent.federation.rounds import sharded_averaging, update_collection
-from agent.federation.rounds.participant import Participant
-from agent.federation.rounds.sampling import sampling_order
-from agent.federation.rounds.volunteering import Volunteering
-from agent.federation.state import events
-from agent.federation.state.job_register_transitions import Contributions
+from agent.logic.federation.rounds import sharded_averaging, update_collection
+from agent.logic.federation.rounds.participant import Participant
+from agent.logic.federation.rounds.sampling import sampling_order
+from agent.logic.federation.rounds.volunteering import Volunteering
+from agent.logic.federation.state import events
+from agent.logic.federation.state.job_register_transitions import Contributions
 from agent.simulation.job_checks import chain
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site import JobScenario, JobSite

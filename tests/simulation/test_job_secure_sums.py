@@ -9,24 +9,24 @@ from random import Random
 import job_scenarios
 import pytest
 
-from agent.federation.committee_repair import CommitteeChange
-from agent.federation.inclusion_audit import _chain
-from agent.federation.rounds.aggregator import EMPTY_SAMPLED_ROUNDS_MAX, Aggregator
-from agent.federation.rounds.participant import Participant
-from agent.federation.rounds.participant_count import ParticipantCount
-from agent.federation.rounds.sampling import Seats
-from agent.federation.rounds.sum_collection import SumCollection
-from agent.federation.rounds.sum_contribution import SumContribution
-from agent.federation.state import events
-from agent.federation.state.events import JobEffect
-from agent.federation.state.job_register_transitions import Contributions, JobValue
+from agent.logic.federation.committee_repair import CommitteeChange
+from agent.logic.federation.inclusion_audit import _chain
+from agent.logic.federation.rounds.aggregator import EMPTY_SAMPLED_ROUNDS_MAX, Aggregator
+from agent.logic.federation.rounds.participant import Participant
+from agent.logic.federation.rounds.participant_count import ParticipantCount
+from agent.logic.federation.rounds.sampling import Seats
+from agent.logic.federation.rounds.sum_collection import SumCollection
+from agent.logic.federation.rounds.sum_contribution import SumContribution
+from agent.logic.federation.state import events
+from agent.logic.federation.state.events import JobEffect
+from agent.logic.federation.state.job_register_transitions import Contributions, JobValue
+from agent.logic.training.secure_sums import agreement
+from agent.logic.training.secure_sums.agreement import SumMember
 from agent.simulation.job_chaos import scenario_of
 from agent.simulation.job_checks import JobRecording, chain, secrecy
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site import JobScenario, JobSite, Lie
 from agent.simulation.job_world import JobReport, JobWorld, simulate
-from agent.training.secure_sums import agreement
-from agent.training.secure_sums.agreement import SumMember
 from agent.wire.catalog_documents import Repeat
 from agent.wire.mesh_calls import Declined
 from agent.wire.secure_sum_messages import SumCohort

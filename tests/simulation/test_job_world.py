@@ -8,26 +8,26 @@ from typing import Literal
 import pytest
 from job_scenarios import BAD, CALM, LATE, first_violations
 
-from agent.election.reader import Reader
-from agent.federation.committee_repair import CommitteeChange
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.rounds import aggregator as aggregator_module
-from agent.federation.rounds import update_collection as cohort_module
-from agent.federation.rounds import update_weighting as counting_module
-from agent.federation.rounds.aggregator import Aggregator
-from agent.federation.rounds.aggregator_takeover import AggregatorClaim
-from agent.federation.rounds.aggregator_watch import AggregatorWatch
-from agent.federation.rounds.participant import Participant, Update
-from agent.federation.rounds.region_job_bridge import RegionDelegate
-from agent.federation.rounds.update_collection import Cohort, CohortMember
-from agent.federation.rounds.update_submission import UpdateOffer
-from agent.federation.state import job_register as register_module
-from agent.federation.state import job_register_transitions as value_module
-from agent.federation.state.blob_pins import Replication
-from agent.federation.state.effect_queue import Outbox
-from agent.federation.state.history import RoundHistory
-from agent.federation.state.job_register_transitions import JobValue, State
 from agent.foundation.ids import Digest, SiteId
+from agent.logic.election.reader import Reader
+from agent.logic.federation.committee_repair import CommitteeChange
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.rounds import aggregator as aggregator_module
+from agent.logic.federation.rounds import update_collection as cohort_module
+from agent.logic.federation.rounds import update_weighting as counting_module
+from agent.logic.federation.rounds.aggregator import Aggregator
+from agent.logic.federation.rounds.aggregator_takeover import AggregatorClaim
+from agent.logic.federation.rounds.aggregator_watch import AggregatorWatch
+from agent.logic.federation.rounds.participant import Participant, Update
+from agent.logic.federation.rounds.region_job_bridge import RegionDelegate
+from agent.logic.federation.rounds.update_collection import Cohort, CohortMember
+from agent.logic.federation.rounds.update_submission import UpdateOffer
+from agent.logic.federation.state import job_register as register_module
+from agent.logic.federation.state import job_register_transitions as value_module
+from agent.logic.federation.state.blob_pins import Replication
+from agent.logic.federation.state.effect_queue import Outbox
+from agent.logic.federation.state.history import RoundHistory
+from agent.logic.federation.state.job_register_transitions import JobValue, State
 from agent.simulation import job_site as job_site_module
 from agent.simulation.job_chaos import scenario_of
 from agent.simulation.job_checks import contents

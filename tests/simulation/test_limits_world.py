@@ -4,8 +4,8 @@ from functools import partial
 
 import pytest
 
-from agent.limits.allowance import METERED
-from agent.limits.terms import DAY_S
+from agent.logic.limits.allowance import METERED
+from agent.logic.limits.terms import DAY_S
 from agent.simulation.limits_day import run_day
 from agent.simulation.limits_world import LimitsWorld
 from agent.wire.limit_messages import Limit

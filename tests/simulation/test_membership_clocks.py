@@ -11,12 +11,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import cluster_id, issue_site, make_issuer, make_root, site_id
-from agent.identity.claims import Claims
-from agent.identity.gossip_encryption import SHORT_ID_BYTES
-from agent.identity.known_identities import KnownIdentities, SiteSigner
-from agent.membership.events import LocalChanged
-from agent.membership.settings import Settings
+from agent.logic.identity.certificates import cluster_id, issue_site, make_issuer, make_root, site_id
+from agent.logic.identity.claims import Claims
+from agent.logic.identity.gossip_encryption import SHORT_ID_BYTES
+from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
+from agent.logic.membership.events import LocalChanged
+from agent.logic.membership.settings import Settings
 from agent.simulation.membership_chaos import LAN
 from agent.simulation.membership_encrypted_world import SealedWorld, gossip_public
 from agent.simulation.membership_world import MembershipSite

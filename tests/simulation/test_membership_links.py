@@ -4,8 +4,8 @@ from itertools import permutations
 
 import pytest
 
-from agent.membership.events import PERIODIC, Heard, IsolationChanged, MemberChanged
-from agent.membership.settings import Settings
+from agent.logic.membership.events import PERIODIC, Heard, IsolationChanged, MemberChanged
+from agent.logic.membership.settings import Settings
 from agent.simulation.fleet import phases
 from agent.simulation.fleet.scenario import FleetScenario
 from agent.simulation.fleet.world import Fleet as WholeSites

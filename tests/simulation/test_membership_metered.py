@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.membership.events import CatalogGrew, LocalChanged
-from agent.membership.settings import Settings
+from agent.logic.membership.events import CatalogGrew, LocalChanged
+from agent.logic.membership.settings import Settings
 from agent.simulation.membership_world import MembershipWorld
 from agent.simulation.network import Faults
 from agent.wire.gossip import CatalogChange

@@ -9,9 +9,9 @@ from statistics import median
 import pytest
 from membership_faults import cut_both_ways
 
-from agent.membership.gossip_paths import GossipPaths, Hop
-from agent.membership.member_addresses import is_hidden
-from agent.membership.settings import Settings
+from agent.logic.membership.gossip_paths import GossipPaths, Hop
+from agent.logic.membership.member_addresses import is_hidden
+from agent.logic.membership.settings import Settings
 from agent.simulation.membership_nat_chaos import ROUTERS, hubs_and_shops, live_behind_nat
 from agent.simulation.membership_nat_world import NatWorld
 from agent.wire.gossip import Ack, Ping

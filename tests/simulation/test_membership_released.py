@@ -19,9 +19,9 @@ from typing import Any
 
 import pytest
 
-from agent.site.site_events_and_effects import Discovered, LoadMeasured
+from agent.logic.site.site_events_and_effects import Discovered, LoadMeasured
 from agent.wire.mesh_calls import SyncRequest
-from tests.unit.site.sites_of_one_cluster import NOW, OFFSET_S, Node, World, model
+from tests.unit.logic.site.sites_of_one_cluster import NOW, OFFSET_S, Node, World, model
 
 pytestmark = pytest.mark.slow
 RELEASED = "3a624c4e"

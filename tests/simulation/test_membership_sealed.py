@@ -3,8 +3,8 @@
 import pytest
 
 from agent.foundation.ids import SiteId
-from agent.membership.events import LocalChanged
-from agent.membership.settings import Settings
+from agent.logic.membership.events import LocalChanged
+from agent.logic.membership.settings import Settings
 from agent.simulation.membership_chaos import LAN
 from agent.simulation.membership_encrypted_world import SealedWorld
 from agent.simulation.membership_encrypted_world_checks import RuleBroken

@@ -7,11 +7,11 @@ from typing import Any
 import msgpack
 
 from agent.foundation.ids import SiteId
-from agent.identity.gossip_encryption import BODY_BYTES_MAX
-from agent.membership.events import LocalChanged
-from agent.membership.own_record import OwnRecord
-from agent.membership.settings import Settings
-from agent.membership.swim import Swim
+from agent.logic.identity.gossip_encryption import BODY_BYTES_MAX
+from agent.logic.membership.events import LocalChanged
+from agent.logic.membership.own_record import OwnRecord
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import Swim
 from agent.simulation.membership_encrypted_world import LinkedSealer, SealedWorld
 from agent.simulation.membership_world import MembershipSite, site_id
 from agent.wire.gossip import GOSSIP, GossipMessage

@@ -8,11 +8,11 @@ from membership_faults import agrees_after_random_faults, cut_both_ways, death_t
 from membership_wan import accuracy, five_cities, on_a_map, wan_fleet
 
 from agent.foundation.ids import SiteId
-from agent.membership.coordinate_tracking import CoordinateTracker
-from agent.membership.coordinates import BOUND_S, DIMENSIONS, UNKNOWN, Coordinate
-from agent.membership.events import LocalChanged
-from agent.membership.settings import Settings
-from agent.membership.swim import QUIET_AFTER_S
+from agent.logic.membership.coordinate_tracking import CoordinateTracker
+from agent.logic.membership.coordinates import BOUND_S, DIMENSIONS, UNKNOWN, Coordinate
+from agent.logic.membership.events import LocalChanged
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import QUIET_AFTER_S
 from agent.simulation.membership_world import MembershipWorld
 from tests.effort import portion
 

@@ -9,10 +9,10 @@ import pytest
 from membership_faults import agrees_after_random_faults, cut_both_ways, death_times
 
 from agent.foundation.ids import SiteId
-from agent.membership.events import Introduced, LocalChanged
-from agent.membership.roster import Roster, StatementResult
-from agent.membership.settings import Settings
-from agent.membership.swim import Swim
+from agent.logic.membership.events import Introduced, LocalChanged
+from agent.logic.membership.roster import Roster, StatementResult
+from agent.logic.membership.settings import Settings
+from agent.logic.membership.swim import Swim
 from agent.simulation.membership_checks import Violation
 from agent.simulation.membership_scenarios import add_arguments, fleet, run, tour
 from agent.simulation.membership_world import MembershipWorld

@@ -6,14 +6,14 @@ from dataclasses import replace
 import pytest
 from linearizability import is_linearizable
 
-from agent.election import proposer as proposer_module
-from agent.election import reader as reader_module
-from agent.election.acceptor import Acceptor, AcceptorState, PersistThenReply, RegisterReply
-from agent.election.committee_reconfiguration import CommitteeRoster
-from agent.election.committee_reconfiguration import Parts as Sets
-from agent.election.proposer import Decided, NoQuorum, OutcomeUnknown, Proposer, Refusal
-from agent.election.reader import Reader
-from agent.election.unique_ballots import PROPOSER_BYTES
+from agent.logic.election import proposer as proposer_module
+from agent.logic.election import reader as reader_module
+from agent.logic.election.acceptor import Acceptor, AcceptorState, PersistThenReply, RegisterReply
+from agent.logic.election.committee_reconfiguration import CommitteeRoster
+from agent.logic.election.committee_reconfiguration import Parts as Sets
+from agent.logic.election.proposer import Decided, NoQuorum, OutcomeUnknown, Proposer, Refusal
+from agent.logic.election.reader import Reader
+from agent.logic.election.unique_ballots import PROPOSER_BYTES
 from agent.simulation.register_checker import ClientOperation, Ledger, encode_ledger, read
 from agent.simulation.register_world import RegisterScenario, RegisterUnderTest, add_arguments, change_of, run, simulate
 from agent.wire.mesh_calls import Accepted, Ballot, Conflict, Promise, ReadReply

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.routing.decisions import site_rules
+from agent.logic.routing.decisions import site_rules
 from agent.simulation.request_world import RequestScenario, RequestWorld, find_violations
 from tests.effort import portion
 
@@ -29,8 +29,8 @@ def test_further_attempts_save_requests(monkeypatch):
 @pytest.mark.parametrize(
     ("patched", "mutant", "violation"),
     [
-        ("agent.routing.site_eligibility.is_within", lambda *_: True, "has reached"),
-        ("agent.routing.decisions.site_rules.may_repeat", lambda _: True, "despite its idempotency key"),
+        ("agent.logic.routing.site_eligibility.is_within", lambda *_: True, "has reached"),
+        ("agent.logic.routing.decisions.site_rules.may_repeat", lambda _: True, "despite its idempotency key"),
     ],
 )
 def test_the_checker_catches_a_broken_rule(monkeypatch, patched, mutant, violation):

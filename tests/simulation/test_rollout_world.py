@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from agent.catalog.rollout import LocalVersion, RolloutPeer, SiteRollout
 from agent.foundation.ids import SiteId
+from agent.logic.catalog.rollout import LocalVersion, RolloutPeer, SiteRollout
 from agent.simulation.rollout_world import RolloutScenario, RolloutWorld, Version, calm
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import Gate, Stage

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 
-from agent.routing.site_selection import SiteLatency
+from agent.logic.routing.site_selection import SiteLatency
 from agent.simulation.routing_world import RoutingScenario, p99_s, run_world
 from tests.effort import portion
 

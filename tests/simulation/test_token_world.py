@@ -7,8 +7,8 @@ import pytest
 from join_token_world import IssuerUnderTest, tell
 
 from agent.foundation.errors import Refused
-from agent.identity.claims import Claims
-from agent.identity.join_tokens import JoinRequest, TokenRow, redeem
+from agent.logic.identity.claims import Claims
+from agent.logic.identity.join_tokens import JoinRequest, TokenRow, redeem
 from tests.effort import portion
 
 SEEDS = 1000

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.federation.job_spec import parse_job_spec
+from agent.logic.federation.job_spec import parse_job_spec
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 JOBS = [path for path in sorted(EXAMPLES.rglob("*.toml")) if not path.with_name("fleet.toml").exists()]

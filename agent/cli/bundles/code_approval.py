@@ -17,7 +17,7 @@ from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.foundation.ids import Digest
-from agent.identity.reviews import id_of, review
+from agent.logic.identity.reviews import id_of, review
 
 SHOWN_CHARS = 12
 TRIALS_S_MAX = 1800.0

@@ -7,9 +7,9 @@ only if it has the form that the manual describes and the code does not use it, 
 import ast
 from collections.abc import Sequence
 
-from agent.bundles.code_bundle import SourceFile
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import SourceFile
 
 NAME = "predict"
 SIGNATURES = (["model", "inputs"], ["model", "table"])

@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, FILES_MAX, TEXT_CHARS_MAX, CodeBundle, SourceFile
 from agent.cli.shared.text_files import unreadable
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, FILES_MAX, TEXT_CHARS_MAX, CodeBundle, SourceFile
 
 CACHES = {"__pycache__", "node_modules", "venv"}
 PICKLES = {".pkl", ".pickle", ".pt", ".pth", ".joblib", ".ckpt"}

@@ -28,9 +28,6 @@ from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name, parse_sdist_filename, parse_wheel_filename
 from packaging.version import Version
 
-from agent.bundles.fixed_packages import FIXED
-from agent.bundles.locked_wheels import WHEELS_BYTES_MAX, WHEELS_MAX, Wheel
-from agent.bundles.missing_packages import lacking
 from agent.cli.bundles.wheel_targets import WheelTarget, sites
 from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import unreadable
@@ -39,9 +36,12 @@ from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.drivers.system.short_process import run_process
 from agent.drivers.system.state_files import move_into_place
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
 from agent.foundation.zip_errors import ZIP_ERRORS
+from agent.logic.bundles.fixed_packages import FIXED
+from agent.logic.bundles.locked_wheels import WHEELS_BYTES_MAX, WHEELS_MAX, Wheel
+from agent.logic.bundles.missing_packages import lacking
+from agent.logic.federation.job_spec import JobSpec
 
 AT_EVERY_SITE = ("atoll-agent[train]", "torch", "numpy", "safetensors")
 AT_SMALLEST_SITE = ("atoll-agent",)

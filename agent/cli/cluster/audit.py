@@ -61,8 +61,8 @@ def verify(args: argparse.Namespace) -> int:
 
 def accept(args: argparse.Namespace) -> int:
     """Clear the alarms that witnesses have raised about a restored site's log."""
-    from agent.audit.witnesses import choose  # noqa: PLC0415 - cryptography, which other verbs need not wait for
     from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - as above
+    from agent.logic.audit.witnesses import choose  # noqa: PLC0415 - cryptography, which other verbs need not wait for
     from agent.wire.questions import ACCEPT_AUDIT_LOG  # noqa: PLC0415
 
     client = admin_client(args)
@@ -97,8 +97,8 @@ def accept(args: argparse.Namespace) -> int:
 
 def _verify_file(args: argparse.Namespace) -> int:
     # These import cryptography, which other verbs need not wait for.
-    from agent.audit.export_verification import verify_export  # noqa: PLC0415
     from agent.drivers.system import keystore  # noqa: PLC0415
+    from agent.logic.audit.export_verification import verify_export  # noqa: PLC0415
 
     cluster = args.cluster
     if cluster is None:
@@ -146,7 +146,7 @@ def _verify_file(args: argparse.Namespace) -> int:
 
 
 def _lines(file: TextIO) -> Iterator[str]:
-    from agent.audit.export_verification import LINE_BYTES_MAX  # noqa: PLC0415 - as above
+    from agent.logic.audit.export_verification import LINE_BYTES_MAX  # noqa: PLC0415 - as above
 
     while line := file.readline(LINE_BYTES_MAX + 1):
         yield line
@@ -324,7 +324,7 @@ def _print_relayed(rows: Sequence[dict[str, Any]], site: str) -> bool:
 
 def export(args: argparse.Namespace) -> int:
     """Write the log, with what is needed to verify it, to a new file."""
-    from agent.audit.export_verification import first_line  # noqa: PLC0415 - imports cryptography
+    from agent.logic.audit.export_verification import first_line  # noqa: PLC0415 - imports cryptography
 
     client = admin_client(args)
     cluster = bytes.fromhex(client.get("/1/status")["cluster"])

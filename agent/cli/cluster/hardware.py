@@ -7,10 +7,10 @@ from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import clean, format_site_note, print_json, print_table
 from agent.config.sections.site import HardwarePart
 from agent.drivers.hardware.detect import judge_facts, read_machine
-from agent.hardware.facts import source_of
-from agent.hardware.fleet_drift import UNPROFILED, differences, read_report
-from agent.hardware.machine_type_profiles import GENERIC
-from agent.hardware.runtime_settings import Hardware
+from agent.logic.hardware.facts import source_of
+from agent.logic.hardware.fleet_drift import UNPROFILED, differences, read_report
+from agent.logic.hardware.machine_type_profiles import GENERIC
+from agent.logic.hardware.runtime_settings import Hardware
 from agent.wire.questions import NOTHING, REPORT
 
 SHOWN_CHARS_MAX = 100

@@ -13,7 +13,7 @@ from agent.cli.shared.output import clean_lines, print_json
 from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, Unreachable
-from agent.training.origin_policy import OPERATOR, WITHHELD
+from agent.logic.training.origin_policy import OPERATOR, WITHHELD
 from agent.wire.question_types import Log
 from agent.wire.questions import LOG
 

@@ -9,8 +9,8 @@ from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, print_table, utc
-from agent.serving.usage.query import PARAMETERS
-from agent.serving.usage.sums import COLUMNS
+from agent.logic.serving.usage.query import PARAMETERS
+from agent.logic.serving.usage.sums import COLUMNS
 
 
 def show_usage(args: argparse.Namespace) -> int:

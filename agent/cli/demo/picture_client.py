@@ -9,7 +9,7 @@ from PIL import Image
 
 from agent.cli.demo.cluster import DemoFailed
 from agent.cli.demo.mnist_partitioning import Images
-from agent.serving.error_responses import OK
+from agent.logic.serving.error_responses import OK
 
 BUSY = 503
 TIMEOUT_S = 30.0

@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import agent
-from agent.bundles.answer_checks import HELD_OUT
 from agent.cli.demo import mnist_partitioning
 from agent.cli.demo.cluster import Cluster, DemoFailed, DemoSite, memory_bytes, until
 from agent.cli.demo.round_history_checks import check_history, check_masked, compare, counted_names
 from agent.cli.demo.screen import Screen
 from agent.drivers.processes.file_confinement import can_confine_files
+from agent.logic.bundles.answer_checks import HELD_OUT
 
 Json = dict[str, Any]
 SEED = 1

@@ -16,10 +16,10 @@ from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.drivers.training.required_case_file import read_cases
 from agent.foundation.errors import AtollError, UsageError
-from agent.identity.jurisdiction_parsing import check_labels
-from agent.learning.labels import find_label_rules
-from agent.training.data_format_detection import Format, format_of
-from agent.training.idx_file_names import HELD_OUT, TRAINED_ON, find, instead
+from agent.logic.identity.jurisdiction_parsing import check_labels
+from agent.logic.learning.labels import find_label_rules
+from agent.logic.training.data_format_detection import Format, format_of
+from agent.logic.training.idx_file_names import HELD_OUT, TRAINED_ON, find, instead
 from agent.wire.internal.learning_messages import LABELLED
 
 READ_TIMEOUT_S = 60.0

@@ -15,8 +15,8 @@ from agent.drivers.launcher.attempt import LOOK_S, Attempt, Launcher
 from agent.drivers.processes.job_logs import end_of
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.trainer_client import is_confined
-from agent.training.launched_ranks import DONE, GO, WORK, Order, QueueTooLong, RankState, host_names, unfit_hosts
-from agent.training.trainer_messages import AttemptFailed, ForkRequest, Rank
+from agent.logic.training.launched_ranks import DONE, GO, WORK, Order, QueueTooLong, RankState, host_names, unfit_hosts
+from agent.logic.training.trainer_messages import AttemptFailed, ForkRequest, Rank
 
 QUEUE_S_MAX, START_S_MAX = 30.0, 60.0
 """A person is waiting, and the whole doctor has two minutes."""

@@ -23,7 +23,7 @@ from agent.config.settings import SiteSettings
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE, why_fixed
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
-from agent.training.privacy_floor import PrivacyFloor
+from agent.logic.training.privacy_floor import PrivacyFloor
 
 UNIT = "atoll.service"
 PROGRAMS = ("agent.daemon.run", "agent.gateway.__main__")

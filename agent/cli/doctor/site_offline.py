@@ -128,7 +128,7 @@ def _inside(folder: Path) -> Iterator[Path]:
 
 def _certificate(settings: SiteSettings, config: Path | None) -> Finding:
     from agent.drivers.system import keystore  # noqa: PLC0415 - cryptography, if it is installed
-    from agent.identity.expired_certificate_instructions import is_too_late, join_commands, token_command  # noqa: PLC0415 - as above
+    from agent.logic.identity.expired_certificate_instructions import is_too_late, join_commands, token_command  # noqa: PLC0415 - as above
 
     identity = keystore.load(settings.identity_dir).identity
     now = wall()

@@ -29,7 +29,7 @@ from agent.drivers.system.clock import wall
 from agent.drivers.telemetry.recent_log import READ_MAX, read_recent
 from agent.foundation.errors import AtollError
 from agent.foundation.secret_redaction import redacted
-from agent.training.origin_policy import ANYONE
+from agent.logic.training.origin_policy import ANYONE
 
 SECRET_BYTES_MAX = 1 << 16
 """Of a file with a secret, such as the key of another server."""

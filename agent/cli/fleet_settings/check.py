@@ -4,8 +4,6 @@ import argparse
 from contextlib import suppress
 from typing import Any
 
-from agent.catalog import toml_format
-from agent.catalog.settings_documents import values_of
 from agent.cli.models.catalog_file_commands import FILE_BYTES_MAX
 from agent.cli.shared.config_lookup import config_path
 from agent.cli.shared.output import clean, print_json
@@ -17,6 +15,8 @@ from agent.config.read import text_of
 from agent.config.stored_documents import read_state
 from agent.foundation.errors import Corruption
 from agent.foundation.toml_reading import parse_toml
+from agent.logic.catalog import toml_format
+from agent.logic.catalog.settings_documents import values_of
 from agent.wire.catalog_documents import FleetSettings
 
 _NOTES = {

@@ -4,13 +4,13 @@ import argparse
 import secrets
 from dataclasses import replace
 
-from agent.catalog.settings_documents import SETTINGS, with_attempt, with_waiver
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.wave_tables import print_hold_hint, print_progress, print_window_hint
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import merge_unanswered
+from agent.logic.catalog.settings_documents import SETTINGS, with_attempt, with_waiver
 from agent.wire.catalog_documents import ATTEMPT_BITS, FleetSettings
 
 ROLLOUTS = "/1/settings/rollouts"

@@ -1,4 +1,4 @@
-"""Packs a model's folder from Hugging Face as ``agent.bundles.base_folder`` describes it."""
+"""Packs a model's folder from Hugging Face as ``agent.logic.bundles.base_folder`` describes it."""
 
 import json
 from collections.abc import Iterator
@@ -6,15 +6,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO
 
-from agent.bundles.base_folder import FOLDER, SETTINGS, VOCABULARY, VOCABULARY_TENSOR
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, parse_bundle
 from agent.cli.bundles.source_files import pack_sources
 from agent.cli.models.folder_files import checked_weights, read_json
 from agent.cli.shared.text_files import unreadable
 from agent.foundation.errors import Malformed, UsageError
-from agent.serving.safetensors_files import weight_files
-from agent.training.parameter_header import LENGTH_BYTES
-from agent.training.safetensors_header import (
+from agent.logic.bundles.base_folder import FOLDER, SETTINGS, VOCABULARY, VOCABULARY_TENSOR
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, parse_bundle
+from agent.logic.serving.safetensors_files import weight_files
+from agent.logic.training.parameter_header import LENGTH_BYTES
+from agent.logic.training.safetensors_header import (
     FILE_BYTES_MAX,
     HEAD_BYTES_MAX,
     TYPE_BYTES,

@@ -5,16 +5,16 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from agent.bundles.base_folder import WEIGHTS
-from agent.bundles.code_bundle import CodeBundle
 from agent.cli.jobs.base_folder_packing import pack_weights, with_settings
 from agent.cli.jobs.detector_recipe import detector_base
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.shared.text_files import unreadable, unwritable
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import Malformed, UsageError
-from agent.training.safetensors_header import FILE_BYTES_MAX, HEAD_BYTES_MAX, parse_tensor_file
+from agent.logic.bundles.base_folder import WEIGHTS
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.training.safetensors_header import FILE_BYTES_MAX, HEAD_BYTES_MAX, parse_tensor_file
 
 
 @contextmanager

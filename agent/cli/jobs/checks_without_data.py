@@ -7,8 +7,6 @@ import tempfile
 from dataclasses import replace
 from pathlib import Path
 
-from agent.bundles.code_bundle import CodeBundle, words
-from agent.bundles.missing_packages import lacking
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.model_use import names_in
 from agent.cli.jobs.replaced_version import ReplacedVersion
@@ -18,12 +16,14 @@ from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.platforms import IS_LINUX
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest, JobId
-from agent.serving.named.model_names import ModelNames
-from agent.training.code_report_filter import NO_EXAMPLE_HERE
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.bundles.code_bundle import CodeBundle, words
+from agent.logic.bundles.missing_packages import lacking
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.serving.named.model_names import ModelNames
+from agent.logic.training.code_report_filter import NO_EXAMPLE_HERE
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.data_report import COLUMNS_MAX, NAME_CHARS_MAX
 
 LOGS = "; see `atoll job logs`"

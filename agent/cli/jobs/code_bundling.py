@@ -7,16 +7,16 @@ import ast
 from dataclasses import replace
 from pathlib import Path
 
-from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile, parse_bundle, words
 from agent.cli.bundles.predict_detection import has_predict
 from agent.cli.bundles.source_files import Advice, compile_sources, main_file, pack_sources, read_sources
 from agent.cli.jobs.detector_recipe import detector_bundle
 from agent.cli.shared.reporting import note
-from agent.federation.job_spec import JobSpec
-from agent.federation.job_spec_detector_keys import DETECTOR_CODE
 from agent.foundation.errors import UsageError
-from agent.training import built_in_metrics
-from agent.training.code_report_filter import COMPUTED, OWN_LOOP
+from agent.logic.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile, parse_bundle, words
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.federation.job_spec_detector_keys import DETECTOR_CODE
+from agent.logic.training import built_in_metrics
+from agent.logic.training.code_report_filter import COMPUTED, OWN_LOOP
 
 ADVICE = Advice(
     missing="`code` is a path relative to the job file's directory",

@@ -11,8 +11,8 @@ from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.reporting import reporting_to
 from agent.drivers.system.clock import wall_s
-from agent.federation.job_spec import BEGIN_WITHIN_DAYS, DAY_S
 from agent.foundation.errors import NotFound, UsageError
+from agent.logic.federation.job_spec import BEGIN_WITHIN_DAYS, DAY_S
 from agent.wire.catalog_documents import Job
 
 

@@ -9,15 +9,15 @@ from contextlib import suppress
 from datetime import date, timedelta
 from typing import Any
 
-from agent.bundles.column_kinds import CLASSES, DATES, TEXT, column_name
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.client import Json
 from agent.cli.shared.output import abridged, clean, print_json, print_table
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
-from agent.identity.certificates import key_id
-from agent.training.data_statistics.request import ALL, parse_request, signed_text
-from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR
+from agent.logic.bundles.column_kinds import CLASSES, DATES, TEXT, column_name
+from agent.logic.identity.certificates import key_id
+from agent.logic.training.data_statistics.request import ALL, parse_request, signed_text
+from agent.logic.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR
 
 NAMES_SHOWN = 8
 HIDDEN = "hidden"

@@ -9,18 +9,18 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from agent.bundles.base_folder import FOLDER
-from agent.bundles.cell_values import OTHERS
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.cli.jobs.replaced_version import ReplacedVersion
 from agent.cli.models.hugging_face.pipeline_conversion import LABELS_SHOWN_MAX, PACKAGES, fitting_tasks
 from agent.cli.models.language_conversion import require_converter
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.drivers.processes.converter_process import run_converter
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
-from agent.serving.onnx.class_labels import labels_in
+from agent.logic.bundles.base_folder import FOLDER
+from agent.logic.bundles.cell_values import OTHERS
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.serving.onnx.class_labels import labels_in
 
 MAIN: Final = "detector.py"
 CONVERTER: Final = "agent.workers.pipelines.export.detector_base"

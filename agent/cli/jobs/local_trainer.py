@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from agent.bundles.missing_packages import lacking
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.platforms import IS_LINUX
+from agent.logic.bundles.missing_packages import lacking
 
 
 def why_no_trainer(needs: Sequence[str]) -> str:

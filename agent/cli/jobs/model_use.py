@@ -3,10 +3,10 @@
 import mmap
 from pathlib import Path
 
-from agent.bundles.answer_checks import HELD_OUT, OUTPUTS, SOME_HELD_OUT, TENSORS
-from agent.bundles.column_kinds import listed_columns
-from agent.serving.named.model_names import NOTE, ModelNames, read_names
-from agent.serving.onnx.metadata_props import read_notes
+from agent.logic.bundles.answer_checks import HELD_OUT, OUTPUTS, SOME_HELD_OUT, TENSORS
+from agent.logic.bundles.column_kinds import listed_columns
+from agent.logic.serving.named.model_names import NOTE, ModelNames, read_names
+from agent.logic.serving.onnx.metadata_props import read_notes
 
 UNNAMED = {
     OUTPUTS: (

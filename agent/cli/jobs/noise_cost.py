@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from agent.cli.jobs.metrics_formatting import number
-from agent.training.budget.plan import plan_for
+from agent.logic.training.budget.plan import plan_for
 from agent.wire.catalog_documents import Job
 
 WHOLE_SITES = (

@@ -14,10 +14,10 @@ from typing import Any
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from agent.bundles.code_bundle import CodeBundle, declaration, words
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.code_bundle import CodeBundle, declaration, words
+from agent.logic.training.trainer_messages import LocalData
 
 AT_EVERY_SITE = {"torch", "numpy", "safetensors", "PIL"}
 """Modules of every site that trains."""

@@ -4,18 +4,18 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from agent.bundles import column_kinds
-from agent.bundles.column_kinds import column_name, listed_columns
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import NotFound, UsageError
-from agent.serving.inheritance.contract import read_contract
-from agent.serving.inheritance.probing import Probe
-from agent.serving.inheritance.rows import displaced_keys, inherited_names
-from agent.serving.inheritance.tensors import sources_of
-from agent.serving.model_signature import PYTHON, Signature, signature_of_metadata
-from agent.serving.named.model_names import ANY_COLUMN, CLASS, DATE, IMAGE, NUMBER, TEXT, ModelNames, names_of
+from agent.logic.bundles import column_kinds
+from agent.logic.bundles.column_kinds import column_name, listed_columns
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.serving.inheritance.contract import read_contract
+from agent.logic.serving.inheritance.probing import Probe
+from agent.logic.serving.inheritance.rows import displaced_keys, inherited_names
+from agent.logic.serving.inheritance.tensors import sources_of
+from agent.logic.serving.model_signature import PYTHON, Signature, signature_of_metadata
+from agent.logic.serving.named.model_names import ANY_COLUMN, CLASS, DATE, IMAGE, NUMBER, TEXT, ModelNames, names_of
 from agent.wire.data_report import ColumnInfo
 
 MANUAL = "docs/train/predict.md, Replace a served model"

@@ -10,7 +10,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.start_parameters import Start
@@ -18,12 +17,13 @@ from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
-from agent.distribution.manifest import build, digest_of, encode
 from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.errors import AtollError, NotFound, UsageError
-from agent.training.trainer_messages import DataOutline, InputOrderReply
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.distribution.manifest import build, digest_of, encode
+from agent.logic.training.trainer_messages import DataOutline, InputOrderReply
 from agent.wire.catalog_documents import NO_PRIVACY, Job
 from agent.wire.data_report import ColumnInfo
 from agent.wire.limits import CHUNK_BYTES

@@ -12,9 +12,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from agent.bundles.cell_values import OTHERS, ClassNumbers
-from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.column_kinds import column_name, listed_columns
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.result import ABOUT, PARTS, job_in
 from agent.cli.shared.client import AdminClient
@@ -24,14 +21,17 @@ from agent.cli.shared.text_files import unreadable
 from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
-from agent.federation.job_spec import JobSpec
-from agent.federation.job_spec_detector_keys import DETECTOR_CODE
 from agent.foundation.errors import AtollError, Malformed, UsageError
 from agent.foundation.ids import ID_BYTES, Digest, JobId
 from agent.foundation.valid_name_patterns import JOB_ID
-from agent.training.code_report_filter import START_DIFFERS
-from agent.training.parameter_header import ALIGNMENT, LABEL, LENGTH_BYTES
-from agent.training.safetensors_header import (
+from agent.logic.bundles.cell_values import OTHERS, ClassNumbers
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.column_kinds import column_name, listed_columns
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.federation.job_spec_detector_keys import DETECTOR_CODE
+from agent.logic.training.code_report_filter import START_DIFFERS
+from agent.logic.training.parameter_header import ALIGNMENT, LABEL, LENGTH_BYTES
+from agent.logic.training.safetensors_header import (
     FILE_BYTES_MAX,
     FORMER_NUMBERS,
     GUARD_TENSOR,
@@ -39,7 +39,7 @@ from agent.training.safetensors_header import (
     parse_tensor_file,
     start_label,
 )
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed
 
 ClassLists = Mapping[str, Sequence[str]]
 """The classes of each column, in the order of their numbers."""

@@ -13,7 +13,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, parse_bundle
 from agent.cli.bundles.source_files import pack_sources
 from agent.cli.jobs.dataset_description import NAMES_SHOWN, absent_columns, ask_statistics, notes
 from agent.cli.jobs.start_parameters import SUFFIX
@@ -25,13 +24,14 @@ from agent.cli.shared.text_files import read_text
 from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.dataset_sums_process import read_sums
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
-from agent.training.data_statistics.disclosure import describe
-from agent.training.data_statistics.request import ALL, parse_request
-from agent.training.data_statistics.sums import CELL_ROWS_MIN, Totals
-from agent.training.data_statistics.worker_messages import SumsFailed, SumsRequest
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, parse_bundle
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.training.data_statistics.disclosure import describe
+from agent.logic.training.data_statistics.request import ALL, parse_request
+from agent.logic.training.data_statistics.sums import CELL_ROWS_MIN, Totals
+from agent.logic.training.data_statistics.worker_messages import SumsFailed, SumsRequest
+from agent.logic.training.trainer_messages import LocalData
 
 FILE = "statistics.json"
 JOBS_MAX = 500

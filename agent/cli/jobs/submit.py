@@ -9,7 +9,6 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
-from agent.bundles.code_bundle import CodeBundle
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
 from agent.cli.bundles.wheel_targets import sites
 from agent.cli.jobs.base_model_checks import prepared_base
@@ -29,14 +28,15 @@ from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.cli.trust.submitters import is_submitter
-from agent.federation.job_spec import JobSpec, parse_job_spec
-from agent.federation.job_spec_code_keys import BUNDLED
-from agent.federation.job_spec_detector_keys import with_detector_code
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import parse_toml
-from agent.identity.certificates import key_id
-from agent.identity.publisher_scope import check_result_place
-from agent.identity.submitters import own_job_id
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.federation.job_spec import JobSpec, parse_job_spec
+from agent.logic.federation.job_spec_code_keys import BUNDLED
+from agent.logic.federation.job_spec_detector_keys import with_detector_code
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.publisher_scope import check_result_place
+from agent.logic.identity.submitters import own_job_id
 from agent.wire.catalog_documents import Deployment, Job
 
 FILE_BYTES_MAX = 1 << 20

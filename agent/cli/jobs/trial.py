@@ -13,10 +13,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.column_kinds import caveat_warnings
-from agent.bundles.missing_packages import lacking
-from agent.bundles.notation import parse_notation
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS
@@ -39,13 +35,17 @@ from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
 from agent.drivers.system.installed_packages import version_of
-from agent.federation.job_spec import JobSpec, parse_job_spec
-from agent.federation.state.job_register_transitions import blob_digest
-from agent.federation.state.metric_averaging import measured
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.ids import JobId
 from agent.foundation.toml_reading import parse_toml
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.column_kinds import caveat_warnings
+from agent.logic.bundles.missing_packages import lacking
+from agent.logic.bundles.notation import parse_notation
+from agent.logic.federation.job_spec import JobSpec, parse_job_spec
+from agent.logic.federation.state.job_register_transitions import blob_digest
+from agent.logic.federation.state.metric_averaging import measured
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
 
 PRINTED_CHARS_MAX = 20_000

@@ -12,25 +12,25 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
-from agent.bundles.answer_checks import checked_together
-from agent.bundles.code_bundle import PROCESSES_MAX, CodeBundle
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
 from agent.drivers.hardware.detect import read_psutil
 from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdate
 from agent.drivers.training.code_resource_monitor import LIMITS
 from agent.drivers.training.processes import Exported, Trainers
 from agent.drivers.training.trainer_client import JobFiles
-from agent.federation.rounds.early_stopping import has_stalled
-from agent.federation.rounds.evaluation import PERSONAL, not_reached
-from agent.federation.rounds.sampling import sampling_order
-from agent.federation.state.job_register_transitions import Evaluation, better
-from agent.federation.state.metric_averaging import combine_metrics, measured, pooled_counts
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.hardware.facts import Facts
-from agent.hardware.runtime_settings import usable_cores
-from agent.hardware.sysfs_facts import read_facts
-from agent.training.built_in_metrics import CountsPool, metrics_from
-from agent.training.trainer_messages import AttemptFailed, LocalData, Metrics
+from agent.logic.bundles.answer_checks import checked_together
+from agent.logic.bundles.code_bundle import PROCESSES_MAX, CodeBundle
+from agent.logic.federation.rounds.early_stopping import has_stalled
+from agent.logic.federation.rounds.evaluation import PERSONAL, not_reached
+from agent.logic.federation.rounds.sampling import sampling_order
+from agent.logic.federation.state.job_register_transitions import Evaluation, better
+from agent.logic.federation.state.metric_averaging import combine_metrics, measured, pooled_counts
+from agent.logic.hardware.facts import Facts
+from agent.logic.hardware.runtime_settings import usable_cores
+from agent.logic.hardware.sysfs_facts import read_facts
+from agent.logic.training.built_in_metrics import CountsPool, metrics_from
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData, Metrics
 from agent.wire.catalog_documents import NO_PRIVACY, Job
 from agent.wire.data_report import DataReport
 

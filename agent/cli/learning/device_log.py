@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
-from agent.bundles.column_values import AmbiguousCell, ValueReader
-from agent.bundles.notation import parse_notation
-from agent.bundles.number_and_date_parsing import Reading, parse_time
 from agent.cli.learning.number_labels import make_label_reader, read_number_labels
 from agent.cli.shared.spreadsheet_rows import heading, plain_cell, read_sheet
 from agent.config.sections.maintenance import is_time_zone
 from agent.foundation.errors import UsageError
-from agent.learning.labels import Task
+from agent.logic.bundles.column_values import AmbiguousCell, ValueReader
+from agent.logic.bundles.notation import parse_notation
+from agent.logic.bundles.number_and_date_parsing import Reading, parse_time
+from agent.logic.learning.labels import Task
 
 NAMED_MAX = 10
 """Devices or lines in a message: enough to show what is wrong."""

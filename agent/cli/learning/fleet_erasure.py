@@ -14,9 +14,9 @@ from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print
 from agent.cli.shared.text_files import create_private, read_text, unwritable
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, Malformed, UsageError
-from agent.identity.erasure_orders import seal_order
-from agent.identity.erasure_receipts import DONE, RECEIPT_BYTES_MAX, verify_receipt
-from agent.learning.persons import KEY_CHARS_MAX, written_key
+from agent.logic.identity.erasure_orders import seal_order
+from agent.logic.identity.erasure_receipts import DONE, RECEIPT_BYTES_MAX, verify_receipt
+from agent.logic.learning.persons import KEY_CHARS_MAX, written_key
 from agent.wire.erasure_messages import Order, Roster
 from agent.wire.messagepack_codec import pack, unpack
 

@@ -20,7 +20,7 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.zip_errors import ZIP_ERRORS
-from agent.learning.label_exports import read_export
+from agent.logic.learning.label_exports import read_export
 
 FILE_BYTES_MAX = 256 << 20
 """Label Studio writes some 10 KiB for a picture with many boxes."""

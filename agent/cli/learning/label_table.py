@@ -7,12 +7,12 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from agent.bundles.cell_values import MISSING
-from agent.bundles.column_values import AmbiguousCell
 from agent.cli.learning.number_labels import make_label_reader, read_number_labels
 from agent.cli.shared.spreadsheet_rows import Sheet, heading, plain_cell, read_sheet
 from agent.foundation.errors import UsageError
-from agent.learning.labels import Task
+from agent.logic.bundles.cell_values import MISSING
+from agent.logic.bundles.column_values import AmbiguousCell
+from agent.logic.learning.labels import Task
 
 _ID_HEADINGS = ("atollrequestid", "requestid", "request", "id")
 _ROUNDED = re.compile(r"\d[.,]\d+E\+\d+")

@@ -9,10 +9,10 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from agent.bundles.column_kinds import column_name
 from agent.cli.shared.client import Json
 from agent.cli.shared.csv_tables import csv_text
 from agent.foundation.errors import NotFound, UsageError
+from agent.logic.bundles.column_kinds import column_name
 
 
 def write_export(

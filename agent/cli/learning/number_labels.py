@@ -4,10 +4,10 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from agent.bundles.column_values import AmbiguousCell, ValueReader
-from agent.bundles.notation import parse_notation
-from agent.bundles.text_table import TextTable
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.column_values import AmbiguousCell, ValueReader
+from agent.logic.bundles.notation import parse_notation
+from agent.logic.bundles.text_table import TextTable
 
 
 def make_label_reader(table: TextTable, decimal: str, *, assumes_points: bool = False) -> ValueReader:

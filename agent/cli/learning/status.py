@@ -8,8 +8,8 @@ from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, format_site_note, print_json, print_table, utc
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.learning.unreported import list_unreported
-from agent.training.origin_policy import WITHHELD
+from agent.logic.learning.unreported import list_unreported
+from agent.logic.training.origin_policy import WITHHELD
 from agent.wire.question_types import LearningReport
 from agent.wire.questions import LEARNING
 

@@ -12,7 +12,7 @@ from agent.cli.shared.context_choice import chosen_context, current_context, has
 from agent.cli.shared.login_connection import Welcome, connect, describe
 from agent.cli.shared.output import clean, print_json, print_table
 from agent.foundation.errors import AtollError, NotFound, Unreachable
-from agent.identity.invitations import ExportedLogin, LoginSite, encode_login
+from agent.logic.identity.invitations import ExportedLogin, LoginSite, encode_login
 
 
 def list_contexts(args: argparse.Namespace) -> int:

@@ -9,7 +9,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.foundation.errors import ConfigError, TooOld, UsageError
 from agent.foundation.ids import SiteId
-from agent.identity.invitations import SITES_MAX, Invitation, LoginSite, encode_invitation
+from agent.logic.identity.invitations import SITES_MAX, Invitation, LoginSite, encode_invitation
 from agent.wire.membership_records import Address
 from agent.wire.questions import LOGIN_ADDRESS, NOTHING
 

@@ -19,9 +19,9 @@ from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, OutcomeUnknown, Refused, UsageError
-from agent.identity.certificates import cluster_id, key_id
-from agent.identity.invitations import CHARS_MAX, Invitation, decode_invitation
-from agent.identity.publishers import claim
+from agent.logic.identity.certificates import cluster_id, key_id
+from agent.logic.identity.invitations import CHARS_MAX, Invitation, decode_invitation
+from agent.logic.identity.publishers import claim
 
 SPREAD_S, RETRY_S = 5.0, 0.5
 """How long a login waits for a key that an admin has just added at another site."""

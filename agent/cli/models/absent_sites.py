@@ -2,15 +2,15 @@
 
 from collections.abc import Iterable
 
-from agent.catalog.rollout import at_once
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.catalog_document_submission import check_can_publish
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
-from agent.identity.publisher_scope import place_beyond
-from agent.identity.publishers import may_use_model
+from agent.logic.catalog.rollout import at_once
+from agent.logic.identity.publisher_scope import place_beyond
+from agent.logic.identity.publishers import may_use_model
 from agent.wire.catalog_documents import Body, Deployment
 
 HEARD = ("alive", "draining")

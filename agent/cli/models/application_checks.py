@@ -8,7 +8,7 @@ from agent.cli.shared.output import abridged
 from agent.cli.shared.reporting import note
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
-from agent.serving.cluster_wide_application_tokens import list_unenforced
+from agent.logic.serving.cluster_wide_application_tokens import list_unenforced
 from agent.wire.catalog_documents import Body, Key, ModelVersion, Scope
 from agent.wire.documents.application import TARGET_SHARE, ApplicationEntry
 from agent.wire.documents.kinds import key_of

@@ -9,7 +9,6 @@ import time
 from collections.abc import Iterable
 from dataclasses import replace
 
-from agent.catalog.rollout import is_rollout
 from agent.cli.models.absent_sites import list_absent_sites
 from agent.cli.models.push_waiting import POLL_RATIO, Patience, read_site_ids, wait_until_served, waits_for_request
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, plan_changes
@@ -21,6 +20,7 @@ from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.wave_tables import describe_check
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, Unreachable, UsageError
+from agent.logic.catalog.rollout import is_rollout
 from agent.wire.catalog_documents import Deployment, ModelVersion
 
 TIMEOUT_S = 1800.0

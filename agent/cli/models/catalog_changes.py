@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from agent.catalog.pruning import Entries, Pruning
-from agent.catalog.toml_format import changes
 from agent.cli.shared.client import Json
+from agent.logic.catalog.pruning import Entries, Pruning
+from agent.logic.catalog.toml_format import changes
 
 DIFFERS = 3
 """Exit code of ``diff``: neither a failure (1) nor wrong usage (2)."""

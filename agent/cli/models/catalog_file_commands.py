@@ -10,13 +10,6 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
-from agent.catalog.immutable_versions import content_differs
-from agent.catalog.pruning import list_paused_by_command
-from agent.catalog.rollout import at_once, is_rollout
-from agent.catalog.rollout import continued as continue_deployment
-from agent.catalog.rollout_history import find_unproven, is_same_change
-from agent.catalog.settings_documents import SETTINGS, continued, with_attempt, with_waiver
-from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
 from agent.cli.models.absent_sites import is_catching_up, list_to_sign_again, warn_of_unheard_login_sites
 from agent.cli.models.application_checks import check_applications
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
@@ -49,7 +42,14 @@ from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
 from agent.foundation.errors import NotFound, Refused, UsageError
-from agent.learning.metrics import METRICS
+from agent.logic.catalog.immutable_versions import content_differs
+from agent.logic.catalog.pruning import list_paused_by_command
+from agent.logic.catalog.rollout import at_once, is_rollout
+from agent.logic.catalog.rollout import continued as continue_deployment
+from agent.logic.catalog.rollout_history import find_unproven, is_same_change
+from agent.logic.catalog.settings_documents import SETTINGS, continued, with_attempt, with_waiver
+from agent.logic.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
+from agent.logic.learning.metrics import METRICS
 from agent.wire.catalog_documents import (
     ATTEMPT_BITS,
     BY_METRIC,

@@ -6,7 +6,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import AtollError
-from agent.serving.model_signature import signature_of_metadata
+from agent.logic.serving.model_signature import signature_of_metadata
 
 NAMES_SHOWN_MAX = 8
 

@@ -8,7 +8,12 @@ from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
 
-from agent.bundles.code_bundle import (
+from agent.cli.bundles.source_files import Advice, compile_sources, list_sources, main_file, pack_sources, read_sources
+from agent.cli.bundles.wheel_locking import LockedWheels
+from agent.cli.models.model_files import ModelFile
+from agent.cli.models.table_files import table_library
+from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import (
     BUNDLE_BYTES_MAX,
     FITTED_ENDINGS,
     REQUIREMENTS,
@@ -18,14 +23,9 @@ from agent.bundles.code_bundle import (
     parse_bundle,
     words,
 )
-from agent.bundles.fitted_files import pack_fitted
-from agent.cli.bundles.source_files import Advice, compile_sources, list_sources, main_file, pack_sources, read_sources
-from agent.cli.bundles.wheel_locking import LockedWheels
-from agent.cli.models.model_files import ModelFile
-from agent.cli.models.table_files import table_library
-from agent.federation.job_spec_code_keys import package_requirement
-from agent.foundation.errors import UsageError
-from agent.serving.python_function_signature import FUNCTION
+from agent.logic.bundles.fitted_files import pack_fitted
+from agent.logic.federation.job_spec_code_keys import package_requirement
+from agent.logic.serving.python_function_signature import FUNCTION
 
 MAIN_FILES = ("serve.py", "main.py")
 _APART = "a network is not part of the code: push it by itself, and call it in the code as models.NAME(...)"

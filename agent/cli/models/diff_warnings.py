@@ -3,12 +3,12 @@
 A version that the catalog lacks is no reason: a pipeline pushes it just before it applies.
 """
 
-from agent.catalog.pruning import Entries
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.catalog_document_submission import check_can_publish
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import Refused
-from agent.identity.publisher_scope import check_model, check_place, check_present_place
+from agent.logic.catalog.pruning import Entries
+from agent.logic.identity.publisher_scope import check_model, check_place, check_present_place
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion
 from agent.wire.documents.publisher import Publisher
 

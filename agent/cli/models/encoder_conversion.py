@@ -24,11 +24,11 @@ from agent.cli.shared.reporting import note, show_activity
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
-from agent.serving.language.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE
-from agent.serving.language.tasks import EMBED, RERANK
-from agent.serving.onnx.editable_model import EditableModel
-from agent.serving.onnx.metadata_props import encoded_notes
-from agent.serving.safetensors_files import weight_files
+from agent.logic.serving.language.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE
+from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.onnx.editable_model import EditableModel
+from agent.logic.serving.onnx.metadata_props import encoded_notes
+from agent.logic.serving.safetensors_files import weight_files
 
 EXPORTER = "agent.workers.convert.encoder_export"
 ROUNDER = "agent.workers.pipelines.export.rounded_embeddings"

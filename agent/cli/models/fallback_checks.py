@@ -6,8 +6,8 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
-from agent.serving.fallback_fit import OTHER_KIND, OTHER_SPACE, find_misfit
-from agent.serving.model_signature import Signature, signature_of_metadata
+from agent.logic.serving.fallback_fit import OTHER_KIND, OTHER_SPACE, find_misfit
+from agent.logic.serving.model_signature import Signature, signature_of_metadata
 from agent.wire.catalog_documents import Body, Deployment, Key, ModelVersion
 from agent.wire.documents.fallback import FALLBACKS_MAX, Fallback, identify_weights
 from agent.wire.documents.kinds import key_of

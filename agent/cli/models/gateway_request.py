@@ -16,7 +16,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.text_files import read_line, unreadable
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.text_file_encoding import plain_pem
-from agent.serving.error_responses import TooLarge
+from agent.logic.serving.error_responses import TooLarge
 
 Endpoint = tuple[str, ssl.SSLContext | None] | AdminClient
 """The address of a gateway with its TLS context, or a login whose site passes requests on to its gateway."""

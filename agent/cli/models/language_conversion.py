@@ -28,9 +28,9 @@ from agent.drivers.system.extras import install_advice
 from agent.drivers.system.file_descriptors import open_without_link
 from agent.drivers.system.short_process import Outcome
 from agent.foundation.errors import UsageError
-from agent.serving.language.decoder_notes import decoder_notes
-from agent.serving.onnx.metadata_props import encoded_notes
-from agent.serving.onnx.non_onnx_file_detection import GENERATORS
+from agent.logic.serving.language.decoder_notes import decoder_notes
+from agent.logic.serving.onnx.metadata_props import encoded_notes
+from agent.logic.serving.onnx.non_onnx_file_detection import GENERATORS
 from agent.wire.limits import BLOB_BYTES_MAX
 
 EXPORTER = "agent.workers.convert.decoder_export"

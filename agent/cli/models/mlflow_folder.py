@@ -22,8 +22,8 @@ from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
 from agent.foundation.errors import UsageError
-from agent.serving.hugging_face.torch_tasks import TORCH_TASKS
-from agent.serving.pipeline_tasks import TASKS
+from agent.logic.serving.hugging_face.torch_tasks import TORCH_TASKS
+from agent.logic.serving.pipeline_tasks import TASKS
 
 DESCRIPTION: Final = "MLmodel"
 DESCRIPTION_BYTES_MAX: Final = 4 << 20

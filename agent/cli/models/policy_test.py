@@ -3,11 +3,11 @@
 import argparse
 from dataclasses import asdict
 
-from agent.catalog.toml_format import read as read_catalog
 from agent.cli.shared.output import print_json, print_table
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import UsageError
-from agent.routing.policy_test_cases import outcome, read
+from agent.logic.catalog.toml_format import read as read_catalog
+from agent.logic.routing.policy_test_cases import outcome, read
 from agent.wire.catalog_documents import Policy
 
 FILE_BYTES_MAX = 4 << 20

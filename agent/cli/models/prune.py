@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
-from agent.catalog.pruning import Entries, Pruning, is_same_file, plan, plan_without_name, record_of
 from agent.cli.models.catalog_changes import ApplyOptions
 from agent.cli.models.git_checkout import identify_repository, path_in_checkout
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm
@@ -14,8 +13,9 @@ from agent.cli.shared.confirmation import Confirmation
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
-from agent.identity.publisher_scope import may_apply_file
-from agent.identity.submitters import author_of
+from agent.logic.catalog.pruning import Entries, Pruning, is_same_file, plan, plan_without_name, record_of
+from agent.logic.identity.publisher_scope import may_apply_file
+from agent.logic.identity.submitters import author_of
 from agent.wire.catalog_documents import Deployment, Key, Submitter
 from agent.wire.documents.applied_file import FILE, AppliedFile
 

@@ -12,7 +12,6 @@ from typing import Any, Protocol
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.catalog.rollout import is_rollout
 from agent.cli.models.changed_names import warn_of_changed_names
 from agent.cli.models.hugging_face.torch_files import read_defaults
 from agent.cli.models.hugging_face.trial_photos import trial_photos
@@ -32,7 +31,8 @@ from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
 from agent.cli.shared.reporting import Reporter, note, reporting_to
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import AtollError, UsageError
-from agent.identity.publisher_scope import check_model, check_place, check_upstream
+from agent.logic.catalog.rollout import is_rollout
+from agent.logic.identity.publisher_scope import check_model, check_place, check_upstream
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import ONNX, UPSTREAM
 

@@ -9,7 +9,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from agent.catalog.immutable_versions import content_differs
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.repeated_options import given_options
 from agent.cli.models.rollout import continue_rollouts
@@ -18,7 +17,8 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest
-from agent.identity.publisher_scope import place_beyond, within_place
+from agent.logic.catalog.immutable_versions import content_differs
+from agent.logic.identity.publisher_scope import place_beyond, within_place
 from agent.wire.catalog_documents import IDLE_S_MIN, WAIT_S_MAX, Body, Deployment, ModelVersion
 from agent.wire.documents.file_tables import golden_question
 from agent.wire.documents.kinds import key_of

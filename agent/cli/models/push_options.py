@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 
 from agent.cli.shared.catalog_document_submission import SignerScope
-from agent.identity.claims import Tier
+from agent.logic.identity.claims import Tier
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -35,9 +35,9 @@ from agent.cli.models.table_push import check_no_table_options, prepare_table
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.reporting import current_reporter, note
 from agent.foundation.errors import UsageError
-from agent.serving.hugging_face.torch_tasks import TORCH_TASKS, further_packages
-from agent.serving.language.tasks import EMBED
-from agent.serving.pipeline_tasks import REDUCIBLE, TASKS, UNSIGNED_INT8
+from agent.logic.serving.hugging_face.torch_tasks import TORCH_TASKS, further_packages
+from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.pipeline_tasks import REDUCIBLE, TASKS, UNSIGNED_INT8
 from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, PIPELINE, TRANSFORMERS, UPSTREAM, ModelKind
 
 

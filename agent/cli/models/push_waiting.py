@@ -6,8 +6,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from agent.catalog.deployment_site_matching import LACKS_PACKAGES
-from agent.catalog.immutable_versions import content_differs
 from agent.cli.models.placement import why_unplaced
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
@@ -17,6 +15,8 @@ from agent.cli.shared.download_progress import PushProgress
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, span
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import AtollError, NotFound
+from agent.logic.catalog.deployment_site_matching import LACKS_PACKAGES
+from agent.logic.catalog.immutable_versions import content_differs
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import BEING_FETCHED, BEING_LOADED, BEING_READ
 

@@ -6,8 +6,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
-from agent.catalog.rollout import at_once
-from agent.catalog.rollout_history import find_unproven
 from agent.cli.models.push_waiting import POLL_S
 from agent.cli.models.removal_confirmation import confirm, plan_changes
 from agent.cli.models.retire import find_version, refuse_if_deployed
@@ -17,6 +15,8 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.confirmation import confirmation_of
 from agent.cli.shared.output import clean, print_json
+from agent.logic.catalog.rollout import at_once
+from agent.logic.catalog.rollout_history import find_unproven
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 
 READY_S_MAX = 30.0

@@ -16,7 +16,7 @@ from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.foundation.errors import UsageError
-from agent.serving.language.tasks import EMBED
+from agent.logic.serving.language.tasks import EMBED
 from agent.wire.catalog_documents import Deployment, ModelVersion
 
 PREFIX_OPTIONS: Final = ("query-prefix", "document-prefix")

@@ -6,9 +6,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from agent.catalog.rollout import continued, is_rollout, with_waiver
-from agent.catalog.rollout_conditions import find_required
-from agent.catalog.rollout_history import find_unproven, is_revert, is_same_change
 from agent.cli.models.unmeasured_conditions import list_first_versions
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
@@ -18,6 +15,9 @@ from agent.cli.shared.reporting import note
 from agent.cli.shared.wave_tables import LATE_SHOWN_MAX, describe_check, print_checks, print_hold_hint, print_progress
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import merge_unanswered
+from agent.logic.catalog.rollout import continued, is_rollout, with_waiver
+from agent.logic.catalog.rollout_conditions import find_required
+from agent.logic.catalog.rollout_history import find_unproven, is_revert, is_same_change
 from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, FleetSettings, Key, Rollout
 
 

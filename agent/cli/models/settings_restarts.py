@@ -5,8 +5,6 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Any
 
-from agent.catalog.settings_documents import precedence, values_of
-from agent.catalog.toml_format import dotted_items
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged
 from agent.config.declarations import entries
@@ -14,6 +12,8 @@ from agent.config.live_settings import is_live
 from agent.config.sections.strictness import fewer_places
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import AtollError, Malformed
+from agent.logic.catalog.settings_documents import precedence, values_of
+from agent.logic.catalog.toml_format import dotted_items
 from agent.wire.catalog_documents import Body, FleetSettings
 
 ALL_PERCENT = 100.0

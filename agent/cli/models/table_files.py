@@ -11,7 +11,7 @@ from agent.cli.shared.text_files import unreadable
 from agent.foundation.errors import UsageError
 from agent.foundation.magic_numbers import ZIP
 from agent.foundation.zip_errors import ZIP_ERRORS
-from agent.serving.onnx.non_onnx_file_detection import HEAD_BYTES
+from agent.logic.serving.onnx.non_onnx_file_detection import HEAD_BYTES
 
 _BEGINNINGS: Final = {
     "xgboost": rb'\s*\{(\s*"|L\0{7}\x07)learner',

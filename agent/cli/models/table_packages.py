@@ -11,9 +11,6 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name, parse_wheel_filename
 from packaging.version import Version
 
-from agent.bundles.code_bundle import REQUIREMENTS, CodeBundle, SourceFile, parse_bundle
-from agent.bundles.fitted_files import TRUSTED_TYPES_FILE
-from agent.bundles.locked_wheels import wheels_needed
 from agent.cli.bundles.source_files import compile_sources, main_file, pack_sources, read_sources
 from agent.cli.bundles.wheel_locking import LockedWheels, cache_folder
 from agent.cli.models.code_bundling import ADVICE, read_needs
@@ -21,6 +18,9 @@ from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.drivers.system.blocking_call import run_blocking
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import REQUIREMENTS, CodeBundle, SourceFile, parse_bundle
+from agent.logic.bundles.fitted_files import TRUSTED_TYPES_FILE
+from agent.logic.bundles.locked_wheels import wheels_needed
 
 FIRST_WITH_NUMPY_2: Final = {"scikit-learn": "1.4.2", "xgboost": "2.1", "lightgbm": "4.4", "catboost": "1.2.8"}
 """Earlier versions fail with numpy 2, though most do not say so."""

@@ -10,9 +10,6 @@ from typing import Any, Final
 
 from packaging.version import Version
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.fitted_files import ANSWERS_UNCHECKED, LAYOUT, SAVED_MODEL
-from agent.bundles.missing_packages import lacking
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels
 from agent.cli.bundles.wheel_targets import WheelTarget, this_machine
 from agent.cli.models.code_bundling import open_blobs
@@ -35,6 +32,9 @@ from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.platforms import IS_LINUX
 from agent.foundation.errors import AtollError, UsageError
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.fitted_files import ANSWERS_UNCHECKED, LAYOUT, SAVED_MODEL
+from agent.logic.bundles.missing_packages import lacking
 from agent.wire.model_kinds import LIBRARY, ONNX, ModelKind
 
 CONVERTER: Final = "agent.workers.tables.push_check"

@@ -14,9 +14,9 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import NotFound, UsageError
-from agent.serving.model_signature import signature_of_metadata
-from agent.serving.named.model_names import names_of
-from agent.serving.tensor_meaning import TensorMeaning, read_meaning
+from agent.logic.serving.model_signature import signature_of_metadata
+from agent.logic.serving.named.model_names import names_of
+from agent.logic.serving.tensor_meaning import TensorMeaning, read_meaning
 from agent.wire.catalog_documents import ModelVersion
 
 

@@ -12,7 +12,7 @@ from agent.cli.shared.reporting import note
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
-from agent.serving.language.decoder_notes import TokenizerFiles
+from agent.logic.serving.language.decoder_notes import TokenizerFiles
 
 EXPORTER = "agent.workers.convert.tokenizer_export"
 _UNSUPPORTED = ("split_special_tokens", "sanitize_control_tokens")

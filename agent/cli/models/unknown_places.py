@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable, Sequence
 
-from agent.catalog.deployment_site_matching import list_unknown_places
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged
 from agent.cli.shared.reporting import note
+from agent.logic.catalog.deployment_site_matching import list_unknown_places
 from agent.wire.catalog_documents import Body, Deployment
 
 

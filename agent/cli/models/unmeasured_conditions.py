@@ -3,14 +3,14 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from agent.catalog.rollout import rollout_id
-from agent.catalog.rollout_conditions import KEYS, describe_needs, find_required
-from agent.catalog.rollout_gates import P99_OF_MIN
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, NotFound
+from agent.logic.catalog.rollout import rollout_id
+from agent.logic.catalog.rollout_conditions import KEYS, describe_needs, find_required
+from agent.logic.catalog.rollout_gates import P99_OF_MIN
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, Body, Deployment, FleetSettings, Rollout
 from agent.wire.membership_records import Condition
 

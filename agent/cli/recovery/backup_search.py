@@ -20,7 +20,7 @@ from agent.drivers.blobs.backup_folder import BackupFolder, StoredBackup, read_s
 from agent.drivers.system.age_keys import BackupKey
 from agent.foundation.errors import AtollError, Corruption, NotFound, Unreachable, UsageError
 from agent.foundation.ids import SiteId
-from agent.identity.passphrase_normalization import normalized
+from agent.logic.identity.passphrase_normalization import normalized
 from agent.wire.backup_messages import SampleSet
 
 _OR_WITHOUT = "--without-backup goes on without one"

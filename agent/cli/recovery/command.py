@@ -57,8 +57,8 @@ from agent.drivers.system.file_descriptors import lock_folder
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import ConfigError, Refused, UsageError
 from agent.foundation.ids import short
-from agent.identity.certificates import Identity, RootKey, cluster_id
-from agent.identity.join_tokens import Token, decode_token
+from agent.logic.identity.certificates import Identity, RootKey, cluster_id
+from agent.logic.identity.join_tokens import Token, decode_token
 
 
 def recover(args: argparse.Namespace) -> int:

@@ -26,12 +26,20 @@ from agent.drivers.system.clock import wall
 from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.foundation.link_limits import link_limit_s
-from agent.identity.certificates import Identity, RootKey, cluster_id, issue_site, make_issuer, read_passport, site_id
-from agent.identity.claims import REPLACES_MAX, Claims, check_place
-from agent.identity.jurisdiction_parsing import parse_jurisdiction
-from agent.identity.renewal_protocol import RenewalReply, RenewalRequest, check_renewal
-from agent.identity.replaced_identities import predecessors
-from agent.identity.trust_log_entries import RevokeSite
+from agent.logic.identity.certificates import (
+    Identity,
+    RootKey,
+    cluster_id,
+    issue_site,
+    make_issuer,
+    read_passport,
+    site_id,
+)
+from agent.logic.identity.claims import REPLACES_MAX, Claims, check_place
+from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction
+from agent.logic.identity.renewal_protocol import RenewalReply, RenewalRequest, check_renewal
+from agent.logic.identity.replaced_identities import predecessors
+from agent.logic.identity.trust_log_entries import RevokeSite
 from agent.wire.membership_records import Passport
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.questions import CHALLENGE, NAMESAKES, NOTHING

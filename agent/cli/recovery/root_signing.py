@@ -6,11 +6,11 @@ from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall, wall_s
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import RootKey, key_id
-from agent.identity.document_signing import sign_document
-from agent.identity.trust_log_entries import Action, AddAdmin, AddIssuer, Genesis, RevokeSite
-from agent.identity.trust_log_signing import sign_entry
-from agent.site.site_events_and_effects import Submitted, TrustSubmitted
+from agent.logic.identity.certificates import RootKey, key_id
+from agent.logic.identity.document_signing import sign_document
+from agent.logic.identity.trust_log_entries import Action, AddAdmin, AddIssuer, Genesis, RevokeSite
+from agent.logic.identity.trust_log_signing import sign_entry
+from agent.logic.site.site_events_and_effects import Submitted, TrustSubmitted
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.documents.retired_issuer import ID_DIGITS, RETIREMENT, RetiredIssuer
 

@@ -18,8 +18,8 @@ from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
 from agent.foundation.errors import ConfigError, Refused
-from agent.identity.expired_certificate_instructions import may_keep_state
-from agent.identity.join_tokens import Token
+from agent.logic.identity.expired_certificate_instructions import may_keep_state
+from agent.logic.identity.join_tokens import Token
 
 ADDRESS_TIMEOUT_S = 30.0
 """As for ``atoll join``."""

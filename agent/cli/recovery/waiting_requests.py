@@ -5,13 +5,13 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from agent.bundles.column_kinds import column_name
 from agent.cli.recovery.report import Report
 from agent.cli.site.restore import make_replaced_folder
 from agent.config.settings import SiteSettings
 from agent.drivers.database.erasure_journal import Journal, read_journal
 from agent.drivers.database.sample_store import FILE_NAME, WAITING, SampleStore, is_damaged
 from agent.foundation.errors import Corruption
+from agent.logic.bundles.column_kinds import column_name
 
 
 def set_aside_damaged_requests(settings: SiteSettings, dataset: str, report: Report) -> None:

@@ -10,12 +10,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from agent.serving.language.model_interface import UPSTREAM
-from agent.serving.language.tasks import EMBED, GENERATE, RERANK
-from agent.serving.model_signature import FREE, LANGUAGE, Signature, TensorSpec
-from agent.serving.named.model_names import ANY_COLUMN, BOOLEAN, DATE, IMAGE, TEXT, Column, names_of
-from agent.serving.onnx.ultralytics_signature import picture_signature
-from agent.serving.python_function_signature import kinds_of, value_types_of
+from agent.logic.serving.language.model_interface import UPSTREAM
+from agent.logic.serving.language.tasks import EMBED, GENERATE, RERANK
+from agent.logic.serving.model_signature import FREE, LANGUAGE, Signature, TensorSpec
+from agent.logic.serving.named.model_names import ANY_COLUMN, BOOLEAN, DATE, IMAGE, TEXT, Column, names_of
+from agent.logic.serving.onnx.ultralytics_signature import picture_signature
+from agent.logic.serving.python_function_signature import kinds_of, value_types_of
 
 SENTENCE = "An atoll is a ring of coral islands."
 QUESTION = "What is an atoll?"

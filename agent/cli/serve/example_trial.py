@@ -15,9 +15,9 @@ from agent.cli.serve.local_site import POLL_S
 from agent.cli.shared.client import read_body
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
-from agent.serving.model_signature import Signature, signature_of_metadata
-from agent.serving.outlier_detection import FAILURES_IN_A_ROW
-from agent.serving.python_function_signature import kinds_of
+from agent.logic.serving.model_signature import Signature, signature_of_metadata
+from agent.logic.serving.outlier_detection import FAILURES_IN_A_ROW
+from agent.logic.serving.python_function_signature import kinds_of
 
 ANSWER_S_MAX = 60.0
 SWITCH_S_MAX = 30.0

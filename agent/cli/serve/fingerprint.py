@@ -14,7 +14,7 @@ from typing import Any
 from agent import __version__
 from agent.cli.models.gguf_files import is_gguf, open_gguf
 from agent.foundation.errors import AtollError, Malformed
-from agent.serving.onnx.external_data import weights_file
+from agent.logic.serving.onnx.external_data import weights_file
 
 FILE_OPTIONS = frozenset(("answers", "code", "golden", "projector", "mmproj", "reduced_decoding", "rows", "wheels"))
 """The options of a push that name files or folders."""

@@ -70,7 +70,7 @@ def start_serving(
         return ServedModel(site, file, options, push, refresh=refresh, replaces_own=replaces_own, timeout_s=timeout_s)
     except BaseException as error:
         site.leave()
-        from agent.catalog.hybrid_clock import IN_THE_FUTURE  # noqa: PLC0415 - as above
+        from agent.logic.catalog.hybrid_clock import IN_THE_FUTURE  # noqa: PLC0415 - as above
 
         if isinstance(error, AtollError) and IN_THE_FUTURE in error.why:
             raise UsageError(

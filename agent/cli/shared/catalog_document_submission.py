@@ -12,7 +12,6 @@ from typing import Any, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import login_context, site_folders
 from agent.cli.shared.context_choice import chosen_context
@@ -20,8 +19,9 @@ from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
-from agent.identity.certificates import key_id
-from agent.identity.document_signing import check_names, sign_packed
+from agent.logic.catalog.hybrid_clock import DIFFERS_MS
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.document_signing import check_names, sign_packed
 from agent.wire.catalog_documents import Body, Document, Stamp
 from agent.wire.documents.kinds import BODIES
 from agent.wire.documents.publisher import Publisher

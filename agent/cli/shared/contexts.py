@@ -22,8 +22,8 @@ from agent.drivers.system import keystore
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import ConfigError, NotFound, UsageError
 from agent.foundation.valid_name_patterns import NAME
-from agent.identity.certificates import cluster_id
-from agent.identity.invitations import Invitation, decode_invitation, decode_login, encode_invitation
+from agent.logic.identity.certificates import cluster_id
+from agent.logic.identity.invitations import Invitation, decode_invitation, decode_login, encode_invitation
 
 
 @dataclass(frozen=True)

@@ -7,8 +7,8 @@ from agent.cli.shared.context_choice import logins_folder
 from agent.cli.shared.contexts import write_private
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError
-from agent.identity.certificates import cluster_id
-from agent.identity.invitations import Invitation, LoginSite
+from agent.logic.identity.certificates import cluster_id
+from agent.logic.identity.invitations import Invitation, LoginSite
 
 KEPT_S = 600.0
 """Enough for a pipeline's run. After it, the invitation's first site is tried again."""

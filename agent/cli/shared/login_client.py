@@ -23,8 +23,8 @@ from agent.cli.shared.reporting import current_reporter, note
 from agent.cli.shared.resumable_upload import refresh_upload, upload_in_pieces
 from agent.cli.shared.watched_connection import WatchedConnection
 from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, OutsideResidency, Unreachable
-from agent.identity.invitations import Invitation, LoginSite
-from agent.identity.login_handshake import Purpose
+from agent.logic.identity.invitations import Invitation, LoginSite
+from agent.logic.identity.login_handshake import Purpose
 from agent.wire.limits import LOGIN_REQUESTS_MAX
 
 T = TypeVar("T")

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.shared.client import Json, error_from
 from agent.foundation.errors import Malformed, Refused, Unreachable
-from agent.identity.certificates import read_verified_leaf
-from agent.identity.invitations import LoginSite
-from agent.identity.login_handshake import Purpose, make_proof
+from agent.logic.identity.certificates import read_verified_leaf
+from agent.logic.identity.invitations import LoginSite
+from agent.logic.identity.login_handshake import Purpose, make_proof
 
 STEP_S = 5.0
 """For each round trip until the site has taken the key. After that, the next site is tried."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from agent.cli.shared.text_files import read_line
 from agent.foundation.errors import UsageError
-from agent.identity.passphrase_normalization import PASSPHRASE_CHARS_MIN, normalized
+from agent.logic.identity.passphrase_normalization import PASSPHRASE_CHARS_MIN, normalized
 
 ROOT_KEY = "the cluster's root key"
 OPTION = "--passphrase-file"

@@ -10,7 +10,7 @@ from agent.wire.documents.publisher import KEY_CLAIM, PUBLISHER, KeyClaim, Publi
 
 
 class PublisherDocuments:
-    """The publishers and claims, in the form that ``agent.identity.publishers`` takes."""
+    """The publishers and claims, in the form that ``agent.logic.identity.publishers`` takes."""
 
     def __init__(self, client: AdminClient) -> None:
         self._bodies: dict[type, list[Any]] = {Publisher: [], KeyClaim: []}

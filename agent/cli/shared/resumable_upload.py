@@ -8,8 +8,8 @@ from urllib.parse import urlencode
 
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, AdminClient, Json
 from agent.cli.shared.output import size as format_size
-from agent.distribution.manifest import build, digest_of, encode
 from agent.foundation.errors import Busy, Unreachable, UsageError
+from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.wire.limits import CHUNK_BYTES, UPLOAD_PIECE_BYTES_MAX
 
 ShowProgress: TypeAlias = Callable[[int, int], None]

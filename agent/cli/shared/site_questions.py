@@ -10,7 +10,7 @@ from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.foundation.ids import SiteId
-from agent.identity.admin_challenges import sign_question
+from agent.logic.identity.admin_challenges import sign_question
 from agent.wire.questions import CHALLENGE, Answer, Arguments, Question
 
 HERE = "-"

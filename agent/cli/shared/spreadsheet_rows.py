@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import NamedTuple
 from unicodedata import normalize
 
-from agent.bundles.text_table import TextTable, choose_layout, read_table
 from agent.foundation.errors import UsageError
 from agent.foundation.text_file_encoding import INVISIBLE
+from agent.logic.bundles.text_table import TextTable, choose_layout, read_table
 
 _WITHOUT_INVISIBLE = dict.fromkeys(map(ord, INVISIBLE))
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from agent.cli.shared.client import read_body
 from agent.cli.shared.login_connection import LINE_BYTES_MAX, STEP_S
-from agent.identity.invitations import LoginSite
+from agent.logic.identity.invitations import LoginSite
 
 WATCH_S = 1.0
 """Most answers come sooner, so they cause no check."""

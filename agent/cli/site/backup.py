@@ -15,7 +15,6 @@ from tempfile import TemporaryDirectory
 from typing import BinaryIO
 
 from agent import __version__
-from agent.audit.sample_access import access_decision
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client, config_path, settings
 from agent.cli.shared.output import clean, print_json, size, utc
@@ -40,6 +39,7 @@ from agent.drivers.system.state_files import open_replacement
 from agent.drivers.system.tensor_memory import list_memories
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
+from agent.logic.audit.sample_access import access_decision
 from agent.wire.usage_records import Ledger
 
 BACKUP = "the backup"

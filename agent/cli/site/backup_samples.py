@@ -10,7 +10,6 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import BinaryIO
 
-from agent.bundles.column_kinds import column_name
 from agent.cli.site.backup_file import STATE
 from agent.config.settings import SiteSettings
 from agent.drivers.database.erasure_journal import Journal, read_journal
@@ -31,6 +30,7 @@ from agent.drivers.database.sample_store import (
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.errors import Corruption, StoreFault
+from agent.logic.bundles.column_kinds import column_name
 
 __all__ = ["datasets_in", "restore_samples", "sample_parts"]
 

@@ -12,7 +12,7 @@ from agent.cli.site.backup import Contents, list_identity_files, write_site
 from agent.config.read import load
 from agent.drivers.system.age_keys import BackupKey
 from agent.foundation.errors import AtollError, ConfigError
-from agent.serving.usage.copy_plan import may_keep
+from agent.logic.serving.usage.copy_plan import may_keep
 from agent.wire.internal.backup_order import BackupOrder, BackupWritten
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.usage_records import Ledger

@@ -25,9 +25,9 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import JoinKeys, prepare_join
 from agent.drivers.system.machine_file import LastMachine, read_last_machine, write_last_machine
 from agent.foundation.errors import OutcomeUnknown, Refused, Unreachable
-from agent.identity.certificates import site_id
-from agent.identity.enrolment.requests import ADDRESSES_MAX, EnrolReply, PrivateEnrolmentKey, make_request
-from agent.identity.join_tokens import IssuerProof, check_credentials, check_member
+from agent.logic.identity.certificates import site_id
+from agent.logic.identity.enrolment.requests import ADDRESSES_MAX, EnrolReply, PrivateEnrolmentKey, make_request
+from agent.logic.identity.join_tokens import IssuerProof, check_credentials, check_member
 from agent.wire.messagepack_codec import pack
 
 AGAIN_S = 20.0

@@ -9,7 +9,7 @@ from agent.config.settings import SiteSettings
 from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError
-from agent.identity.expired_certificate_instructions import find_former_folder
+from agent.logic.identity.expired_certificate_instructions import find_former_folder
 
 
 def take_former_usage(settings: SiteSettings, keys: keystore.SiteKeys) -> str:

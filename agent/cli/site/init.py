@@ -27,8 +27,8 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import found_cluster
 from agent.foundation.countries import folded
 from agent.foundation.errors import UsageError
-from agent.identity.claims import check_place
-from agent.identity.jurisdiction_parsing import check_labels, parse_jurisdiction
+from agent.logic.identity.claims import check_place
+from agent.logic.identity.jurisdiction_parsing import check_labels, parse_jurisdiction
 
 
 def init(args: argparse.Namespace) -> int:

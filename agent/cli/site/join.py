@@ -45,9 +45,9 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.keystore import complete_join, prepare_join
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import ConfigError, Refused, Unreachable, UsageError
-from agent.identity.certificates import read_passport
-from agent.identity.enrolment.requests import PrivateEnrolmentKey, decode_key, is_enrolment_key
-from agent.identity.join_tokens import TOKEN_CHARS_MAX, Token, decode_token
+from agent.logic.identity.certificates import read_passport
+from agent.logic.identity.enrolment.requests import PrivateEnrolmentKey, decode_key, is_enrolment_key
+from agent.logic.identity.join_tokens import TOKEN_CHARS_MAX, Token, decode_token
 from agent.wire.membership_records import Passport
 
 SEEDS_KEY = "token_seeds"

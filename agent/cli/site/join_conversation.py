@@ -1,7 +1,7 @@
 """Finds the issuer of a token, and has it certify this site's keys.
 
-The conversation is that of ``agent.identity.join_tokens``: one TLS connection, on which the other end proves to be the
-token's issuer before anything of the token is used; then one request. The connection is never silently reopened,
+The conversation is that of ``agent.logic.identity.join_tokens``: one TLS connection, on which the other end proves to
+be the token's issuer before anything of the token is used; then one request. The connection is never silently reopened,
 because the proof holds for one connection only.
 
 An address is only a hint: the same private address exists in many networks, and a name's address can change. So a
@@ -28,7 +28,7 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import JoinKeys
 from agent.foundation.errors import AtollError, Malformed, OutcomeUnknown, Refused, Unreachable, UsageError
 from agent.foundation.private_addresses import is_private
-from agent.identity.join_tokens import (
+from agent.logic.identity.join_tokens import (
     IssuerProof,
     JoinReply,
     JoinRequest,

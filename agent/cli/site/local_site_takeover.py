@@ -24,7 +24,7 @@ from agent.drivers.system.keystore import FoundingResult
 from agent.drivers.system.state_files import move_into_place, sync_path
 from agent.foundation.errors import ConfigError, Refused, UsageError
 from agent.foundation.state_entries import StateFile, StateFolder, is_state_entry
-from agent.identity.claims import Tier
+from agent.logic.identity.claims import Tier
 
 LEFT_BEHIND = (StateFolder.IDENTITY, StateFolder.RUNTIME, StateFolder.PACKAGES, StateFile.MACHINE)
 """Not copied with the rest: the keys come last, and the agent makes the others again."""

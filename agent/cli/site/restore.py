@@ -41,8 +41,8 @@ from agent.drivers.system.tensor_memory import restore_memories
 from agent.foundation.errors import ConfigError, Corruption, UsageError
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.state_entries import StateFile, StateFolder
-from agent.identity.expired_certificate_instructions import is_too_late, join_commands, token_command
-from agent.identity.passphrase_normalization import normalized
+from agent.logic.identity.expired_certificate_instructions import is_too_late, join_commands, token_command
+from agent.logic.identity.passphrase_normalization import normalized
 
 REPLACED_MAX = 1000
 """Former sites that are kept in one state folder."""

@@ -5,7 +5,6 @@ import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path
 
-from agent.audit.hash_chain import head_of
 from agent.config.settings import SiteSettings
 from agent.drivers.database.audit_log import JOURNALED
 from agent.drivers.database.deferred_audit_entries import PREFIX
@@ -13,6 +12,7 @@ from agent.drivers.database.sqlite_files import open_copy
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, Corruption
 from agent.foundation.ids import SiteId
+from agent.logic.audit.hash_chain import head_of
 
 
 def keep_audit_log(staged: Path, settings: SiteSettings, site: SiteId) -> bool:

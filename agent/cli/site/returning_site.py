@@ -14,15 +14,15 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import JoinKeys, SiteKeys
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import ConfigError, Refused
-from agent.identity.certificates import read_passport
-from agent.identity.expired_certificate_instructions import (
+from agent.logic.identity.certificates import read_passport
+from agent.logic.identity.expired_certificate_instructions import (
     STATE_KEPT,
     is_too_late,
     join_commands,
     may_keep_state,
     token_command,
 )
-from agent.identity.join_tokens import KEY_IS_GONE, Token
+from agent.logic.identity.join_tokens import KEY_IS_GONE, Token
 from agent.wire.membership_records import Passport
 
 

@@ -13,7 +13,7 @@ from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import format_site_note, print_json, print_table
 from agent.foundation.errors import AtollError
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.streams.total_periods import FIGURES
+from agent.logic.streams.total_periods import FIGURES
 from agent.wire.questions import COUNTS
 
 COLUMNS: Final = ("site", "stream", "source", "kind", "name", "day", "start", *FIGURES, "seen_s", "blind_s", "state")

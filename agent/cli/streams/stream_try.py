@@ -8,7 +8,6 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
 
-from agent.catalog.toml_format import read
 from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import abridged, clean, print_json
 from agent.cli.shared.text_files import read_text, unwritable
@@ -19,6 +18,7 @@ from agent.drivers.system.extras import require
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import UsageError
+from agent.logic.catalog.toml_format import read
 from agent.wire.documents.stream import Stream
 
 FILE_BYTES_MAX: Final = 64 << 20

@@ -19,12 +19,12 @@ from agent.cli.trust.takeover import Step, Takeover, print_steps, rows_of, with_
 from agent.drivers.system.clock import wall
 from agent.foundation.errors import ConfigError, Refused, UsageError
 from agent.foundation.ids import short
-from agent.identity.admin_names import admin_title
-from agent.identity.certificates import key_id
-from agent.identity.publishers import as_unlimited, list_holders
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import RemoveAdmin, read_entry
-from agent.identity.trust_log_signing import sign_entry
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.publishers import as_unlimited, list_holders
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import RemoveAdmin, read_entry
+from agent.logic.identity.trust_log_signing import sign_entry
 from agent.wire.catalog_documents import Submitter
 from agent.wire.documents.publisher import KeyClaim, Publisher
 

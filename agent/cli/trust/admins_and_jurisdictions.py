@@ -9,7 +9,6 @@ from collections.abc import Sequence
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.catalog.document_lifetime import is_withdrawn
 from agent.cli.shared.catalog_document_submission import unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -20,12 +19,13 @@ from agent.cli.trust.log_files import VerifiedTrustLog, from_agent, load_log, op
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
 from agent.foundation.errors import NotFound, UsageError
-from agent.identity.certificates import key_id
-from agent.identity.document_signing import labels_of
-from agent.identity.jurisdiction_parsing import check_labels
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import Action, AddAdmin, SetGroup, SetJurisdictions
-from agent.identity.trust_log_signing import sign_entry
+from agent.logic.catalog.document_lifetime import is_withdrawn
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.document_signing import labels_of
+from agent.logic.identity.jurisdiction_parsing import check_labels
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import Action, AddAdmin, SetGroup, SetJurisdictions
+from agent.logic.identity.trust_log_signing import sign_entry
 
 EU = (
     "AT",

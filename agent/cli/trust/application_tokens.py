@@ -15,9 +15,9 @@ from agent.cli.shared.context_choice import chosen_context
 from agent.cli.shared.output import abridged, print_json, print_table
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
-from agent.serving.cluster_wide_application_tokens import require_active
-from agent.serving.token_authentication import EVERY_MODEL, SECRET_BYTES, check_scopes, mint
-from agent.serving.token_store import RESERVED
+from agent.logic.serving.cluster_wide_application_tokens import require_active
+from agent.logic.serving.token_authentication import EVERY_MODEL, SECRET_BYTES, check_scopes, mint
+from agent.logic.serving.token_store import RESERVED
 from agent.wire.catalog_documents import Scope
 from agent.wire.documents.application import APPLICATION, TOKEN, ApplicationEntry, EntryToken, token_id
 

@@ -5,13 +5,13 @@ from collections import Counter
 from dataclasses import replace
 from typing import Any
 
-from agent.catalog.document_lifetime import withdrawn
-from agent.catalog.toml_format import table_of
 from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, print_table
 from agent.cli.trust.application_tokens import find_fleet_tokens, list_own_ids
 from agent.foundation.errors import NotFound
+from agent.logic.catalog.document_lifetime import withdrawn
+from agent.logic.catalog.toml_format import table_of
 from agent.wire.documents.application import APPLICATION, ApplicationEntry
 
 

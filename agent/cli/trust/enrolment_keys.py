@@ -14,11 +14,11 @@ from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.private_addresses import is_private
-from agent.identity.claims import check_place
-from agent.identity.enrolment.admissions import check_pattern, revocation_of
-from agent.identity.enrolment.requests import PrivateEnrolmentKey, encode_key
-from agent.identity.join_tokens import check_terms
-from agent.identity.jurisdiction_parsing import parse_jurisdiction
+from agent.logic.identity.claims import check_place
+from agent.logic.identity.enrolment.admissions import check_pattern, revocation_of
+from agent.logic.identity.enrolment.requests import PrivateEnrolmentKey, encode_key
+from agent.logic.identity.join_tokens import check_terms
+from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction
 from agent.wire.catalog_documents import ENROLMENT, EnrolmentKey
 
 ENDED = ("revoked", "admin removed")

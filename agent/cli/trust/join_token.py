@@ -57,7 +57,7 @@ def create_token(args: argparse.Namespace) -> int:
 def _take_former_claims(args: argparse.Namespace) -> None:
     """Fill in the options that were not given from the site's latest certificate."""
     from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - loads cryptography
-    from agent.identity.certificates import read_passport  # noqa: PLC0415 - the same
+    from agent.logic.identity.certificates import read_passport  # noqa: PLC0415 - the same
     from agent.wire.membership_records import Passport  # noqa: PLC0415 - only for this option
     from agent.wire.messagepack_codec import unpack  # noqa: PLC0415 - the same
     from agent.wire.questions import NAMESAKES  # noqa: PLC0415 - the same

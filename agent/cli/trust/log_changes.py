@@ -26,11 +26,11 @@ from agent.cli.trust.log_files import (
 from agent.drivers.system.clock import wall
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId, short
-from agent.identity.issuer_certification import IssuerRequest, certify_request
-from agent.identity.reviews import id_of
-from agent.identity.trust_log_entries import AddAdmin, AddIssuer, RemoveIssuer, read_entry
-from agent.identity.trust_log_signing import sign_entry, sign_mend, sign_revocation
-from agent.identity.trust_log_tree import Branch, Fork
+from agent.logic.identity.issuer_certification import IssuerRequest, certify_request
+from agent.logic.identity.reviews import id_of
+from agent.logic.identity.trust_log_entries import AddAdmin, AddIssuer, RemoveIssuer, read_entry
+from agent.logic.identity.trust_log_signing import sign_entry, sign_mend, sign_revocation
+from agent.logic.identity.trust_log_tree import Branch, Fork
 from agent.wire.messagepack_codec import unpack
 
 TRIES_MAX = 3

@@ -21,9 +21,9 @@ from agent.cli.shared.text_files import read_text, unwritable
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, NotFound, UsageError
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import RootKey, cluster_id
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import Genesis, read_entry
+from agent.logic.identity.certificates import RootKey, cluster_id
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import Genesis, read_entry
 
 LOG_KIND, ENTRIES_KIND = "atoll trust log 1", "atoll trust entries 1"
 FILE_BYTES_MAX = 16 << 20

@@ -21,10 +21,10 @@ from agent.cli.trust.submitters import is_submitter
 from agent.cli.trust.takeover import NAMES_SHOWN_MAX, Step, Takeover, rows_of
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, TooOld, UsageError
-from agent.identity.invitations import encode_invitation
-from agent.identity.publisher_listing import present_holders, publisher_row, publisher_rows
-from agent.identity.publisher_scope import describe_scope, why_not_signed
-from agent.identity.publishers import (
+from agent.logic.identity.invitations import encode_invitation
+from agent.logic.identity.publisher_listing import present_holders, publisher_row, publisher_rows
+from agent.logic.identity.publisher_scope import describe_scope, why_not_signed
+from agent.logic.identity.publishers import (
     KeyHolder,
     find_holder,
     format_time,
@@ -33,7 +33,7 @@ from agent.identity.publishers import (
     may_use_model,
     new_publisher,
 )
-from agent.identity.reviews import id_of
+from agent.logic.identity.reviews import id_of
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.documents.publisher import Publisher
 

@@ -11,7 +11,7 @@ from agent.cli.shared.output import abridged, print_json, print_table
 from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first
 from agent.cli.trust.admins_and_jurisdictions import public_key
 from agent.foundation.errors import NotFound, UsageError
-from agent.identity.reviews import reviewer
+from agent.logic.identity.reviews import reviewer
 from agent.wire.catalog_documents import Review, Reviewer
 
 

@@ -23,9 +23,9 @@ from agent.cli.trust.log_changes import append_entry, print_result
 from agent.cli.trust.log_files import VerifiedTrustLog, from_agent, open_root
 from agent.drivers.system.clock import monotonic_s, wall
 from agent.foundation.errors import AtollError, NotFound, Refused, TooOld, UsageError
-from agent.identity.certificates import RootKey, key_id
-from agent.identity.trust_log_entries import RemoveIssuer
-from agent.identity.trust_log_signing import sign_entry, sign_revocation
+from agent.logic.identity.certificates import RootKey, key_id
+from agent.logic.identity.trust_log_entries import RemoveIssuer
+from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
 from agent.wire.questions import CLOSE_USAGE, DRAIN, NOTHING, PRIVACY_SUCCESSION, UNDRAIN
 
 ASK_AGAIN_S = 0.5

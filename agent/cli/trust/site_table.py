@@ -13,8 +13,8 @@ from agent.cli.shared.spreadsheet_rows import read_sheet
 from agent.cli.shared.text_files import read_spreadsheet_text
 from agent.foundation.countries import named
 from agent.foundation.errors import UsageError
-from agent.identity.claims import check_place, is_name
-from agent.identity.jurisdiction_parsing import parse_jurisdiction
+from agent.logic.identity.claims import check_place, is_name
+from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction
 
 FILE_BYTES_MAX = 4 << 20
 """A thousand rows with many other columns."""

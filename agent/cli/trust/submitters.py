@@ -13,9 +13,9 @@ from agent.cli.trust.admins_and_jurisdictions import public_key
 from agent.cli.trust.log_files import from_agent
 from agent.cli.trust.takeover import Takeover, rows_of
 from agent.foundation.errors import NotFound, RemoteFault, UsageError
-from agent.identity.certificates import key_id
-from agent.identity.publishers import find_holder, holders_in
-from agent.identity.submitters import author_of
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.publishers import find_holder, holders_in
+from agent.logic.identity.submitters import author_of
 from agent.wire.catalog_documents import Submitter
 
 

@@ -13,8 +13,6 @@ from itertools import groupby
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from agent.catalog.document_lifetime import is_forgotten, is_withdrawn, withdrawn
-from agent.catalog.hybrid_clock import HybridClock
 from agent.cli.shared.catalog_document_submission import find_bodies, requests_of, submit_signed
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import abridged
@@ -22,9 +20,11 @@ from agent.cli.shared.publisher_keys import PublisherDocuments
 from agent.cli.trust.takeover_review import Version, read_review, write_review
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, UsageError
-from agent.identity.document_signing import check_document, sign_packed
-from agent.identity.publishers import holders_in
-from agent.identity.reviews import id_of
+from agent.logic.catalog.document_lifetime import is_forgotten, is_withdrawn, withdrawn
+from agent.logic.catalog.hybrid_clock import HybridClock
+from agent.logic.identity.document_signing import check_document, sign_packed
+from agent.logic.identity.publishers import holders_in
+from agent.logic.identity.reviews import id_of
 from agent.wire.catalog_documents import (
     Deployment,
     Document,

@@ -12,7 +12,7 @@ from typing import IO, BinaryIO, Literal
 
 from agent.cli.shared.tar_entries import CheckedEntry
 from agent.foundation.errors import UsageError
-from agent.upgrades.release_archive import PIECE_BYTES, UNPACKED_BYTES_MAX, PackedFile
+from agent.logic.upgrades.release_archive import PIECE_BYTES, UNPACKED_BYTES_MAX, PackedFile
 
 MAGIC = b"!<arch>\n"
 HEADER_BYTES = 60

@@ -18,7 +18,7 @@ from agent.cli.trust.log_files import entries_of
 from agent.drivers.system import keystore
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE, read_journal
 from agent.foundation.errors import AtollError, ConfigError, Malformed, NotFound, Refused
-from agent.identity.release_signature import check_release
+from agent.logic.identity.release_signature import check_release
 from agent.wire.catalog_documents import RELEASE, Document, Release, Stamp
 
 

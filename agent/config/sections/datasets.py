@@ -1,11 +1,10 @@
-"""A site's data sets, and what may use them. ``agent.training.privacy_floor`` declares their ``privacy``."""
+"""A site's data sets, and what may use them. ``agent.logic.training.privacy_floor`` declares their ``privacy``."""
 
 import operator
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Annotated, Literal
 
-from agent.bundles.notation import parse_notation
 from agent.config.field_validators import (
     IS_JURISDICTION,
     IS_MODEL_OR_EMPTY,
@@ -16,9 +15,10 @@ from agent.config.field_validators import (
 from agent.config.sections.strictness import allows_fewer, allows_less_code, fewer_places
 from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, section, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
-from agent.training.data_statistics.request import Columns
-from agent.training.privacy_floor import PrivacyFloor
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.notation import parse_notation
+from agent.logic.training.data_statistics.request import Columns
+from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_minimum import Minimum
 from agent.wire.internal.learning_messages import CollectionTerms
 

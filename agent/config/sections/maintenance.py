@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 
 from agent.foundation.setting_declaration import ANY_ADMIN, setting
 from agent.foundation.toml_reading import Each, LengthLimit, Matches
-from agent.upgrades.maintenance_windows import WINDOW, MaintenanceWindows
+from agent.logic.upgrades.maintenance_windows import WINDOW, MaintenanceWindows
 
 WINDOWS_MAX = 14
 """Two for each day."""

@@ -20,8 +20,8 @@ from agent.config.sections.strictness import allows_fewer, allows_less_code
 from agent.drivers.system.platforms import usable_processors
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, REQUIRED, AtLeast, section, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
-from agent.serving.fair_queue import APPLICATIONS_MAX
-from agent.serving.model_worker_assignment import WORKERS_MAX
+from agent.logic.serving.fair_queue import APPLICATIONS_MAX
+from agent.logic.serving.model_worker_assignment import WORKERS_MAX
 from agent.wire.limits import UPSTREAM_SERVERS_MAX
 from agent.wire.worker_settings import DEFAULT_TIMEOUTS, UPSTREAM_REQUESTS_MAX, ServerTimeouts
 

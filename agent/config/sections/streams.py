@@ -17,8 +17,8 @@ from agent.config.sections.sensor_fields import FIELDS_MAX, MAPPING_KEYS, TOPIC_
 from agent.config.sections.strictness import is_turned_off
 from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
-from agent.streams.sink_addresses import sink_url, topic_of
-from agent.streams.source_spec import SILENT_AFTER_S, Framing, SourceSpec
+from agent.logic.streams.sink_addresses import sink_url, topic_of
+from agent.logic.streams.source_spec import SILENT_AFTER_S, Framing, SourceSpec
 
 SOURCES_MAX = 128
 """Each camera has processes of its own."""

@@ -4,11 +4,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Literal
 
-from agent.bundles.code_bundle import PROCESSES_MAX, RANKS_MAX
 from agent.config.field_validators import absolute_path
 from agent.config.sections.strictness import is_lower, is_turned_off
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, section, setting
 from agent.foundation.toml_reading import Between, LengthLimit
+from agent.logic.bundles.code_bundle import PROCESSES_MAX, RANKS_MAX
 
 
 @dataclass(frozen=True, slots=True)

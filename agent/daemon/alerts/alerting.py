@@ -1,7 +1,7 @@
 """Tells the operator by webhooks and e-mail what is wrong, and when it is over.
 
-What to tell is decided by ``agent.site.alerts.alerts``. Each message is sent by a process of its own, so that no server
-can hold up this one. What was told and what still waits is stored before anything is sent.
+What to tell is decided by ``agent.logic.site.alerts.alerts``. Each message is sent by a process of its own, so that no
+server can hold up this one. What was told and what still waits is stored before anything is sent.
 
 A site without ``[alerts]`` gives its messages to one that has them, and that may get what they tell of.
 """
@@ -32,10 +32,10 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused
 from agent.foundation.ids import SiteId, short
-from agent.site.alerts.alerts import ALERTS_MAX, NEXT_SITES, SHARED, Alert, Alerts, Cause, gone, senders
-from agent.site.alerts.lasting import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
-from agent.site.alerts.messages import CAUSES_SHOWN, KEPT_S, MESSAGES_MAX, AlertOutbox, Message, compose
-from agent.site.site import Site
+from agent.logic.site.alerts.alerts import ALERTS_MAX, NEXT_SITES, SHARED, Alert, Alerts, Cause, gone, senders
+from agent.logic.site.alerts.lasting import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
+from agent.logic.site.alerts.messages import CAUSES_SHOWN, KEPT_S, MESSAGES_MAX, AlertOutbox, Message, compose
+from agent.logic.site.site import Site
 from agent.wire.limits import QUESTION_BYTES_MAX
 from agent.wire.messagepack_codec import AtMost, pack, unpack
 from agent.wire.origin import Origin

@@ -1,4 +1,4 @@
-"""Collects what is wrong at this site, and which others are gone, for ``agent.site.alerts.alerts``.
+"""Collects what is wrong at this site, and which others are gone, for ``agent.logic.site.alerts.alerts``.
 
 Most causes are findings of the features. The rest need the disk or the GPU's driver, so they are looked for only here.
 """
@@ -23,10 +23,10 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.disk_space import fills_up
 from agent.foundation.errors import AtollError
 from agent.foundation.text_file_encoding import plain_pem
-from agent.hardware.expected_gpu_count import KnownGpus
-from agent.hardware.undervoltage import is_undervolted
-from agent.site.alerts.alerts import ELSEWHERE, MESH, Cause, gone
-from agent.site.site import Site
+from agent.logic.hardware.expected_gpu_count import KnownGpus
+from agent.logic.hardware.undervoltage import is_undervolted
+from agent.logic.site.alerts.alerts import ELSEWHERE, MESH, Cause, gone
+from agent.logic.site.site import Site
 
 GROUPS: Final[Mapping[Scope, str]] = {"site": "", "models": "models", "cluster": MESH, "elsewhere": ELSEWHERE}
 HOT_C: Final = 95.0

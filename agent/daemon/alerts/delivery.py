@@ -11,8 +11,8 @@ from agent.daemon.api.json_bodies import Json
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
-from agent.site.alerts.alerts import SHARED, Alert
-from agent.site.alerts.messages import Message
+from agent.logic.site.alerts.alerts import SHARED, Alert
+from agent.logic.site.alerts.messages import Message
 
 DELIVERY_S_MAX: Final = 60.0
 """Time limit of a delivery. Sending a mail takes a dozen replies of about a second; PagerDuty takes up to 50 s."""

@@ -6,7 +6,7 @@ from agent.daemon.alerts.causes import Causes
 from agent.daemon.api.derived import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.hardware.machine_sensors import MachineSensors
-from agent.site.application_entries import list_entries
+from agent.logic.site.application_entries import list_entries
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import is_within
 

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import orjson
 
-from agent.training.origin_policy import ANYONE, Detail, Recipient
+from agent.logic.training.origin_policy import ANYONE, Detail, Recipient
 from agent.wire.origin import Origin
 from agent.wire.questions import Answer, Question
 

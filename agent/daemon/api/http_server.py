@@ -32,7 +32,7 @@ from agent.daemon.api.derived import answering
 from agent.daemon.api.error_responses import failure
 from agent.daemon.api.json_bodies import Json, answer
 from agent.foundation.errors import AtollError, Busy, Refused, UsageError
-from agent.training.origin_policy import ANYONE, OPERATOR
+from agent.logic.training.origin_policy import ANYONE, OPERATOR
 from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX, REQUEST_DOCUMENTS_BYTES_MAX
 
 BODY_BYTES_MAX = (REQUEST_DOCUMENTS_BYTES_MAX + DOCUMENTS_PER_REQUEST_MAX * 1024) * 4 // 3 + 4096

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import JobId
-from agent.identity.submitters import is_own
+from agent.logic.identity.submitters import is_own
 
 LoginRole: TypeAlias = Literal["invited", "viewer", "reviewer", "submitter", "publisher", "admin"]
 """A key can have several. An admin has all, and every key is a viewer's, except the one in an unused invitation."""

@@ -9,7 +9,7 @@ POST    /1/questions/{question}     ``{"sites": [names], "arguments": {...}, "pr
 
 ``-`` is this site, which needs no proof, nor do the questions that every member may ask. For the others an admin
 signs a challenge: ``proof`` is ``{"author", "challenge", "signature"}`` in hexadecimal, and ``arguments`` then is the
-very text that was signed (``agent.identity.admin_challenges.signed_text``).
+very text that was signed (``agent.logic.identity.admin_challenges.signed_text``).
 """
 
 from collections.abc import Awaitable, Callable

@@ -10,8 +10,6 @@ from typing import Literal
 
 import orjson
 
-from agent.audit.hash_chain import Decision
-from agent.audit.sample_access import Action, access_decision
 from agent.config.sections.people import is_listed
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json
@@ -21,9 +19,11 @@ from agent.daemon.core.site_questions import SiteQuestions, recipient_at
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import Refused, UsageError
-from agent.identity.admin_names import admin_title
-from agent.site.site import Site
-from agent.training.origin_policy import WITHHELD
+from agent.logic.audit.hash_chain import Decision
+from agent.logic.audit.sample_access import Action, access_decision
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.site.site import Site
+from agent.logic.training.origin_policy import WITHHELD
 from agent.wire.limits import QUESTION_BYTES_MAX
 from agent.wire.origin import Origin
 from agent.wire.questions import Answer, Arguments, Question

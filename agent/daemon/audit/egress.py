@@ -11,9 +11,6 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
-from agent.audit.data_flows import DataFlows, Selection
-from agent.audit.egress_report import EgressReport, Receiver, describe
-from agent.audit.hash_chain import Decision, Head, decoded
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.audit.routes import Period
 from agent.daemon.audit.witnessing import AuditWitnessing
@@ -24,7 +21,10 @@ from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.errors import Corruption, UsageError
 from agent.foundation.ids import Digest, SiteId, short
-from agent.site.site import Site
+from agent.logic.audit.data_flows import DataFlows, Selection
+from agent.logic.audit.egress_report import EgressReport, Receiver, describe
+from agent.logic.audit.hash_chain import Decision, Head, decoded
+from agent.logic.site.site import Site
 from agent.wire.audit_witness_messages import Receipt
 from agent.wire.messagepack_codec import pack
 from agent.wire.residency_matching import is_within

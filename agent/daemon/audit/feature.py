@@ -4,7 +4,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from agent.audit.admin_commands import command_decision, recovery_decision
 from agent.config.holding_kinds import AUDIT_LOG
 from agent.daemon.api.derived import answer_with, no_data
 from agent.daemon.api.roles import View
@@ -19,6 +18,7 @@ from agent.drivers.database.deferred_audit_entries import write_deferred
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.ids import SiteId
+from agent.logic.audit.admin_commands import command_decision, recovery_decision
 from agent.wire.questions import ACCEPT_AUDIT_LOG, DATA_FLOWS
 
 VIEWS = [View("flows", "Data flows", "flows.js", "viewer", position=70, group="Security")]

@@ -16,7 +16,6 @@ from typing import Protocol
 
 from aiohttp import web
 
-from agent.audit.data_flows import Selection
 from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer, read_hex
 from agent.daemon.api.response_keepalive import answer_slowly
@@ -24,6 +23,7 @@ from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, SiteId
 from agent.foundation.valid_name_patterns import JURISDICTION
+from agent.logic.audit.data_flows import Selection
 
 FILTER_CHARS_MAX = 200
 

@@ -6,8 +6,6 @@ from collections.abc import Mapping, Sequence
 from random import SystemRandom
 from typing import Any
 
-from agent.audit.hash_chain import START
-from agent.audit.witnesses import RECEIPTS, TELL_EVERY_S, WITNESSED, Witness, check_receipt, choose, sign_head
 from agent.daemon.core.site_names import name_of
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.database.sqlite_utils_light_import import Database
@@ -19,7 +17,9 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, StoreFault, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.foundation.signer_interface import Signer
-from agent.site.site import Site
+from agent.logic.audit.hash_chain import START
+from agent.logic.audit.witnesses import RECEIPTS, TELL_EVERY_S, WITNESSED, Witness, check_receipt, choose, sign_head
+from agent.logic.site.site import Site
 from agent.wire.audit_witness_messages import Receipt, Testimony
 from agent.wire.mesh_calls import Call, Declined, ReceiptKnown, ReceiptWanted, Reply, Testify, Witnessed
 from agent.wire.messagepack_codec import pack, unpack

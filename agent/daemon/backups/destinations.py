@@ -13,8 +13,8 @@ from agent.daemon.core.site_names import name_of
 from agent.drivers.blobs.backup_folder import BackupFolder, StoredBackup
 from agent.foundation.errors import AtollError, Refused, StoreFault, TooOld, Unreachable
 from agent.foundation.ids import SiteId
-from agent.identity.backup_signing import Backup, select_own, verify_backup
-from agent.membership.roster import LOST
+from agent.logic.identity.backup_signing import Backup, select_own, verify_backup
+from agent.logic.membership.roster import LOST
 from agent.wire.backup_messages import (
     BackupCall,
     BackupPiece,

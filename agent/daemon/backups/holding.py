@@ -10,7 +10,6 @@ from typing import Final, TypeVar
 
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_questions import REASON_CHARS_MAX
-from agent.distribution.backup_plan import LOSS_KEPT_S, make_room
 from agent.drivers.blobs.backup_folder import BackupFolder, StoredBackup
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import monotonic_s, wall_s
@@ -18,8 +17,9 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.disk_space import FREE_BYTES_MIN
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.foundation.ids import SiteId
-from agent.identity.backup_signing import Backup, verify_backup
-from agent.identity.certificates import Identity
+from agent.logic.distribution.backup_plan import LOSS_KEPT_S, make_room
+from agent.logic.identity.backup_signing import Backup, verify_backup
+from agent.logic.identity.certificates import Identity
 from agent.wire.backup_messages import (
     BACKUPS_MAX,
     BackupCall,

@@ -6,11 +6,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from agent.audit.sample_access import access_decision
 from agent.config.read import DEFAULT_PATH
 from agent.daemon.backups.residency import list_sample_sets, select_places
 from agent.daemon.core.feature_interface import Core
-from agent.distribution.backup_plan import Holder
 from agent.drivers.blobs.backup_folder import BackupFolder, StoredBackup, compute_digest
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
@@ -19,7 +17,9 @@ from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, StoreFault
-from agent.identity.backup_signing import Backup, sign_backup
+from agent.logic.audit.sample_access import access_decision
+from agent.logic.distribution.backup_plan import Holder
+from agent.logic.identity.backup_signing import Backup, sign_backup
 from agent.wire.backup_messages import BackupDescription, SampleSet
 from agent.wire.internal.backup_order import BackupOrder, BackupWritten
 from agent.wire.membership_records import Passport

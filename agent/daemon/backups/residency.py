@@ -12,8 +12,8 @@ from agent.drivers.database.sample_store import BEGUN_EMPTY, FILE_NAME, is_damag
 from agent.drivers.database.totals_store import existing_totals
 from agent.foundation.countries import folded
 from agent.foundation.errors import StoreFault
-from agent.identity.claims import is_name
-from agent.training.origin_policy import may_be_in
+from agent.logic.identity.claims import is_name
+from agent.logic.training.origin_policy import may_be_in
 from agent.wire.backup_messages import SampleSet
 from agent.wire.residency_matching import is_within
 

@@ -25,14 +25,14 @@ from agent.daemon.backups.residency import list_labels
 from agent.daemon.backups.search import search_backups
 from agent.daemon.backups.standing import Round, Standing, judge
 from agent.daemon.core.feature_interface import Core
-from agent.distribution.backup_plan import Holder, find_period, rank_holders, select_surplus
 from agent.drivers.blobs.backup_folder import StoredBackup
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused, StoreFault
 from agent.foundation.ids import SiteId
-from agent.identity.backup_signing import Backup
-from agent.membership.roster import LOST
+from agent.logic.distribution.backup_plan import Holder, find_period, rank_holders, select_surplus
+from agent.logic.identity.backup_signing import Backup
+from agent.logic.membership.roster import LOST
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.residency_matching import is_within
 

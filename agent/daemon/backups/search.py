@@ -14,7 +14,7 @@ from agent.drivers.blobs.backup_folder import compute_digest
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.errors import AtollError, Corruption, Unreachable
 from agent.foundation.fleet_answers import Unanswered
-from agent.identity.backup_signing import Backup
+from agent.logic.identity.backup_signing import Backup
 
 PIECE_TRIES_MAX = 3
 """One lost connection must not undo hours of fetching."""

@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 from agent.daemon.backups.destinations import Destination
 from agent.daemon.core.findings import Finding, Reader, Severity
-from agent.identity.backup_signing import Backup
+from agent.logic.identity.backup_signing import Backup
 
 State = Literal["off", "waiting", "good", "at risk", "overdue", "none"]
 

@@ -5,11 +5,11 @@ import re
 from collections.abc import Collection
 from contextlib import suppress
 
-from agent.bundles.code_bundle import parse_bundle
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
+from agent.logic.bundles.code_bundle import parse_bundle
 
 _CALL = re.compile(rb"""\bmodels(?:\.(\w+)|\[["']([\w.:-]+)["']\])""")
 

@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
 
-from agent.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of
 from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.privacy_ledgers import Pay, PrivacyLedgers
 from agent.daemon.core.secure_sum_effects import SecureSumEffects, Step
@@ -21,12 +20,13 @@ from agent.drivers.training.labelled_residency import require_current
 from agent.drivers.training.new_row_counts import NewRowCounts
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
-from agent.federation.state import events as job
 from agent.foundation.errors import AtollError, Corruption, DiskFull, OutcomeUnknown, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
-from agent.membership.events import SendGossip
-from agent.site.code_permission import NOT_ALLOWED
-from agent.site.site_events_and_effects import (
+from agent.logic.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of
+from agent.logic.federation.state import events as job
+from agent.logic.membership.events import SendGossip
+from agent.logic.site.code_permission import NOT_ALLOWED
+from agent.logic.site.site_events_and_effects import (
     Ask,
     BlobDamaged,
     BlobFailed,
@@ -54,11 +54,17 @@ from agent.site.site_events_and_effects import (
     TrustChanged,
     UnloadModel,
 )
-from agent.site.unreachable_reason_codes import UnreachableReason
-from agent.training.code_report_filter import COLUMN_UNCLEAR
-from agent.training.egress_policy import full_text
-from agent.training.trainer_messages import AttemptFailed, LocalData, RowTrialReply, TrainProgress, UpdatesRejected
-from agent.training.update_ranges import cut, parts_of
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.training.code_report_filter import COLUMN_UNCLEAR
+from agent.logic.training.egress_policy import full_text
+from agent.logic.training.trainer_messages import (
+    AttemptFailed,
+    LocalData,
+    RowTrialReply,
+    TrainProgress,
+    UpdatesRejected,
+)
+from agent.logic.training.update_ranges import cut, parts_of
 from agent.wire.catalog_documents import Body, Job
 from agent.wire.gateway_control_messages import Traffic
 from agent.wire.internal.learning_messages import LABELLED

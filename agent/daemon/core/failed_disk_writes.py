@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import TypeGuard
 
 from agent.drivers.database.store_schema import TABLES
-from agent.federation.state.events import StoreBytes
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.ids import Digest
-from agent.site.site_events_and_effects import Ask, Persist, Resolved, SendReply, SiteEffect
+from agent.logic.federation.state.events import StoreBytes
+from agent.logic.site.site_events_and_effects import Ask, Persist, Resolved, SendReply, SiteEffect
 from agent.wire.mesh_calls import HaveReply, Push, SyncReply, SyncRequest
 
 DiskWrite = Persist | StoreBytes

@@ -10,7 +10,7 @@ from agent.daemon.core.reachability import clock_check
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.garbage_collection import keep_collecting_garbage
-from agent.site.site_events_and_effects import WallClock
+from agent.logic.site.site_events_and_effects import WallClock
 from agent.wire.questions import HOLDINGS
 
 WALL_CHECK_S = 1.0

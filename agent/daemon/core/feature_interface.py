@@ -50,13 +50,13 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.training.processes import Trainers
 from agent.foundation.ids import SiteId
-from agent.hardware.runtime_settings import Hardware
-from agent.identity.certificates import Identity
-from agent.identity.known_identities import KnownIdentities, SiteSigner
-from agent.membership.member import Member
-from agent.site.site import Site
-from agent.site.site_events_and_effects import Reconfigured
-from agent.training.origin_policy import ALERT_RECEIVER
+from agent.logic.hardware.runtime_settings import Hardware
+from agent.logic.identity.certificates import Identity
+from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
+from agent.logic.membership.member import Member
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import Reconfigured
+from agent.logic.training.origin_policy import ALERT_RECEIVER
 from agent.wire.catalog_documents import Body
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Reply

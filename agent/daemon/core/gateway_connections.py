@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Final
 
-from agent.audit.hash_chain import Decision
-from agent.audit.relayed_traffic import carried
 from agent.drivers.mesh.dialer import Dialer
 from agent.drivers.network.connection_pool import Target
 from agent.foundation.ids import SiteId
-from agent.site.mesh.connection_planning import ConnectionPlanner
+from agent.logic.audit.hash_chain import Decision
+from agent.logic.audit.relayed_traffic import carried
+from agent.logic.site.mesh.connection_planning import ConnectionPlanner
 from agent.wire.gateway_control_messages import Adopt, CloseRelayed, DialAsked, DialEnded, RelayEnded, RelayStarted
 from agent.wire.membership_records import Address
 

@@ -16,7 +16,7 @@ from agent.daemon.core.site_questions import HERE, SiteQuestions
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Refused, TooOld, UsageError
 from agent.foundation.ids import SiteId
-from agent.site.site import Site
+from agent.logic.site.site import Site
 from agent.wire.question_types import HoldingsWanted, SiteHoldings
 from agent.wire.questions import HOLDINGS
 

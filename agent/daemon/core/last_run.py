@@ -21,8 +21,8 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Corruption
 from agent.foundation.ids import SiteId
 from agent.foundation.state_entries import StateFile
-from agent.membership.member_addresses import callable_endpoints, can_relay, is_hidden
-from agent.membership.swim import Swim
+from agent.logic.membership.member_addresses import callable_endpoints, can_relay, is_hidden
+from agent.logic.membership.swim import Swim
 from agent.wire.membership_records import SiteRecord
 
 Address = tuple[str, int]

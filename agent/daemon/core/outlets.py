@@ -1,4 +1,4 @@
-"""Applies ``agent.training.origin_policy`` to what a feature gives out."""
+"""Applies ``agent.logic.training.origin_policy`` to what a feature gives out."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
@@ -13,8 +13,8 @@ from agent.daemon.core.site_questions import recipient_at
 from agent.drivers.mesh.server import Handle
 from agent.foundation.errors import Withheld
 from agent.foundation.ids import JobId, SiteId
-from agent.site.site import Site
-from agent.training.origin_policy import ANYONE, PAGE_ADMIN, VIEWER, WITHHELD, Recipient, job_origins, may_be_in
+from agent.logic.site.site import Site
+from agent.logic.training.origin_policy import ANYONE, PAGE_ADMIN, VIEWER, WITHHELD, Recipient, job_origins, may_be_in
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import CALL_DERIVES_FROM, Call, Declined, Reply
 from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin
@@ -116,7 +116,7 @@ async def told_reply(site: Site, handle: Handle, sender: SiteId, call: Call) -> 
     machine = site.site_jobs.machines.get(JobId(getattr(call, "job", ""))) if is_about_job else None
     if machine is None or not machine.job.residency:
         return await handle(sender, call)
-    from agent.federation import calls_from_outside as outside  # noqa: PLC0415 - only for jobs with a residency
+    from agent.logic.federation import calls_from_outside as outside  # noqa: PLC0415 - only for jobs with a residency
 
     # One of these that has moved abroad has the value already, and must be able to hand it over.
     keepers = (site.me, *machine.holders, machine.value and machine.value.aggregator)

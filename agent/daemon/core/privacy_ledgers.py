@@ -24,16 +24,16 @@ from agent.drivers.training.processes import TrainingResult
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed, StoreFault
 from agent.foundation.ids import JobId, SiteId
-from agent.site.jobs import SiteJobs
-from agent.site.restored_state import VOTING_BARRED_KEY
-from agent.training.budget.accountant import Curve, add, epsilon_of, gaussian, noise_for
-from agent.training.budget.ledger import COLUMN_CHARS_MAX, CYCLE, Account, Ledger, OverBudget
-from agent.training.budget.noisy_counts import has_counts, noisy_evaluation, noisy_sums
-from agent.training.budget.plan import Plan, metrics_noise
-from agent.training.budget.summary import RELATED_MAX, LedgerSummary, Spending
-from agent.training.data_statistics.request import StatisticsRequest
-from agent.training.privacy_floor import PrivacyFloor
-from agent.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
+from agent.logic.site.jobs import SiteJobs
+from agent.logic.site.restored_state import VOTING_BARRED_KEY
+from agent.logic.training.budget.accountant import Curve, add, epsilon_of, gaussian, noise_for
+from agent.logic.training.budget.ledger import COLUMN_CHARS_MAX, CYCLE, Account, Ledger, OverBudget
+from agent.logic.training.budget.noisy_counts import has_counts, noisy_evaluation, noisy_sums
+from agent.logic.training.budget.plan import Plan, metrics_noise
+from agent.logic.training.budget.summary import RELATED_MAX, LedgerSummary, Spending
+from agent.logic.training.data_statistics.request import StatisticsRequest
+from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.statistics_messages import DataSums

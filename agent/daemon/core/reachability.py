@@ -6,14 +6,14 @@ says.
 
 from collections.abc import Iterable
 
-from agent.catalog.hybrid_clock import DIFFERS_MS
 from agent.daemon.core.findings import Finding
 from agent.foundation.ids import SiteId
-from agent.membership.member import Member
-from agent.site.mesh.connection_planning import DIRECT
-from agent.site.mesh.inbound_reachability import unreachable_reason
-from agent.site.site import Site
-from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.catalog.hybrid_clock import DIFFERS_MS
+from agent.logic.membership.member import Member
+from agent.logic.site.mesh.connection_planning import DIRECT
+from agent.logic.site.mesh.inbound_reachability import unreachable_reason
+from agent.logic.site.site import Site
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import Traffic
 
 

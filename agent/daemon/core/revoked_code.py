@@ -15,7 +15,7 @@ from agent.drivers.system.state_files import remove_file, replace_file
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.ids import Digest
 from agent.foundation.state_entries import StateFolder
-from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
+from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
 
 _log = logging.getLogger("atoll.daemon")
 

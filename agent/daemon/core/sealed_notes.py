@@ -32,10 +32,10 @@ from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Malformed, Refused
 from agent.foundation.ids import SiteId, short
 from agent.foundation.link_limits import link_limit_s
-from agent.membership.member import REACHABLE, Member
-from agent.site.mesh.state_sync import digest8
-from agent.site.restored_state import LOST_AT_KEY
-from agent.site.site import Site
+from agent.logic.membership.member import REACHABLE, Member
+from agent.logic.site.mesh.state_sync import digest8
+from agent.logic.site.restored_state import LOST_AT_KEY
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.mesh_calls import Declined
 from agent.wire.messagepack_codec import pack, unpack

@@ -8,14 +8,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import assert_never
 
-from agent.bundles.error_summary import cause_of, summary_of
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.training.processes import Trainers, TrainingResult
-from agent.federation.state import events as job
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
-from agent.training.trainer_messages import UpdatesRejected
-from agent.training.update_ranges import cut, parts_of
+from agent.logic.bundles.error_summary import cause_of, summary_of
+from agent.logic.federation.state import events as job
+from agent.logic.training.trainer_messages import UpdatesRejected
+from agent.logic.training.update_ranges import cut, parts_of
 from agent.wire.data_report import DataReport
 from agent.wire.secure_sum_messages import MaskedVector
 

@@ -1,7 +1,7 @@
 """Names of sites, for the operator."""
 
 from agent.foundation.ids import SiteId, short
-from agent.site.site import Site
+from agent.logic.site.site import Site
 
 NAMED_MAX = 5
 """Sites that one message names; it only counts the rest."""

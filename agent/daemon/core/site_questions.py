@@ -1,8 +1,8 @@
 """Questions that sites ask each other for operators, such as ``report``, ``log`` and ``drain``.
 
 ``agent.wire.questions`` declares them. Those for admins need an admin's proof for this site and this moment
-(``agent.identity.admin_challenges``), so that one stolen site can neither read nor stop the others. At its own site the
-operator needs none.
+(``agent.logic.identity.admin_challenges``), so that one stolen site can neither read nor stop the others. At its own
+site the operator needs none.
 """
 
 import logging
@@ -33,12 +33,12 @@ from agent.foundation.errors import (
     Withheld,
 )
 from agent.foundation.ids import SiteId, short
-from agent.identity.admin_challenges import CHALLENGE_BYTES, Challenges
-from agent.identity.admin_names import admin_title
-from agent.membership.member import Member
-from agent.membership.roster import LOST
-from agent.site.site import Site
-from agent.training.origin_policy import ANYONE, Recipient
+from agent.logic.identity.admin_challenges import CHALLENGE_BYTES, Challenges
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.membership.member import Member
+from agent.logic.membership.roster import LOST
+from agent.logic.site.site import Site
+from agent.logic.training.origin_policy import ANYONE, Recipient
 from agent.wire.capability_levels import supports
 from agent.wire.limits import ANSWER_BYTES_MAX
 from agent.wire.mesh_calls import AdminProof, Call, Declined, Reply, SiteAnswered, SiteAsked

@@ -12,11 +12,6 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, TypeVar
 
-from agent.catalog.history import TABLE as FORMER
-from agent.catalog.own_versions import OWN_VERSION_KEY, OwnVersion
-from agent.catalog.rollout import FAILED_COUNTS_KEY, OBSERVATION_KEY, RolloutState
-from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
-from agent.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.config.field_validators import split_host_port
 from agent.daemon.core.note_state import AWAITED_KEY, await_witnesses
 from agent.daemon.core.privacy_ledgers import FORMER_KEY, LOSS_KEY
@@ -25,25 +20,30 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_opening import FINDING
 from agent.drivers.system.clock import wall, wall_s
-from agent.federation.job_state_machine import Restored
-from agent.federation.rounds.participant import COUNTS_KEY, DATA_KEY, Update
-from agent.federation.rounds.sum_contribution import SUM_KEY, StoredSums
-from agent.federation.standby import RECOVERY_KEY, RecoveryState
-from agent.federation.state import tombstone
-from agent.federation.state.history import read_back
-from agent.federation.state.job_register_transitions import Contributions, JobValue
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, JobId, SiteId
-from agent.membership.coordinates import Coordinate
-from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
-from agent.site.jobs import TERMS_KEY
-from agent.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
-from agent.site.model_load_overrides import ModelOverride
-from agent.site.models.spare_files import SPARE_KEY
-from agent.site.models.stand_ins import LAST_SERVED_KEY
-from agent.site.restored_state import COORDINATE_KEY, LOST_AT_KEY, VOTING_BARRED_KEY, StoredState, lost_at
-from agent.site.upgrade import MEMORY_KEY as UPGRADE_KEY
+from agent.logic.catalog.history import TABLE as FORMER
+from agent.logic.catalog.own_versions import OWN_VERSION_KEY, OwnVersion
+from agent.logic.catalog.rollout import FAILED_COUNTS_KEY, OBSERVATION_KEY, RolloutState
+from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation
+from agent.logic.federation.job_state_machine import Restored
+from agent.logic.federation.rounds.participant import COUNTS_KEY, DATA_KEY, Update
+from agent.logic.federation.rounds.sum_contribution import SUM_KEY, StoredSums
+from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
+from agent.logic.federation.state import tombstone
+from agent.logic.federation.state.history import read_back
+from agent.logic.federation.state.job_register_transitions import Contributions, JobValue
+from agent.logic.membership.coordinates import Coordinate
+from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
+from agent.logic.site.jobs import TERMS_KEY
+from agent.logic.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
+from agent.logic.site.model_load_overrides import ModelOverride
+from agent.logic.site.models.spare_files import SPARE_KEY
+from agent.logic.site.models.stand_ins import LAST_SERVED_KEY
+from agent.logic.site.restored_state import COORDINATE_KEY, LOST_AT_KEY, VOTING_BARRED_KEY, StoredState, lost_at
+from agent.logic.site.upgrade import MEMORY_KEY as UPGRADE_KEY
 from agent.wire.catalog_documents import RANGES_MAX, Document, Job, Key, ModelVersion, Stamp
 from agent.wire.data_report import DataReport
 from agent.wire.membership_records import Gate, Passport, Signed, Stage

@@ -16,13 +16,13 @@ from agent.daemon.core.failed_disk_writes import DiskWrite, WriteBacklog, is_pro
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.cpu_starvation import CpuWait
 from agent.drivers.telemetry.event_loop_lag import EventLoopLag
-from agent.federation.state import events as job
 from agent.foundation.database_write_requests import Write
 from agent.foundation.errors import AtollError, StoreFault
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.membership.events import LoopLagged, SendGossip
-from agent.site.site import Site
-from agent.site.site_events_and_effects import Ask, BlobStored, CallEnded, SiteEffect, SiteEvent
+from agent.logic.federation.state import events as job
+from agent.logic.membership.events import LoopLagged, SendGossip
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import Ask, BlobStored, CallEnded, SiteEffect, SiteEvent
 
 LAG_REPORTED_MIN_S = 0.2
 """Shorter delays of a timer are normal on a loaded machine, and are not reported."""

@@ -2,8 +2,13 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from agent.catalog.rollout import GONE_ON, RolloutPeer, SiteRollout, find_held, late_sites, waves
-from agent.catalog.rollout_conditions import (
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.findings import Finding
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.check_result import CheckResult
+from agent.foundation.ids import SiteId
+from agent.logic.catalog.rollout import GONE_ON, RolloutPeer, SiteRollout, find_held, late_sites, waves
+from agent.logic.catalog.rollout_conditions import (
     KEYS,
     NEEDS,
     NO_CONDITIONS,
@@ -12,11 +17,6 @@ from agent.catalog.rollout_conditions import (
     find_required,
     judge_condition,
 )
-from agent.daemon.api.json_bodies import Json
-from agent.daemon.core.findings import Finding
-from agent.drivers.system.clock import monotonic_s
-from agent.foundation.check_result import CheckResult
-from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
 

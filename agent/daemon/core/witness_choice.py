@@ -10,7 +10,7 @@ from heapq import nsmallest
 from typing import Final, Literal
 
 from agent.foundation.ids import SiteId
-from agent.membership.member import REACHABLE, Member
+from agent.logic.membership.member import REACHABLE, Member
 
 WITNESSES: Final = 3
 """A note survives the loss of its site together with two others."""

@@ -2,7 +2,7 @@
 
 A disk that was cloned and one that was moved look the same: both start on another machine than before. So the agent
 first asks a member whether its original runs. If not, the agent goes on as the site. If the original turns up later,
-``agent.site.mesh.duplicate_identities`` decides between the two.
+``agent.logic.site.mesh.duplicate_identities`` decides between the two.
 
 A copy serves its own applications while it waits. Its new keys lie in a folder of their own, and replace the old ones
 at the first start after an admin has accepted it; until then nothing is lost.
@@ -34,11 +34,11 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.foundation.state_entries import StateFolder
-from agent.identity.certificates import site_id
-from agent.identity.enrolment.requests import EnrolReply, MachineDescription, make_request
-from agent.identity.join_tokens import JoinReply, check_credentials
-from agent.identity.trust_log import TrustLog
-from agent.membership.member_addresses import callable_endpoints
+from agent.logic.identity.certificates import site_id
+from agent.logic.identity.enrolment.requests import EnrolReply, MachineDescription, make_request
+from agent.logic.identity.join_tokens import JoinReply, check_credentials
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.membership.member_addresses import callable_endpoints
 from agent.wire.limits import MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack

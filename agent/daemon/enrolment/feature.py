@@ -8,7 +8,7 @@ from agent.daemon.enrolment import overview
 from agent.daemon.enrolment.copied_state import CopiedState
 from agent.daemon.enrolment.issuer import EnrolmentIssuer
 from agent.daemon.trust.join_server import JoinServer
-from agent.site.site_events_and_effects import MeshLeft
+from agent.logic.site.site_events_and_effects import MeshLeft
 
 VIEWS = [View("add", "Add a site", "enrolment.js", position=90)]
 

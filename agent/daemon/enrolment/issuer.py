@@ -29,13 +29,13 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Malformed, Refused, Unreachable, UsageError
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.ids import ID_BYTES, SiteId, short
-from agent.identity.certificates import EXPIRED_GRACE, Identity, verify_passport
-from agent.identity.enrolment.admissions import Admission, Admissions, Terms, keys_in_force
-from agent.identity.enrolment.requests import ADDRESSES_MAX, EnrolReply, EnrolRequest, check_request
-from agent.identity.enrolment.waiting_machines import WaitingMachines
-from agent.membership.member_addresses import addresses_of, is_hidden
-from agent.membership.roster import LOST
-from agent.site.site import Site
+from agent.logic.identity.certificates import EXPIRED_GRACE, Identity, verify_passport
+from agent.logic.identity.enrolment.admissions import Admission, Admissions, Terms, keys_in_force
+from agent.logic.identity.enrolment.requests import ADDRESSES_MAX, EnrolReply, EnrolRequest, check_request
+from agent.logic.identity.enrolment.waiting_machines import WaitingMachines
+from agent.logic.membership.member_addresses import addresses_of, is_hidden
+from agent.logic.membership.roster import LOST
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import EnrolmentKey
 from agent.wire.documents.kinds import key_of
 from agent.wire.messagepack_codec import pack, unpack

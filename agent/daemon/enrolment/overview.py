@@ -9,9 +9,9 @@ from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.enrolment.issuer import EnrolmentIssuer
 from agent.daemon.trust.join_server import living_records
 from agent.drivers.system.clock import wall_s
-from agent.identity.jurisdiction_parsing import zones_of
-from agent.membership.member_addresses import is_hidden
-from agent.site.site import Site
+from agent.logic.identity.jurisdiction_parsing import zones_of
+from agent.logic.membership.member_addresses import is_hidden
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import EnrolmentKey
 from agent.wire.questions import ENROLLED, NOTHING
 

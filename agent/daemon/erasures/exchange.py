@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, TypeVar
 
-from agent.audit.hash_chain import Decision
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_questions import REASON_CHARS_MAX
 from agent.daemon.erasures.order_book import OrderBook
@@ -20,10 +19,11 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.system.former_keys import read_former_keys
 from agent.foundation.errors import AtollError, Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import Identity
-from agent.identity.claims import TIERS
-from agent.identity.erasure_orders import find_position, find_secret, may_have_key, order_id
-from agent.membership.roster import LOST
+from agent.logic.audit.hash_chain import Decision
+from agent.logic.identity.certificates import Identity
+from agent.logic.identity.claims import TIERS
+from agent.logic.identity.erasure_orders import find_position, find_secret, may_have_key, order_id
+from agent.logic.membership.roster import LOST
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.erasure_messages import (
     BATCH_MAX,

@@ -13,7 +13,7 @@ from agent.drivers.database.erasure_order_store import FORMAT, OrderStore, order
 from agent.drivers.database.sqlite_files import damaged_path, set_aside
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import Busy, Malformed, Refused, StoreFault
-from agent.identity.erasure_orders import (
+from agent.logic.identity.erasure_orders import (
     find_position,
     open_key,
     order_id,

@@ -10,7 +10,6 @@ from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.audit.sample_access import COMPLETED, of_erasure
 from agent.daemon.api.requester import Requester
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
@@ -22,9 +21,10 @@ from agent.drivers.database.erasure_journal import Entry, Journal
 from agent.drivers.database.sample_store import read_oldest_time
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError
-from agent.identity.certificates import key_id
-from agent.identity.erasure_orders import may_have_key, open_key
-from agent.learning.sampling import DAY_S
+from agent.logic.audit.sample_access import COMPLETED, of_erasure
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.erasure_orders import may_have_key, open_key
+from agent.logic.learning.sampling import DAY_S
 from agent.wire.erasure_messages import REASON_CHARS_MAX, Order, SearchTerms, Statement
 
 KEYS_KEPT_S: Final = 400 * DAY_S

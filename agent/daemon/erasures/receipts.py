@@ -18,7 +18,6 @@ from typing import Final
 
 from aiohttp import web
 
-from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.requester import requester_of
@@ -30,9 +29,17 @@ from agent.daemon.erasures.participation import OUTSIDE_RESIDENCY, Participation
 from agent.drivers.database.sample_store import datasets_in, read_key_terms
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
-from agent.identity.certificates import Identity
-from agent.identity.erasure_orders import find_position, find_secret, may_have_key, order_id, read_order, roster_digest
-from agent.identity.erasure_receipts import Proof, issue_receipt
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.identity.certificates import Identity
+from agent.logic.identity.erasure_orders import (
+    find_position,
+    find_secret,
+    may_have_key,
+    order_id,
+    read_order,
+    roster_digest,
+)
+from agent.logic.identity.erasure_receipts import Proof, issue_receipt
 from agent.wire.erasure_messages import (
     SITE_PREFIX_BYTES,
     ErasureOrdered,

@@ -6,7 +6,6 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.erasure import TAP_S, Erasure, search_table
@@ -15,6 +14,7 @@ from agent.drivers.database.erasure_journal import Entry, Journal, hash_person
 from agent.drivers.database.sample_store import datasets_in
 from agent.drivers.system.clock import wall_s
 from agent.foundation.state_entries import StateFolder
+from agent.logic.bundles.column_kinds import column_name
 from agent.wire.erasure_messages import SearchTerms
 from agent.wire.internal.learning_routes import ERASE_PATH
 from agent.wire.messagepack_codec import unpack

@@ -6,16 +6,6 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.catalog.deployment_site_matching import place_of
-from agent.catalog.rollout import RolloutPeer
-from agent.catalog.settings_documents import (
-    attempt_id,
-    selects_labels,
-    selects_place,
-    unmatched,
-    unmatched_places,
-    values_of,
-)
 from agent.config.layers import overridden
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
@@ -28,9 +18,19 @@ from agent.daemon.core.wave_report import check_hold, own_progress, report_check
 from agent.daemon.fleet_settings.trials import SettingsTrials, stage_word
 from agent.foundation.errors import Malformed
 from agent.foundation.secret_redaction import redacted
-from agent.identity.admin_names import admin_title
-from agent.upgrades.settings_rollout import SiteView, order_of, peers_of
-from agent.upgrades.settings_state import body_of, reported
+from agent.logic.catalog.deployment_site_matching import place_of
+from agent.logic.catalog.rollout import RolloutPeer
+from agent.logic.catalog.settings_documents import (
+    attempt_id,
+    selects_labels,
+    selects_place,
+    unmatched,
+    unmatched_places,
+    values_of,
+)
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.upgrades.settings_rollout import SiteView, order_of, peers_of
+from agent.logic.upgrades.settings_state import body_of, reported
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, FleetSettings
 from agent.wire.limits import SETTINGS_PER_SITE_MAX

@@ -5,8 +5,6 @@ import contextlib
 import logging
 from collections.abc import Sequence
 
-from agent.catalog.rollout import GONE_BACK, RolloutState
-from agent.catalog.settings_documents import SETTINGS, attempt_id
 from agent.config.layers import Layers, OwnFile, layered, read_own
 from agent.config.live_settings import changed_keys, is_live
 from agent.config.protections import protected
@@ -19,10 +17,12 @@ from agent.daemon.fleet_settings.health import SiteHealth
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_machine_interface import NEVER
-from agent.site.site_events_and_effects import SettingsProgressed, SettingsRead
-from agent.upgrades.release_rollout import LOOK_PASSED_S
-from agent.upgrades.settings_rollout import SettingsRollouts, SiteView, Verdict
-from agent.upgrades.settings_state import SettingsState, packed_progress
+from agent.logic.catalog.rollout import GONE_BACK, RolloutState
+from agent.logic.catalog.settings_documents import SETTINGS, attempt_id
+from agent.logic.site.site_events_and_effects import SettingsProgressed, SettingsRead
+from agent.logic.upgrades.release_rollout import LOOK_PASSED_S
+from agent.logic.upgrades.settings_rollout import SettingsRollouts, SiteView, Verdict
+from agent.logic.upgrades.settings_state import SettingsState, packed_progress
 from agent.wire.catalog_documents import FleetSettings, Key
 from agent.wire.membership_records import Gate, Stage
 

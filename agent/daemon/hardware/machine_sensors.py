@@ -10,11 +10,11 @@ from agent.daemon.api.json_bodies import Json
 from agent.drivers.hardware.gpu_sensors import GpuSensors
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.hardware.load_shedding import ALL, SHED, GpuHeat, Throttle
-from agent.hardware.machine_type_profiles import ThermalPart
-from agent.hardware.power_meters import PowerReader
-from agent.hardware.temperatures import Thermometer, hottest_c
-from agent.site.site_events_and_effects import Throttled
+from agent.logic.hardware.load_shedding import ALL, SHED, GpuHeat, Throttle
+from agent.logic.hardware.machine_type_profiles import ThermalPart
+from agent.logic.hardware.power_meters import PowerReader
+from agent.logic.hardware.temperatures import Thermometer, hottest_c
+from agent.logic.site.site_events_and_effects import Throttled
 
 EVERY_S = 1.0
 """A site gives up work within two seconds."""
@@ -89,7 +89,7 @@ class MachineSensors:
 
     @property
     def step(self) -> int:
-        """See ``agent.hardware.load_shedding.SHED``."""
+        """See ``agent.logic.hardware.load_shedding.SHED``."""
         return self._throttle.now.step
 
     def reasons(self) -> list[str]:

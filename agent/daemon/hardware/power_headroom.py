@@ -6,8 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from agent.drivers.system.clock import monotonic_s
-from agent.hardware.power_meters import FreePower, PowerReader, why_unknown
-from agent.site.site_events_and_effects import PowerMeasured
+from agent.logic.hardware.power_meters import FreePower, PowerReader, why_unknown
+from agent.logic.site.site_events_and_effects import PowerMeasured
 
 EVERY_S = 5.0
 

@@ -5,8 +5,6 @@ from collections.abc import Mapping, Sequence
 
 from aiohttp import web
 
-from agent.catalog.document_lifetime import is_withdrawn
-from agent.catalog.settings_documents import values_of
 from agent.config.layers import problems_of_document
 from agent.daemon.api.http_server import read_base64_list
 from agent.daemon.api.json_bodies import Json, answer, read_object
@@ -16,11 +14,13 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.health.publisher_preflight import describe_signer, require_placeable, sites_missing
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
-from agent.identity.document_signing import check_author, labels_of
-from agent.identity.jurisdiction_parsing import check_labels, zones_of
-from agent.identity.publishers import holder_of
-from agent.site.long_site_lists import require_readable
-from agent.site.site_events_and_effects import LeaveRequested, Submitted
+from agent.logic.catalog.document_lifetime import is_withdrawn
+from agent.logic.catalog.settings_documents import values_of
+from agent.logic.identity.document_signing import check_author, labels_of
+from agent.logic.identity.jurisdiction_parsing import check_labels, zones_of
+from agent.logic.identity.publishers import holder_of
+from agent.logic.site.long_site_lists import require_readable
+from agent.logic.site.site_events_and_effects import LeaveRequested, Submitted
 from agent.wire.catalog_documents import Document, FleetSettings, Scope, Stamp, Submitter
 from agent.wire.documents.application import ApplicationEntry, EntryToken
 from agent.wire.documents.kinds import key_of

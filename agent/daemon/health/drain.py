@@ -17,7 +17,7 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.state_files import remove_file, replace_file
 from agent.foundation.errors import UsageError
 from agent.foundation.state_entries import StateFile
-from agent.site.site_events_and_effects import DrainRequested
+from agent.logic.site.site_events_and_effects import DrainRequested
 from agent.wire.question_types import Draining
 from agent.wire.questions import DRAIN, UNDRAIN
 

@@ -2,13 +2,13 @@
 
 from typing import NamedTuple
 
-from agent.audit.hash_chain import ENTRIES_MAX
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.findings import Scope as FindingScope
 from agent.drivers.database.audit_log import AuditLog
-from agent.serving.token_store import TOKENS_MAX
-from agent.site.model_load_overrides import OVERRIDES_MAX
-from agent.site.site import Site
+from agent.logic.audit.hash_chain import ENTRIES_MAX
+from agent.logic.serving.token_store import TOKENS_MAX
+from agent.logic.site.model_load_overrides import OVERRIDES_MAX
+from agent.logic.site.site import Site
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX, FLEET_TOKENS_MAX, MEMBERS_MAX, TRUST_ENTRIES_MAX
 from agent.wire.residency_matching import GROUPS_MAX
 

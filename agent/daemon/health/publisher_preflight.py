@@ -3,12 +3,12 @@
 import base64
 from collections.abc import Mapping
 
-from agent.catalog.deployment_site_matching import SiteProperties, place_of, selects
 from agent.daemon.api.json_bodies import Json
 from agent.foundation.errors import Refused
-from agent.identity.publisher_scope import model_of
-from agent.identity.publishers import holder_of
-from agent.site.site import Site
+from agent.logic.catalog.deployment_site_matching import SiteProperties, place_of, selects
+from agent.logic.identity.publisher_scope import model_of
+from agent.logic.identity.publishers import holder_of
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Body, Deployment, Job, Key
 from agent.wire.documents.kinds import BODIES

@@ -14,7 +14,7 @@ from agent.daemon.core.site_names import NAMED_MAX
 from agent.daemon.health.commands import STOP_GRACE_S
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, ConfigError, Refused, UsageError
-from agent.site.site import Site
+from agent.logic.site.site import Site
 from agent.wire.question_types import Reloaded, Restarting
 from agent.wire.questions import RELOAD, RESTART
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import agent
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.ids import short
-from agent.site.site import Site
+from agent.logic.site.site import Site
 
 STATES = ("alive", "suspect", "dead", "left")
 

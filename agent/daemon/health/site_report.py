@@ -15,7 +15,7 @@ from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.secret_redaction import redacted
-from agent.training.origin_policy import Recipient
+from agent.logic.training.origin_policy import Recipient
 
 FRESH_S = 1.0
 """Callers in one jurisdiction get the same report within this time, since pages at many sites may ask."""

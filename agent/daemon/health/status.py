@@ -51,7 +51,7 @@ class AdminStatus:
         certificate {begins_at, expires_at, renew_at, renewed_by, problem},
         loop_lag {samples, over_50_ms, longest_ms}: how late this process's timers were,
         temperature_c, power_w (None: unknown), throttling (None, or {step, reason}; see
-        ``agent.hardware.load_shedding``),
+        ``agent.logic.hardware.load_shedding``),
         http "host:port", http_certificate (path; empty: no TLS there), store [str] (findings at boot; empty is good),
         trust {height, head, revoked, forked_at (or None), doubt},
         traffic {month, sent_bytes, received_bytes}: with other sites, since the first of the month;

@@ -16,7 +16,7 @@ from agent.drivers.database.history_file import PERIODS, HistoryFile, Period, St
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, StoreFault, UsageError
 from agent.foundation.valid_name_patterns import MODEL
-from agent.training.origin_policy import ANYONE
+from agent.logic.training.origin_policy import ANYONE
 from agent.wire.gateway_control_messages import RequestsEnded
 from agent.wire.history_points import NO_POINT, NO_REQUESTS, WHOLE_SITE, Curve, Point
 from agent.wire.messagepack_codec import pack

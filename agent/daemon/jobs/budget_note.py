@@ -16,9 +16,9 @@ from agent.daemon.core.store_queries import read_meta
 from agent.daemon.jobs.budget_witnesses import BudgetWitnesses
 from agent.drivers.database.store import Store
 from agent.foundation.database_write_requests import Put
-from agent.site.site import Site
-from agent.training.budget.ledger import NotWitnessed
-from agent.training.budget.summary import LedgerSummary
+from agent.logic.site.site import Site
+from agent.logic.training.budget.ledger import NotWitnessed
+from agent.logic.training.budget.summary import LedgerSummary
 from agent.wire import membership_records
 from agent.wire.messagepack_codec import AtMost, pack, unpack
 

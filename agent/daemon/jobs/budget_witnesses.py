@@ -29,9 +29,9 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import NotFound, Refused, StoreFault, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
-from agent.identity.claims import is_name
-from agent.site.site import Site
-from agent.training.budget.ledger import TOLERANCE
+from agent.logic.identity.claims import is_name
+from agent.logic.site.site import Site
+from agent.logic.training.budget.ledger import TOLERANCE
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import EPSILON_MAX
 from agent.wire.question_types import SettledSpending, SpendingNote

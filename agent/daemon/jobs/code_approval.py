@@ -10,7 +10,6 @@ from pathlib import Path
 
 from aiohttp import web
 
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute, PageRoute
@@ -22,16 +21,17 @@ from agent.daemon.models.loading import shown
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.system.link_timeouts import link_timeout
-from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, Digest
-from agent.identity.admin_names import admin_title
-from agent.identity.publishers import names_by_key
-from agent.identity.reviews import id_of
-from agent.identity.submitters import author_of
-from agent.site.code_permission import SHOWN_CHARS
-from agent.site.jobs import JOBS_MAX, PREPARING
-from agent.site.site_events_and_effects import BlobStored, CodeDecided
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.identity.publishers import names_by_key
+from agent.logic.identity.reviews import id_of
+from agent.logic.identity.submitters import author_of
+from agent.logic.site.code_permission import SHOWN_CHARS
+from agent.logic.site.jobs import JOBS_MAX, PREPARING
+from agent.logic.site.site_events_and_effects import BlobStored, CodeDecided
 from agent.wire.catalog_documents import Job, Key, ModelVersion, Review, Submitter
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import is_within

@@ -8,9 +8,9 @@ from agent.daemon.core.startup_state_loading import read_decided_code
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.drivers.database.store import Store
 from agent.foundation.ids import Digest
-from agent.site.code_permission import REFUSED_KEY
-from agent.site.jobs import JOBS_MAX
-from agent.site.site_events_and_effects import WitnessesHeard
+from agent.logic.site.code_permission import REFUSED_KEY
+from agent.logic.site.jobs import JOBS_MAX
+from agent.logic.site.site_events_and_effects import WitnessesHeard
 from agent.wire.membership_records import Identifier
 from agent.wire.messagepack_codec import AtMost, pack, unpack
 

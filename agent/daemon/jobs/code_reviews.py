@@ -28,9 +28,9 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import ID_BYTES, Digest
-from agent.identity.reviews import id_of, review
-from agent.site.code_permission import SHOWN_CHARS
-from agent.site.site import Site
+from agent.logic.identity.reviews import id_of, review
+from agent.logic.site.code_permission import SHOWN_CHARS
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Job, Key, ModelVersion, Review, Reviewer
 from agent.wire.documents.kinds import BODIES
 from agent.wire.question_types import WaitingCode

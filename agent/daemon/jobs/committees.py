@@ -6,7 +6,6 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.audit.hash_chain import Decision
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.outlets import is_outside
 from agent.daemon.core.site_names import name_of
@@ -15,12 +14,13 @@ from agent.daemon.jobs.observation import observe
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.link_timeouts import link_timeout
-from agent.election.unique_ballots import quorum_of
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.state.events import Observed, RecoverRegister, ReplaceMember
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
-from agent.site.site_events_and_effects import JobEventReceived
+from agent.logic.audit.hash_chain import Decision
+from agent.logic.election.unique_ballots import quorum_of
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.state.events import Observed, RecoverRegister, ReplaceMember
+from agent.logic.site.site_events_and_effects import JobEventReceived
 
 MEMBERS_MAX = 5
 NAME_CHARS_MAX = 64

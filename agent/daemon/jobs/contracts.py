@@ -13,12 +13,12 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import name_some
 from agent.daemon.models.served_metadata import list_callers
 from agent.drivers.processes.gateway_client import GatewayClient
-from agent.federation.job_spec import JobSpec, parse_job_spec
 from agent.foundation.errors import AtollError
-from agent.serving.inheritance.probing import PATTERNS, Probe
-from agent.serving.json_with_nan import read_json
-from agent.serving.model_signature import signature_of_metadata
-from agent.serving.plain_output_conversion import JSON
+from agent.logic.federation.job_spec import JobSpec, parse_job_spec
+from agent.logic.serving.inheritance.probing import PATTERNS, Probe
+from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.model_signature import signature_of_metadata
+from agent.logic.serving.plain_output_conversion import JSON
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import CONTRACT_BYTES_MAX, Deployment
 from agent.wire.internal.calls import Caller

@@ -1,9 +1,9 @@
 """Checks a drafted job against what only a site knows: earlier jobs, deployments, and the versions of the members."""
 
 from agent.daemon.core.site_names import name_of
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import Refused
-from agent.site.site import Site
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment, Job, Key
 from agent.wire.residency_matching import stays_within

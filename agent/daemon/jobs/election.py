@@ -11,13 +11,13 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.jobs.participants import OFFLINE
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.election.unique_ballots import quorum_of
-from agent.federation.end_announcement import end_in
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.rounds.aggregator_takeover import NOT_ALLOWED, NOT_APPROVED, STILL_FETCHING, STILL_READING
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.site.site import Site
+from agent.logic.election.unique_ballots import quorum_of
+from agent.logic.federation.end_announcement import end_in
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.rounds.aggregator_takeover import NOT_ALLOWED, NOT_APPROVED, STILL_FETCHING, STILL_READING
+from agent.logic.site.site import Site
 from agent.wire.mesh_calls import Buried, Call, Declined, Read, ReadReply, Reply, Standing, StandingWanted
 
 ASK_TIMEOUT_MAX_S = 5.0

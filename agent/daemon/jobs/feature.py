@@ -35,7 +35,7 @@ from agent.daemon.jobs.statistics_collection import AdminStatistics
 from agent.daemon.jobs.statistics_contribution import StatisticsContribution
 from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
-from agent.federation.job_state_machine import JobMachine
+from agent.logic.federation.job_state_machine import JobMachine
 from agent.wire.origin import Origin
 from agent.wire.question_types import DatasetNames, JobReadiness
 from agent.wire.questions import (

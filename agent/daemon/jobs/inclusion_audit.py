@@ -14,11 +14,11 @@ from agent.daemon.core.store_queries import read_rows
 from agent.daemon.jobs.observation import observe
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
-from agent.federation.inclusion_audit import RegionAudit, UpdateOutcome, verify, verify_region
-from agent.federation.rounds.participant import Update
-from agent.federation.state.events import Observed
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
+from agent.logic.federation.inclusion_audit import RegionAudit, UpdateOutcome, verify, verify_region
+from agent.logic.federation.rounds.participant import Update
+from agent.logic.federation.state.events import Observed
 
 
 class AdminInclusionAudit:

@@ -5,10 +5,10 @@ from collections.abc import Callable
 
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.blobs.blob_store import BlobStore
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.state.job_register_transitions import Contributions
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.state.job_register_transitions import Contributions
 from agent.wire.data_report import DataCheck
 from agent.wire.messagepack_codec import unpack
 

@@ -43,29 +43,29 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.election.committee_selection import SIZES, Seat, choose_committee, choose_regions
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.state.events import Observed
-from agent.federation.state.history import OUTLIER, split_pooled
-from agent.federation.state.job_register_transitions import JobValue
-from agent.federation.state.tombstone import Tombstone
 from agent.foundation.errors import Busy, NotFound, Refused
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.foundation.valid_name_patterns import JOB_ID
-from agent.membership.member_addresses import is_reachable
-from agent.site.jobs import seat_of, without_data
-from agent.site.site import Site
-from agent.training.origin_policy import job_origins
-from agent.training.privacy_floor import floor_refusal
+from agent.logic.election.committee_selection import SIZES, Seat, choose_committee, choose_regions
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.state.events import Observed
+from agent.logic.federation.state.history import OUTLIER, split_pooled
+from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.logic.federation.state.tombstone import Tombstone
+from agent.logic.membership.member_addresses import is_reachable
+from agent.logic.site.jobs import seat_of, without_data
+from agent.logic.site.site import Site
+from agent.logic.training.origin_policy import job_origins
+from agent.logic.training.privacy_floor import floor_refusal
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job
 from agent.wire.documents.kinds import BODIES, capability_for_job
 from agent.wire.residency_matching import is_within
 
 if TYPE_CHECKING:
-    from agent.federation.job_spec import JobSpec
+    from agent.logic.federation.job_spec import JobSpec
 
 PROGRESS_EVERY_S = 10.0
 """Interval at which watchers of a job get this site's training progress."""
@@ -341,8 +341,8 @@ class AdminJobs:
         to 20). Of what the job has made: final and best (each None, or round, parameters (digest), accuracy, loss,
         metrics, chance (the accuracy of guesses), held_out (samples; also as images), is_at_chance; of final also
         is_personal (the metrics need tensors that stay at the sites), checked_by (sites at which the exported file
-        reaches them), and answers, answers_checked_on and answers_checked_by (``agent.bundles.answer_checks``; the
-        first two may be None)), mean_over_sites, best_unknown (why no round can be the best; empty if one can), and
+        reaches them), and answers, answers_checked_on and answers_checked_by (``agent.logic.bundles.answer_checks``;
+        the first two may be None)), mean_over_sites, best_unknown (why no round can be the best; empty if one can), and
         published (name:version, or None). Also trained and left_s, and of the job's file: patience (or None),
         evaluate_only, start (a job's id, ``a file``, or None), rule, bad_sites_max (or None), update_bits, and
         metrics_noise (rows by which each count of a site is typically off; 0: no metrics leave; None: no epsilon).
@@ -539,7 +539,7 @@ class AdminJobs:
             return await stream_json(request, self.watch_job(request.match_info["job"]))
 
         async def draft(request: web.Request) -> web.Response:
-            from agent.federation.job_spec import parse_job_spec  # noqa: PLC0415 - loaded on first use
+            from agent.logic.federation.job_spec import parse_job_spec  # noqa: PLC0415 - loaded on first use
 
             raw = dict(await read_object(request))
             start_job = str(raw.pop("start_job", ""))

@@ -6,17 +6,17 @@ from math import sqrt
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.jobs.model_checks import list_checks
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.rounds.evaluation import SiteEvaluation
-from agent.federation.state.history import CommittedRound, stored_metrics
-from agent.federation.state.job_register_transitions import Evaluation, Metrics
-from agent.federation.state.metric_averaging import combine_metrics, measured
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
-from agent.site.jobs import SiteJobs
-from agent.site.models.trained_versions import version_name
-from agent.training import built_in_metrics
-from agent.training.budget.plan import metrics_noise
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.rounds.evaluation import SiteEvaluation
+from agent.logic.federation.state.history import CommittedRound, stored_metrics
+from agent.logic.federation.state.job_register_transitions import Evaluation, Metrics
+from agent.logic.federation.state.metric_averaging import combine_metrics, measured
+from agent.logic.site.jobs import SiteJobs
+from agent.logic.site.models.trained_versions import version_name
+from agent.logic.training import built_in_metrics
+from agent.logic.training.budget.plan import metrics_noise
 from agent.wire.catalog_documents import Job
 
 SITES_SHOWN_MAX = 20

@@ -1,9 +1,10 @@
 """Lists the checks of a job's model, each as passed, failed or not measured."""
 
-from agent.bundles.answer_checks import HELD_OUT, SOME_HELD_OUT, TENSORS
 from agent.daemon.api.json_bodies import Json
-from agent.federation.rounds.early_stopping import evaluation_of_result
-from agent.federation.rounds.publication_gate import (
+from agent.foundation.check_result import CheckResult
+from agent.logic.bundles.answer_checks import HELD_OUT, SOME_HELD_OUT, TENSORS
+from agent.logic.federation.rounds.early_stopping import evaluation_of_result
+from agent.logic.federation.rounds.publication_gate import (
     AUC_OF_GUESSES,
     IGNORES_INPUT,
     ONLY_NOISE,
@@ -11,7 +12,7 @@ from agent.federation.rounds.publication_gate import (
     has_trained_start,
     ranks_well,
 )
-from agent.federation.state.job_register_transitions import (
+from agent.logic.federation.state.job_register_transitions import (
     NO_FINDINGS,
     SKILL_LEAST,
     Evaluation,
@@ -19,7 +20,6 @@ from agent.federation.state.job_register_transitions import (
     JobValue,
     ModelCheck,
 )
-from agent.foundation.check_result import CheckResult
 from agent.wire.catalog_documents import Job
 
 NO_METRICS = ModelCheck(CheckResult.NOT_MEASURED, "no metrics of the result are known here")

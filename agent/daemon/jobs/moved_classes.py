@@ -13,10 +13,10 @@ from typing import Any, Final
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.site_names import name_of, name_some
 from agent.daemon.core.site_questions import SiteQuestions
-from agent.election.committee_selection import Seat, choose_substitute
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.site.site import Site
+from agent.logic.election.committee_selection import Seat, choose_substitute
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job
 from agent.wire.documents.kinds import BODIES

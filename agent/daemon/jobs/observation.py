@@ -6,10 +6,10 @@ from contextlib import suppress
 
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.state.events import Observed
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
-from agent.site.site_events_and_effects import JobEventReceived
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.state.events import Observed
+from agent.logic.site.site_events_and_effects import JobEventReceived
 
 POLL_S = 0.01
 READ_WAIT_S = 3.0

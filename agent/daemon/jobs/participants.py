@@ -8,13 +8,13 @@ from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.reachability import own_reasons
 from agent.daemon.core.site_names import name_of
 from agent.drivers.mesh.client import MeshClient
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.rounds.update_collection import NO_ANSWER
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.fleet_answers import FleetAnswers, Unanswered
 from agent.foundation.ids import SiteId
-from agent.membership.member import Member
-from agent.site.site import Site
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.rounds.update_collection import NO_ANSWER
+from agent.logic.membership.member import Member
+from agent.logic.site.site import Site
 from agent.wire.membership_records import Feature
 from agent.wire.mesh_calls import (
     COHORT_TOLD_MAX,

@@ -28,15 +28,15 @@ from agent.daemon.core.store_queries import read_rows
 from agent.daemon.jobs.budget_witnesses import SPENT_MAX, BudgetWitnesses
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import monotonic_s
-from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import NotFound, Unreachable, UsageError
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import SiteId
 from agent.foundation.ids import short as short_id
-from agent.site.site import Site
-from agent.training.budget.accountant import add, epsilon_of
-from agent.training.budget.ledger import Account, Ledger, protection_of
-from agent.training.budget.plan import epsilon_max
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.site.site import Site
+from agent.logic.training.budget.accountant import add, epsilon_of
+from agent.logic.training.budget.ledger import Account, Ledger, protection_of
+from agent.logic.training.budget.plan import epsilon_max
 from agent.wire.catalog_documents import Job
 from agent.wire.question_types import JobAccount
 from agent.wire.questions import PRIVACY_ACCOUNT

@@ -5,7 +5,6 @@ from collections.abc import Container, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from agent.bundles.code_bundle import parse_bundle
 from agent.config.sections.datasets import DatasetPart
 from agent.daemon.api.logins import LOGIN, this_site
 from agent.daemon.core.state_machine_driver import Driver
@@ -18,17 +17,18 @@ from agent.drivers.system.link_timeouts import link_timeout
 from agent.drivers.training.labelled_residency import require_current
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
-from agent.federation.job_state_machine import JobMachine
-from agent.federation.rounds.early_stopping import result_of
-from agent.federation.rounds.evaluation import PERSONAL, SiteEvaluation, SiteEvaluations, not_reached
-from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS
-from agent.federation.state.effect_queue import sources
-from agent.federation.state.events import Observed
-from agent.federation.state.job_register_transitions import NO_FINDINGS, JobValue
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, JobId, short
-from agent.site.site_events_and_effects import BlobDamaged, BlobStored
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.code_bundle import parse_bundle
+from agent.logic.federation.job_state_machine import JobMachine
+from agent.logic.federation.rounds.early_stopping import result_of
+from agent.logic.federation.rounds.evaluation import PERSONAL, SiteEvaluation, SiteEvaluations, not_reached
+from agent.logic.federation.rounds.sum_contribution import FORGOTTEN_SUMS
+from agent.logic.federation.state.effect_queue import sources
+from agent.logic.federation.state.events import Observed
+from agent.logic.federation.state.job_register_transitions import NO_FINDINGS, JobValue
+from agent.logic.site.site_events_and_effects import BlobDamaged, BlobStored
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import Columns, DataCheck
 from agent.wire.messagepack_codec import unpack

@@ -9,14 +9,14 @@ import logging
 
 import orjson
 
-from agent.audit.code_reviews import Signature, decision_about
 from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError
-from agent.site.site import Site
+from agent.logic.audit.code_reviews import Signature, decision_about
+from agent.logic.site.site import Site
 
 KEY = "code_reviews_logged"
 """The ``meta`` row."""

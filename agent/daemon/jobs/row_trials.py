@@ -17,16 +17,16 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, Reader, for_each
 from agent.daemon.jobs.code_approval import AdminCode, checked_digest
 from agent.drivers.system.clock import monotonic_s
-from agent.federation.state.events import LookAgain
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import JobId
-from agent.site.code_permission import SHOWN_CHARS
-from agent.site.site_events_and_effects import JobEventReceived
-from agent.training.budget.ledger import CYCLE
-from agent.training.egress_policy import full_text
-from agent.training.origin_policy import OPERATOR
-from agent.training.trainer_messages import RowTrialReply
+from agent.logic.federation.state.events import LookAgain
+from agent.logic.site.code_permission import SHOWN_CHARS
+from agent.logic.site.site_events_and_effects import JobEventReceived
+from agent.logic.training.budget.ledger import CYCLE
+from agent.logic.training.egress_policy import full_text
+from agent.logic.training.origin_policy import OPERATOR
+from agent.logic.training.trainer_messages import RowTrialReply
 from agent.wire.catalog_documents import Job
 
 LOOK_S = 1.0

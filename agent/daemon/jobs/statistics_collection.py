@@ -4,9 +4,9 @@
 POST    /1/statistics    ``{"request": text, "author", "signature"}`` -> as ``atoll dataset describe --json``
 ======  ===============  ==================================================================================
 
-``request`` is the very text that was signed (``agent.training.data_statistics.request``); the others are hexadecimal.
-All sites first read their data and offer a key. Then each cohort of them runs its secure sums, of which this site opens
-only the total.
+``request`` is the very text that was signed (``agent.logic.training.data_statistics.request``); the others are
+hexadecimal. All sites first read their data and offer a key. Then each cohort of them runs its secure sums, of which
+this site opens only the total.
 """
 
 import asyncio
@@ -15,7 +15,6 @@ from dataclasses import replace
 
 from aiohttp import web
 
-from agent.bundles.column_kinds import listed_columns
 from agent.daemon.api.json_bodies import Json, read_hex, read_object
 from agent.daemon.api.logins import this_site
 from agent.daemon.api.many_sites import ask_fleet
@@ -26,13 +25,14 @@ from agent.drivers.mesh.client import MeshClient
 from agent.drivers.training.dataset_sums_process import READ_S_MAX
 from agent.foundation.errors import Busy, Malformed, Refused, TooOld, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, SiteId
-from agent.identity.certificates import Identity
-from agent.membership.roster import LOST
-from agent.site.site import Site
-from agent.training.data_statistics.masked_sums import CohortTotal, check_offer
-from agent.training.data_statistics.request import StatisticsRequest
-from agent.training.data_statistics.sums import ADDED_COLUMNS_MAX, Totals
-from agent.training.secure_sums.masks import added
+from agent.logic.bundles.column_kinds import listed_columns
+from agent.logic.identity.certificates import Identity
+from agent.logic.membership.roster import LOST
+from agent.logic.site.site import Site
+from agent.logic.training.data_statistics.masked_sums import CohortTotal, check_offer
+from agent.logic.training.data_statistics.request import StatisticsRequest
+from agent.logic.training.data_statistics.sums import ADDED_COLUMNS_MAX, Totals
+from agent.logic.training.secure_sums.masks import added
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.mesh_calls import Declined, Reply
@@ -90,7 +90,7 @@ class AdminStatistics:
             self._under_way -= 1
 
     async def _collect(self, request: StatisticsRequest, wanted: StatisticsWanted) -> Json:
-        from agent.training.data_statistics.disclosure import describe  # noqa: PLC0415 - loaded on first use
+        from agent.logic.training.data_statistics.disclosure import describe  # noqa: PLC0415 - loaded on first use
 
         sites = self._sites(request)
         names = {one.site: one.claims.name for one in sites}

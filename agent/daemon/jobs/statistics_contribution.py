@@ -7,10 +7,6 @@ from dataclasses import dataclass, replace
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.audit.egress_report import STATISTICS_OF
-from agent.audit.hash_chain import Decision
-from agent.audit.refusals import TEXT_CHARS_MAX, RefusedRequests, decision_about
-from agent.bundles.column_kinds import column_name
 from agent.config.sections.datasets import DatasetPart
 from agent.config.settings import SiteSettings
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
@@ -23,17 +19,21 @@ from agent.drivers.training.dataset_sums_process import read_sums
 from agent.drivers.training.labelled_residency import OUTDATED, is_outdated
 from agent.foundation.errors import AtollError, Busy, Refused
 from agent.foundation.ids import SiteId
-from agent.identity.admin_names import admin_title
-from agent.identity.certificates import is_signed_with
-from agent.identity.publisher_scope import check_kind
-from agent.identity.publishers import holder_of
-from agent.identity.submitters import author_of, key_of_submitter
-from agent.training.data_statistics.masked_sums import SECURE_SITES_MIN, SPANS, OwnSums, request_digest
-from agent.training.data_statistics.request import ALL, StatisticsRequest, parse_request, signed_text
-from agent.training.data_statistics.sums import CELL_ROWS_MIN
-from agent.training.data_statistics.worker_messages import SumsFailed, SumsRequest
-from agent.training.privacy_floor import grouping_refusal
-from agent.training.secure_sums.site_secret import SECRET_BYTES
+from agent.logic.audit.egress_report import STATISTICS_OF
+from agent.logic.audit.hash_chain import Decision
+from agent.logic.audit.refusals import TEXT_CHARS_MAX, RefusedRequests, decision_about
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.identity.certificates import is_signed_with
+from agent.logic.identity.publisher_scope import check_kind
+from agent.logic.identity.publishers import holder_of
+from agent.logic.identity.submitters import author_of, key_of_submitter
+from agent.logic.training.data_statistics.masked_sums import SECURE_SITES_MIN, SPANS, OwnSums, request_digest
+from agent.logic.training.data_statistics.request import ALL, StatisticsRequest, parse_request, signed_text
+from agent.logic.training.data_statistics.sums import CELL_ROWS_MIN
+from agent.logic.training.data_statistics.worker_messages import SumsFailed, SumsRequest
+from agent.logic.training.privacy_floor import grouping_refusal
+from agent.logic.training.secure_sums.site_secret import SECRET_BYTES
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import REPLIES, Call, Declined, Reply
 from agent.wire.residency_matching import is_within, stays_within

@@ -6,7 +6,7 @@ from agent.drivers.launcher.attempt import Launcher
 from agent.drivers.system.python_command import without_python_settings
 from agent.drivers.training.code_resource_monitor import CodeLimits
 from agent.drivers.training.processes import Trainers
-from agent.hardware.runtime_settings import Hardware
+from agent.logic.hardware.runtime_settings import Hardware
 
 SYSTEMD_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_", "CREDENTIALS_DIRECTORY")
 """What systemd tells only the agent; each is a name or the beginning of names."""

@@ -2,7 +2,6 @@
 
 from aiohttp import web
 
-from agent.audit.sample_access import Action
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.requester import requester_of
 from agent.daemon.api.roles import PageRoute
@@ -10,6 +9,7 @@ from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.admin_samples import require_collecting
 from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.logic.audit.sample_access import Action
 from agent.wire.internal.learning_routes import REVIEW_PATH
 
 

@@ -14,7 +14,6 @@ from urllib.parse import urlencode
 import orjson
 from aiohttp import web
 
-from agent.bundles.column_kinds import column_name
 from agent.config.data_origins import source_origins
 from agent.config.sections.people import is_listed
 from agent.config.settings import SiteSettings
@@ -26,6 +25,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.comparisons import sample_origins
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, StoreFault, UsageError
+from agent.logic.bundles.column_kinds import column_name
 from agent.wire.internal.learning_routes import SampleRoute
 from agent.wire.origin import Origin
 from agent.wire.questions import SAMPLES

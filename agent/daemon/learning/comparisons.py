@@ -5,13 +5,13 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 from types import MappingProxyType
 
-from agent.catalog.own_versions import DECIDED, OwnVersion
 from agent.config.data_origins import dataset_origin
 from agent.config.sections.datasets import NO_PATH
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
-from agent.site.site_events_and_effects import Compared, LookedBack
-from agent.training.origin_policy import ANYONE
+from agent.logic.catalog.own_versions import DECIDED, OwnVersion
+from agent.logic.site.site_events_and_effects import Compared, LookedBack
+from agent.logic.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.internal.learning_messages import Candidate, CaseCounts, LossBudget, Watched

@@ -9,7 +9,6 @@ from typing import Any
 
 import orjson
 
-from agent.bundles.column_kinds import column_name
 from agent.config.sections.datasets import DatasetPart
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
@@ -22,8 +21,9 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.training.dataset_sums_process import run_reader
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.state_entries import StateFolder
-from agent.identity.claims import is_name
-from agent.site.site_events_and_effects import Reconfigured
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.identity.claims import is_name
+from agent.logic.site.site_events_and_effects import Reconfigured
 from agent.wire.catalog_documents import Job
 from agent.wire.internal.learning_routes import SampleRoute
 from agent.wire.messagepack_codec import unpack

@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from agent.audit.sample_access import COMPLETED, of_erasure
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.database.open_erasures import OpenErasure, OpenErasures
-from agent.learning.persons import compared_key
+from agent.logic.audit.sample_access import COMPLETED, of_erasure
+from agent.logic.learning.persons import compared_key
 
 _MATCHES = ("forgotten", "waiting", "in_memory", "forgotten_elsewhere", "events", "was_repeated")
 

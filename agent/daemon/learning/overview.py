@@ -23,7 +23,7 @@ from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.daemon.models.rollout_status import OUTSIDE_WAVES
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import AtollError
-from agent.learning.unreported import list_unreported
+from agent.logic.learning.unreported import list_unreported
 from agent.wire.internal.learning_messages import QUARTERS
 from agent.wire.internal.learning_routes import DRIFT_PATH
 from agent.wire.membership_records import Comparison

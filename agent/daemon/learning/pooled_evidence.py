@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import fields, replace
 from typing import Any, Final
 
-from agent.catalog.rollout import RolloutPeer
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.core.feature_interface import Core
@@ -18,6 +17,7 @@ from agent.daemon.core.site_names import living_names
 from agent.daemon.learning.comparisons import sample_origins
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Malformed
+from agent.logic.catalog.rollout import RolloutPeer
 from agent.wire.internal.learning_messages import CaseCounts
 from agent.wire.membership_records import Comparison
 from agent.wire.messagepack_codec import pack, unpack

@@ -17,7 +17,7 @@ from agent.drivers.processes.learning_client import LearningClient
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import JobId
-from agent.identity.claims import is_name
+from agent.logic.identity.claims import is_name
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.internal.learning_messages import STATUS_REQUEST, CaseCounts, LearningSettings
 from agent.wire.internal.learning_routes import EXPIRE_PATH, REPEAT_PATH

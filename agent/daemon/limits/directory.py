@@ -3,12 +3,12 @@
 from collections.abc import Iterable, Iterator
 
 from agent.foundation.ids import SiteId
-from agent.limits.coordinator import FEW_SITES, Coordinator
-from agent.limits.coordinator_choice import Candidate, CoordinatorChoice, list_drawbacks
-from agent.limits.terms import read_limits, read_zone
-from agent.membership.member import REACHABLE
-from agent.site.application_entries import list_entries
-from agent.site.site import Site
+from agent.logic.limits.coordinator import FEW_SITES, Coordinator
+from agent.logic.limits.coordinator_choice import Candidate, CoordinatorChoice, list_drawbacks
+from agent.logic.limits.terms import read_limits, read_zone
+from agent.logic.membership.member import REACHABLE
+from agent.logic.site.application_entries import list_entries
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.limit_messages import BATCH_MAX

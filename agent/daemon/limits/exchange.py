@@ -13,8 +13,8 @@ from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.ids import SiteId
-from agent.limits.coordinator import Coordinator
-from agent.membership.member import REACHABLE
+from agent.logic.limits.coordinator import Coordinator
+from agent.logic.membership.member import REACHABLE
 from agent.wire.limit_messages import (
     CoordinatorUnheard,
     Grants,

@@ -11,7 +11,7 @@ from agent.daemon.limits.overview import Overview
 from agent.daemon.limits.recount import Recount
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.usage.fleet_report import FleetUsage
-from agent.limits.coordinator import Coordinator
+from agent.logic.limits.coordinator import Coordinator
 from agent.wire.documents.application import ApplicationEntry
 
 

@@ -11,7 +11,7 @@ from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.store import Store
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Malformed
-from agent.limits.allowance import confirm
+from agent.logic.limits.allowance import confirm
 from agent.wire.limit_messages import Grant, LimitReport
 from agent.wire.messagepack_codec import pack, unpack
 

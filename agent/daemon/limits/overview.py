@@ -19,8 +19,8 @@ from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import SiteId
-from agent.limits.coordinator import Coordinator
-from agent.limits.terms import KEYS, QUOTAS, describe_balance, format_limit, read_limits, read_zone
+from agent.logic.limits.coordinator import Coordinator
+from agent.logic.limits.terms import KEYS, QUOTAS, describe_balance, format_limit, read_limits, read_zone
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.limit_messages import BalancesWanted, Statement, Statements
 from agent.wire.mesh_calls import Call, Reply

@@ -13,12 +13,12 @@ from agent.daemon.usage.fleet_report import FleetUsage
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import SiteId
-from agent.limits.coordinator import Coordinator, StoredUsage
-from agent.limits.terms import DAILY, MONTHLY
-from agent.serving.error_responses import TooLarge
-from agent.serving.usage.query import read_query
-from agent.site.site import Site
-from agent.training.origin_policy import OPERATOR
+from agent.logic.limits.coordinator import Coordinator, StoredUsage
+from agent.logic.limits.terms import DAILY, MONTHLY
+from agent.logic.serving.error_responses import TooLarge
+from agent.logic.serving.usage.query import read_query
+from agent.logic.site.site import Site
+from agent.logic.training.origin_policy import OPERATOR
 from agent.wire.limit_messages import Limit
 
 LOOK_EVERY_S: Final = 1.0

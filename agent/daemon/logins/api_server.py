@@ -1,7 +1,7 @@
 """Serves the routes of the admin API to logins, each only to the roles that it declares.
 
 A login is never the site's operator: it gets answers as an admin or a viewer in the web UI does, and nothing that may
-quote data (``agent.training.origin_policy``).
+quote data (``agent.logic.training.origin_policy``).
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from agent.daemon.core.remote_admin import REMOTE_ADMIN, RemoteAdmin
 from agent.daemon.logins.listener import Identify
 from agent.foundation.errors import Refused
 from agent.gateway.requests.connection_limits import Connection, ConnectionLimits
-from agent.training.origin_policy import PAGE_ADMIN, VIEWER
+from agent.logic.training.origin_policy import PAGE_ADMIN, VIEWER
 
 CONNECTIONS_MAX = 256
 """A command has one, and a notebook a few. Idle ones make room for others."""

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.audit.admin_commands import login_decision
 from agent.config.field_validators import is_nobodys, split_host_port
 from agent.daemon.api.derived import answer_with, no_data
 from agent.daemon.api.logins import Login
@@ -18,7 +17,8 @@ from agent.daemon.page.feature import PageFeature
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
-from agent.serving.error_responses import witnesses_awaited
+from agent.logic.audit.admin_commands import login_decision
+from agent.logic.serving.error_responses import witnesses_awaited
 from agent.wire.question_types import LoginAddress
 from agent.wire.questions import LOGIN_ADDRESS
 

@@ -9,9 +9,9 @@ from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Refused
 from agent.foundation.ids import short
-from agent.identity.admin_names import admin_title
-from agent.identity.certificates import key_id
-from agent.identity.publishers import holder_of, holders_in
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.publishers import holder_of, holders_in
 from agent.wire.catalog_documents import Reviewer, Submitter
 
 ADMIN_ROLES = frozenset[LoginRole](("viewer", "reviewer", "submitter", "publisher", "admin"))

@@ -17,7 +17,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused
 from agent.foundation.token_bucket import TokenBucket
-from agent.identity.login_handshake import CHALLENGE_BYTES, PROOF_BYTES_MAX, Purpose, check_proof, encode_line
+from agent.logic.identity.login_handshake import CHALLENGE_BYTES, PROOF_BYTES_MAX, Purpose, check_proof, encode_line
 
 PROOF_S = 10.0
 """Time for the proof, which needs one round trip."""

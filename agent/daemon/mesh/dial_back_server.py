@@ -1,4 +1,4 @@
-"""Tells a member whether its ports can be reached from here (``agent.site.mesh.inbound_reachability``)."""
+"""Tells a member whether its ports can be reached from here (``agent.logic.site.mesh.inbound_reachability``)."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.routes import CHAIN_PATH
 from agent.drivers.mesh.server import Handle
 from agent.foundation.ids import SiteId
-from agent.site.site import Site
+from agent.logic.site.site import Site
 from agent.wire.membership_records import Closed
 from agent.wire.mesh_calls import Call, Declined, DialBack, DialedBack, Reply
 

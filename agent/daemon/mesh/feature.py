@@ -25,7 +25,7 @@ from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.mesh.server import Enrol, Join, MeshServer
 from agent.drivers.mesh.traffic import MeshTraffic, TrafficBytes
 from agent.drivers.system.clock import monotonic_s
-from agent.site.site_events_and_effects import Discovered
+from agent.logic.site.site_events_and_effects import Discovered
 from agent.wire.membership_records import Endpoint
 
 VIEWS = [View("sites", "Sites", "sites.js", "viewer", position=10)]

@@ -9,11 +9,11 @@ from agent.drivers.mesh.home_connections import HomeConnections
 from agent.drivers.system.cpu_starvation import cpu_wait_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.ids import SiteId
-from agent.identity.gossip_encryption import COUNTER_START_MAX, Sealer
-from agent.identity.known_identities import KnownIdentities
-from agent.membership.events import Heard, LoopLagged, PortRefused, SendFailed
-from agent.site.site import Site
-from agent.site.site_events_and_effects import SiteEvent
+from agent.logic.identity.gossip_encryption import COUNTER_START_MAX, Sealer
+from agent.logic.identity.known_identities import KnownIdentities
+from agent.logic.membership.events import Heard, LoopLagged, PortRefused, SendFailed
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import SiteEvent
 
 
 def gossip_socket(

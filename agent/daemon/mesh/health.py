@@ -3,8 +3,8 @@
 from agent.daemon.core.findings import Check, Finding, Reader, problem_if
 from agent.daemon.core.site_names import NAMED_MAX, name_of
 from agent.foundation.ids import SiteId
-from agent.site.mesh.duplicate_identities import MEND
-from agent.site.site import Site
+from agent.logic.site.mesh.duplicate_identities import MEND
+from agent.logic.site.site import Site
 
 
 def members_check(site: Site, certificate: Check) -> Finding:

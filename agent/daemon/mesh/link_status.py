@@ -3,7 +3,7 @@
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, Reader
 from agent.foundation.link_limits import DISTANT_S
-from agent.membership.swim import Swim
+from agent.logic.membership.swim import Swim
 
 
 def link_summary(swim: Swim, setting: str) -> Json:

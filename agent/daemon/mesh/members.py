@@ -18,13 +18,13 @@ from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.foundation.countries import folded
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import Identity
-from agent.identity.expired_certificate_instructions import expiry_note
-from agent.membership.member import Member
-from agent.membership.member_addresses import is_hidden
-from agent.membership.roster import LOST
-from agent.site.mesh.inbound_reachability import unreachable_reason
-from agent.site.site import Site
+from agent.logic.identity.certificates import Identity
+from agent.logic.identity.expired_certificate_instructions import expiry_note
+from agent.logic.membership.member import Member
+from agent.logic.membership.member_addresses import is_hidden
+from agent.logic.membership.roster import LOST
+from agent.logic.site.mesh.inbound_reachability import unreachable_reason
+from agent.logic.site.site import Site
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Endpoint, Served, SiteRecord
 

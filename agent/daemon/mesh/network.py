@@ -24,11 +24,11 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.membership.home_selection import HomeSelection
-from agent.membership.member_addresses import has_older
-from agent.site.mesh.relay_selection import WAITING_RELAYS, relays
-from agent.site.site import Site
-from agent.site.site_events_and_effects import HomesChanged, SiteEvent
+from agent.logic.membership.home_selection import HomeSelection
+from agent.logic.membership.member_addresses import has_older
+from agent.logic.site.mesh.relay_selection import WAITING_RELAYS, relays
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import HomesChanged, SiteEvent
 from agent.wire.membership_records import Closed
 
 LOOK_S: Final = 1.0

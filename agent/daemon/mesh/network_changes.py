@@ -15,8 +15,8 @@ from agent.config.address_detection import LOOPBACK, Announced, announced_host, 
 from agent.config.announced_addresses import AddressPlan, Location, look_up
 from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.network.interfaces import Choice, Interface, InterfaceWatcher, choose_interfaces, read_interfaces
-from agent.site.site import Site
-from agent.site.site_events_and_effects import NetworkChanged
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import NetworkChanged
 from agent.wire.membership_records import Endpoint
 
 LOOK_UP_AGAIN_S = 30.0

@@ -10,12 +10,12 @@ from agent.daemon.core.reachability import inbound_reasons
 from agent.daemon.mesh.network import MeshNetwork
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.ids import SiteId
-from agent.membership.member import REACHABLE
-from agent.membership.member_addresses import addresses_of, can_relay, has_older, is_hidden, is_reachable
-from agent.site.mesh.connection_planning import DIRECT, Way
-from agent.site.mesh.inbound_reachability import unreachable_reason
-from agent.site.site import Site
-from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.membership.member import REACHABLE
+from agent.logic.membership.member_addresses import addresses_of, can_relay, has_older, is_hidden, is_reachable
+from agent.logic.site.mesh.connection_planning import DIRECT, Way
+from agent.logic.site.mesh.inbound_reachability import unreachable_reason
+from agent.logic.site.site import Site
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.limits import HOMES_MAX
 from agent.wire.membership_records import Address, Closed, SiteRecord
 

@@ -7,9 +7,9 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.listen_checks import host_port
 from agent.drivers.mesh.mdns import Mdns
 from agent.foundation.ids import SiteId
-from agent.site.mesh.peer_candidate_addresses import Hint
-from agent.site.site import Site
-from agent.site.unreachable_reason_codes import REACHED, UnreachableReason, remedy
+from agent.logic.site.mesh.peer_candidate_addresses import Hint
+from agent.logic.site.site import Site
+from agent.logic.site.unreachable_reason_codes import REACHED, UnreachableReason, remedy
 
 SHOWN_AS = {"book": "peer-book"}
 _FIREWALL = "if sites beside this one are not found, open UDP port 5353 (multicast DNS) here and there"

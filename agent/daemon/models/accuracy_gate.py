@@ -27,9 +27,9 @@ from agent.drivers.system.short_process import run_process_async
 from agent.drivers.training.holdout_files import Holdout
 from agent.drivers.training.labelled_residency import OUTDATED, is_outdated
 from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, UsageError
-from agent.serving.named.model_names import needs_code
-from agent.site.site_events_and_effects import AccuracyChecked, BlobDamaged, Judged, LoadModel, ModelFailed
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.serving.named.model_names import needs_code
+from agent.logic.site.site_events_and_effects import AccuracyChecked, BlobDamaged, Judged, LoadModel, ModelFailed
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest, AskedWorker
 from agent.wire.catalog_documents import ModelVersion, Rollout
 from agent.wire.gateway_control_messages import AttachWorker

@@ -7,8 +7,6 @@ from dataclasses import replace
 
 from aiohttp import web
 
-from agent.catalog.deployment_site_matching import place_of, selects
-from agent.catalog.rollout import is_rollout
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.roles import LoginRoute
@@ -17,8 +15,10 @@ from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.models.accuracy_gate import find_obstacle, probe_obstacle
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.foundation.errors import Malformed
-from agent.site.site import Site
-from agent.site.site_events_and_effects import Judged
+from agent.logic.catalog.deployment_site_matching import place_of, selects
+from agent.logic.catalog.rollout import is_rollout
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import Judged
 from agent.wire.catalog_documents import Deployment, ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Condition

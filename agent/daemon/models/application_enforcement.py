@@ -8,10 +8,10 @@ from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import wall_s
-from agent.serving.cluster_wide_application_tokens import list_unenforced
-from agent.site.application_entries import list_all_entries
-from agent.site.gateway_view import revoked_sites
-from agent.site.site import Site
+from agent.logic.serving.cluster_wide_application_tokens import list_unenforced
+from agent.logic.site.application_entries import list_all_entries
+from agent.logic.site.gateway_view import revoked_sites
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Scope
 from agent.wire.residency_matching import is_within

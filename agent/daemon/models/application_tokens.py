@@ -23,18 +23,18 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import NAME
-from agent.serving.cluster_wide_application_tokens import (
+from agent.logic.serving.cluster_wide_application_tokens import (
     apply_entries,
     as_scope,
     require_active,
     valid_elsewhere,
     valid_here,
 )
-from agent.serving.revoked_tokens import REVOKED_KEY, RevokedTokens
-from agent.serving.token_authentication import EVERY_MODEL, MAKE_ONE, PAGE, SECRET_BYTES, check_scopes, mint
-from agent.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
-from agent.site.application_entries import list_all_entries, list_entries
-from agent.site.site import Site
+from agent.logic.serving.revoked_tokens import REVOKED_KEY, RevokedTokens
+from agent.logic.serving.token_authentication import EVERY_MODEL, MAKE_ONE, PAGE, SECRET_BYTES, check_scopes, mint
+from agent.logic.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
+from agent.logic.site.application_entries import list_all_entries, list_entries
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Scope
 from agent.wire.documents.application import ApplicationEntry, EntryToken, token_id
 from agent.wire.gateway_control_messages import ApplicationToken

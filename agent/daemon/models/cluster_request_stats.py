@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.site_listing import LISTED_MAX
@@ -17,7 +16,8 @@ from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES, RecentModelRequests
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.site.site import Site
+from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.site.site import Site
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.question_types import ModelRequests, ModelWanted
 from agent.wire.questions import MODEL_REQUESTS

@@ -23,11 +23,11 @@ from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess, ask_for_memory
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.trainer_client import check_confined
-from agent.serving.model_placement import OVERFLOW, Place
-from agent.serving.placement_ledger import Holding
-from agent.site.models.devices import model_ready
-from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.serving.model_placement import OVERFLOW, Place
+from agent.logic.serving.placement_ledger import Holding
+from agent.logic.site.models.devices import model_ready
+from agent.logic.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.worker_messages import ModelLoaded, ModelRefused, ModelUnreadable, WorkerReady
 
 ENDS_SHOWN = 3

@@ -3,15 +3,15 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 
-from agent.catalog.deployment_site_matching import place_of, selects
 from agent.config.holding_kinds import unknown_row
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.holdings import Change, Holdings
 from agent.daemon.core.site_names import name_of
 from agent.daemon.models.holdings import ASKED_MAX, ready_at
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import Identity
-from agent.site.site import Site
+from agent.logic.catalog.deployment_site_matching import place_of, selects
+from agent.logic.identity.certificates import Identity
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.documents.stream import Stream
 

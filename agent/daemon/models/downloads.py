@@ -11,7 +11,6 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.catalog.deployment_site_matching import place_of, selects
 from agent.daemon.api.derived import no_data
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
@@ -25,7 +24,8 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import Digest
-from agent.site.site import Site
+from agent.logic.catalog.deployment_site_matching import place_of, selects
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Deployment, Key
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import CHUNK_BYTES

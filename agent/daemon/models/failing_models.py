@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from agent.daemon.core.findings import Finding, Reader, Severity
 from agent.foundation.ids import SiteId
-from agent.site.site import Site
+from agent.logic.site.site import Site
 from agent.wire.gateway_control_messages import FailingModel, Traffic, model_key
 
 REMEDY = "atoll logs, atoll model logs and an upstream's own log have the errors; successful requests clear this"

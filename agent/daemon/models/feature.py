@@ -35,8 +35,8 @@ from agent.daemon.models.token_expiry import check_expiry
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.site.application_entries import list_entries
-from agent.site.gateway_view_changes import ViewChanges
+from agent.logic.site.application_entries import list_entries
+from agent.logic.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.questions import ACCURACY_READINESS, DOWNLOADS, MODEL_REQUESTS, ROLLOUT_REASONS
 

@@ -11,11 +11,11 @@ from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.site_names import NAMED_MAX, name_of
 from agent.daemon.models.holdings import ASKED_MAX, ask_which_held
-from agent.distribution.retention import COPIES_MIN
 from agent.drivers.mesh.client import MeshClient
 from agent.foundation.ids import SiteId
-from agent.site.models.copy_repair import LIKELY_MAX, Shortage
-from agent.site.site import Site
+from agent.logic.distribution.retention import COPIES_MIN
+from agent.logic.site.models.copy_repair import LIKELY_MAX, Shortage
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 

@@ -7,7 +7,7 @@ from agent.config.data_origins import person_fields
 from agent.config.settings import SiteSettings
 from agent.daemon.core.kept_listener import GRPC, HTTP
 from agent.foundation.public_urls import host_of_public_url
-from agent.serving.fair_queue import read_share
+from agent.logic.serving.fair_queue import read_share
 from agent.wire.gateway_settings import GatewayLimits, GatewaySettings
 
 

@@ -4,13 +4,13 @@ import json
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from agent.catalog.catalog import Catalog
-from agent.catalog.rollout import FAILED_HERE
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.workers import Workers
 from agent.drivers.processes.child_process import ChildProcess
-from agent.site.site import Site
+from agent.logic.catalog.catalog import Catalog
+from agent.logic.catalog.rollout import FAILED_HERE
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage

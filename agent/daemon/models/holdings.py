@@ -11,8 +11,8 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest, SiteId
-from agent.membership.member import Member
-from agent.site.site import Site
+from agent.logic.membership.member import Member
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.mesh_calls import Have, HaveReply

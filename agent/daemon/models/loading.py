@@ -20,17 +20,17 @@ from agent.daemon.models.unfit_sites import passed_over, why_unfit
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL
-from agent.routing.view import View
-from agent.serving.fair_queue import is_application_name
-from agent.serving.token_authentication import LOCAL
-from agent.site.application_entries import list_entries
-from agent.site.gateway_view import known_models, view_of
-from agent.site.model_load_overrides import ALL
-from agent.site.models.devices import device_name
-from agent.site.models.handovers import HANDED_OVER
-from agent.site.models.lifecycle import ModelState
-from agent.site.site import Site
-from agent.site.site_events_and_effects import ModelOverridden, ModelReleased
+from agent.logic.routing.view import View
+from agent.logic.serving.fair_queue import is_application_name
+from agent.logic.serving.token_authentication import LOCAL
+from agent.logic.site.application_entries import list_entries
+from agent.logic.site.gateway_view import known_models, view_of
+from agent.logic.site.model_load_overrides import ALL
+from agent.logic.site.models.devices import device_name
+from agent.logic.site.models.handovers import HANDED_OVER
+from agent.logic.site.models.lifecycle import ModelState
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import ModelOverridden, ModelReleased
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 
@@ -141,7 +141,7 @@ class AdminModels:
         Raises:
             NotFound: the catalog has no such model.
         """
-        from agent.routing.explain import explain  # noqa: PLC0415 - loaded on first use
+        from agent.logic.routing.explain import explain  # noqa: PLC0415 - loaded on first use
 
         name, _, version = model.partition(":")
         traffic = self._inference.traffic

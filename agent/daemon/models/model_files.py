@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.foundation.ids import Digest
-from agent.site.site_events_and_effects import Judged
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
+from agent.logic.site.site_events_and_effects import Judged
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.worker_messages import LoadModel

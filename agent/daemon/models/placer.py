@@ -1,4 +1,4 @@
-"""Drives ``agent.serving.model_placement``: feeds it what workers and gateway report, and has its moves made."""
+"""Drives ``agent.logic.serving.model_placement``: feeds it what workers and gateway report, and has its moves made."""
 
 import asyncio
 import logging
@@ -10,9 +10,9 @@ from agent.daemon.models.worker_gateway_links import ToGateway
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.memory_shortage import Shortage, find_shortage
-from agent.serving.model_placement import OVERFLOW, Place
-from agent.serving.placement_ledger import Holding, PlacementLedger
-from agent.site.models.devices import model_ready
+from agent.logic.serving.model_placement import OVERFLOW, Place
+from agent.logic.serving.placement_ledger import Holding, PlacementLedger
+from agent.logic.site.models.devices import model_ready
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import MovableModels, Traffic
 from agent.wire.membership_records import Device

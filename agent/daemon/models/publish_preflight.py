@@ -8,9 +8,6 @@ from typing import cast
 
 from aiohttp import web
 
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX
-from agent.catalog.deployment_impact import Holder, list_label_conflicts, list_shared_files, lose
-from agent.catalog.deployment_site_matching import lacking_packages, place_of, selects
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
 from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute
@@ -22,8 +19,11 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.valid_name_patterns import MODEL
-from agent.site.models.trained_versions import newest
-from agent.site.site import Site
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX
+from agent.logic.catalog.deployment_impact import Holder, list_label_conflicts, list_shared_files, lose
+from agent.logic.catalog.deployment_site_matching import lacking_packages, place_of, selects
+from agent.logic.site.models.trained_versions import newest
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Body, Deployment, Key, ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key

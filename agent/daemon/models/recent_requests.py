@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
 
 SAMPLE_S = 10
 """The interval at which the gateway reports."""

@@ -7,9 +7,6 @@ from itertools import chain
 
 from aiohttp import web
 
-from agent.catalog.rollout import GONE_BACK, RolloutPeer, has_ended_elsewhere, rollout_id
-from agent.catalog.rollout_conditions import NO_CONDITIONS
-from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.daemon.api.derived import open_to_members
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
@@ -19,7 +16,10 @@ from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.wave_report import check_hold, own_progress, report_checks, wave_report
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.check_result import CheckResult
-from agent.site.site import Site
+from agent.logic.catalog.rollout import GONE_BACK, RolloutPeer, has_ended_elsewhere, rollout_id
+from agent.logic.catalog.rollout_conditions import NO_CONDITIONS
+from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.file_tables import RolloutTable
 from agent.wire.gateway_control_messages import model_key

@@ -5,10 +5,6 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, assert_never
 
-from agent.audit.hash_chain import Decision, Head
-from agent.audit.refusals import RefusedRequests, decision_about
-from agent.audit.write_ahead_journal_format import JournalEntry, decision_of, decode_all
-from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.models.application_tokens import Admitted
 from agent.daemon.models.idempotency_key_store import IdempotencyKeys
@@ -19,14 +15,18 @@ from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.federation.state.events import Label
 from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import Digest, SiteId
-from agent.membership.events import Doubted
-from agent.serving.error_responses import status_of
-from agent.serving.token_authentication import PAGE
-from agent.site.gateway_view_changes import ViewChanges
-from agent.site.site_events_and_effects import (
+from agent.logic.audit.hash_chain import Decision, Head
+from agent.logic.audit.refusals import RefusedRequests, decision_about
+from agent.logic.audit.write_ahead_journal_format import JournalEntry, decision_of, decode_all
+from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.federation.state.events import Label
+from agent.logic.membership.events import Doubted
+from agent.logic.serving.error_responses import status_of
+from agent.logic.serving.token_authentication import PAGE
+from agent.logic.site.gateway_view_changes import ViewChanges
+from agent.logic.site.site_events_and_effects import (
     BlobDamaged,
     GatewayViewInUse,
     LoadMeasured,

@@ -1,6 +1,6 @@
 """The group of workers that all ONNX models share.
 
-``agent.serving.model_worker_assignment`` tracks which worker has which model.
+``agent.logic.serving.model_worker_assignment`` tracks which worker has which model.
 """
 
 import asyncio
@@ -17,11 +17,11 @@ from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, W
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.serving.model_placement import OVERFLOW, Place
-from agent.serving.model_worker_assignment import LoadInWorker, Pool
-from agent.serving.placement_ledger import Holding
-from agent.site.models.devices import model_ready
-from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, WorkerDown, WorkerUp
+from agent.logic.serving.model_placement import OVERFLOW, Place
+from agent.logic.serving.model_worker_assignment import LoadInWorker, Pool
+from agent.logic.serving.placement_ledger import Holding
+from agent.logic.site.models.devices import model_ready
+from agent.logic.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, WorkerDown, WorkerUp
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import TO_WORKER, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel, WorkerReady
 

@@ -16,7 +16,7 @@ from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.training.trainer_client import check_confined
 from agent.foundation.errors import Busy, UsageError
 from agent.foundation.memory_shortage import find_shortage
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire import worker_messages
 
 START_TIMEOUT_S = 60.0

@@ -4,8 +4,8 @@ A site's record says once, for all models, whether it has llama-server. Sites of
 that they have none.
 """
 
-from agent.catalog.deployment_site_matching import NO_LLAMA_SERVER, SiteProperties, place_of, selects
-from agent.site.site import Site
+from agent.logic.catalog.deployment_site_matching import NO_LLAMA_SERVER, SiteProperties, place_of, selects
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion
 from agent.wire.membership_records import Feature, SiteRecord

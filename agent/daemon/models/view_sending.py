@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 from agent.drivers.system.clock import monotonic_s, thread_cpu_s
 from agent.foundation.ids import SiteId
-from agent.site.gateway_view_changes import ViewChanges
+from agent.logic.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_control_messages import TO_GATEWAY
 
 DELAY_S = 0.02

@@ -5,7 +5,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from agent.bundles.code_bundle import HASH_SEED
 from agent.config.data_origins import dataset_origin
 from agent.config.sections.serving import PROCESSES_MAX, RUN_THREADS_MAX, UpstreamPart
 from agent.config.settings import SiteSettings
@@ -14,12 +13,13 @@ from agent.drivers.processes.shared_memory import SLOTS_MAX, slot_bytes
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import NotFound
 from agent.foundation.state_entries import StateFolder
-from agent.hardware.runtime_settings import Hardware
-from agent.hardware.sysfs_facts import usable_memory_bytes
-from agent.hardware.visible_gpus import read_pins, training_gpus
-from agent.serving.model_worker_assignment import worker_count
-from agent.serving.onnx.parallel_run_choice import quiet_runs
-from agent.training.origin_policy import ANYONE
+from agent.logic.bundles.code_bundle import HASH_SEED
+from agent.logic.hardware.runtime_settings import Hardware
+from agent.logic.hardware.sysfs_facts import usable_memory_bytes
+from agent.logic.hardware.visible_gpus import read_pins, training_gpus
+from agent.logic.serving.model_worker_assignment import worker_count
+from agent.logic.serving.onnx.parallel_run_choice import quiet_runs
+from agent.logic.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.live_settings import live

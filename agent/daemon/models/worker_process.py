@@ -16,8 +16,8 @@ from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.foundation.hang_criteria import LOOK_S, STOPPED
-from agent.site.site_events_and_effects import BlobDamaged, Judged, ModelFailed, SiteEvent
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.site.site_events_and_effects import BlobDamaged, Judged, ModelFailed, SiteEvent
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.worker_messages import (

@@ -34,8 +34,8 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.valid_name_patterns import MODEL
-from agent.serving.model_placement import OVERFLOW, Place
-from agent.site.site_events_and_effects import LoadModel, ModelFailed, ModelReleased, SiteEvent, UnloadModel
+from agent.logic.serving.model_placement import OVERFLOW, Place
+from agent.logic.site.site_events_and_effects import LoadModel, ModelFailed, ModelReleased, SiteEvent, UnloadModel
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import updated
 from agent.wire.worker_messages import GpuReading, ModelLoaded

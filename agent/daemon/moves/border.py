@@ -14,9 +14,9 @@ from agent.drivers.processes.job_logs import KEPT
 from agent.foundation.countries import folded
 from agent.foundation.ids import Digest
 from agent.foundation.state_entries import StateFolder
-from agent.identity.claims import Claims, is_name
-from agent.site.gateway_view import policies
-from agent.site.site import Site
+from agent.logic.identity.claims import Claims, is_name
+from agent.logic.site.gateway_view import policies
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Job, ModelVersion, Release
 from agent.wire.documents.stream import Stream
 from agent.wire.residency_matching import is_within

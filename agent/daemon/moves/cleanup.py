@@ -22,7 +22,7 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.telemetry.recent_log import forget_quotes
 from agent.foundation.errors import Malformed, StoreFault
 from agent.foundation.ids import Digest
-from agent.serving.usage.copy_plan import may_keep
+from agent.logic.serving.usage.copy_plan import may_keep
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.residency_matching import Group, is_within
 

@@ -9,7 +9,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.moves.own_move import OwnMove
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
-from agent.identity.site_moves import PLACE
+from agent.logic.identity.site_moves import PLACE
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.questions import SITE_MOVE
 

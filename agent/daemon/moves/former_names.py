@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from agent.identity.claims import Claims
-from agent.site.site import Site
+from agent.logic.identity.claims import Claims
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Deployment, FleetSettings, Job, Release
 
 

@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from agent.audit.admin_commands import move_decision
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding
@@ -25,11 +24,12 @@ from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.errors import AtollError, ConfigError, Refused, UsageError
-from agent.identity.admin_names import admin_title
-from agent.identity.certificates import Identity
-from agent.identity.claims import Claims, check_place
-from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
-from agent.identity.site_moves import PLACE, is_pending, moved, name_clash
+from agent.logic.audit.admin_commands import move_decision
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.identity.certificates import Identity
+from agent.logic.identity.claims import Claims, check_place
+from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
+from agent.logic.identity.site_moves import PLACE, is_pending, moved, name_clash
 from agent.wire.catalog_documents import Key
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
 from agent.wire.question_types import MoveEffects

@@ -5,19 +5,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from agent.catalog.deployment_site_matching import place_of, selects
-from agent.catalog.settings_documents import selects_place
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
 from agent.daemon.moves.border import forbidden_versions, is_crossed, what_stays
 from agent.daemon.moves.former_names import users_of
 from agent.foundation.errors import Busy, NotFound, Refused, TooOld, Unreachable, UsageError
-from agent.identity.certificates import Identity
-from agent.identity.claims import Claims, check_place
-from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
-from agent.identity.site_moves import PLACE, is_pending, moved, name_clash
-from agent.site.site import Site
+from agent.logic.catalog.deployment_site_matching import place_of, selects
+from agent.logic.catalog.settings_documents import selects_place
+from agent.logic.identity.certificates import Identity
+from agent.logic.identity.claims import Claims, check_place
+from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
+from agent.logic.identity.site_moves import PLACE, is_pending, moved, name_clash
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Deployment, FleetSettings
 from agent.wire.documents.kinds import BODIES
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name

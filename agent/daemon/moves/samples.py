@@ -14,8 +14,8 @@ from agent.daemon.core.printed_data import empty_logs
 from agent.drivers.database.sample_store import SampleStore, read_origins
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.state_entries import StateFolder
-from agent.streams.source_spec import finished_files_name
-from agent.training.origin_policy import may_be_in
+from agent.logic.streams.source_spec import finished_files_name
+from agent.logic.training.origin_policy import may_be_in
 from agent.wire.internal.learning_messages import LABELLED
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group

@@ -25,7 +25,7 @@ from agent.daemon.page.server import SESSION
 from agent.drivers.system import keystore
 from agent.foundation.errors import Refused, UsageError
 from agent.foundation.ids import ID_BYTES
-from agent.identity.document_signing import sign_packed
+from agent.logic.identity.document_signing import sign_packed
 from agent.wire.catalog_documents import Document, Stamp, Unsigned
 from agent.wire.documents.kinds import BODIES, kind_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX

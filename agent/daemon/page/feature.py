@@ -17,7 +17,7 @@ from agent.daemon.models.feature import ModelsFeature
 from agent.daemon.page.deployment import PageDeployments
 from agent.daemon.page.on_demand_server import AdminPage
 from agent.daemon.page.routes import view_routes
-from agent.identity.certificates import key_id
+from agent.logic.identity.certificates import key_id
 from agent.wire.catalog_documents import Reviewer
 
 

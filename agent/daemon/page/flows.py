@@ -3,8 +3,8 @@
 import orjson
 from aiohttp import web
 
-from agent.audit.export_verification import first_line
 from agent.daemon.audit.routes import AuditOperations
+from agent.logic.audit.export_verification import first_line
 
 
 def routes(audit: AuditOperations, cluster: bytes, site: str) -> list[web.RouteDef]:

@@ -21,9 +21,9 @@ from yarl import URL
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.models.gateway_proxy import Gateway, no_answer, pass_on
 from agent.foundation.errors import Busy, NotFound, UsageError
-from agent.serving.model_signature import signature_of_metadata
-from agent.serving.onnx.ultralytics_signature import picture_signature
-from agent.serving.request import HEADER_NAME
+from agent.logic.serving.model_signature import signature_of_metadata
+from agent.logic.serving.onnx.ultralytics_signature import picture_signature
+from agent.logic.serving.request import HEADER_NAME
 
 REQUEST_HEADERS = ("Content-Type", "Accept", "Atoll-Residency", HEADER_NAME)
 RESPONSE_HEADERS = frozenset(name.lower() for name in ("Content-Type", "Atoll-Served-By", HEADER_NAME))

@@ -8,7 +8,6 @@ from itertools import islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Literal
 
-from agent.catalog.rollout import at_once, with_waiver
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.site_listing import LISTED_MAX, by_attention, in_short, shortened
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
@@ -19,11 +18,12 @@ from agent.daemon.storage.catalog_listing import AdminCatalog
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.countries import folded
 from agent.foundation.errors import NotFound, UsageError
-from agent.identity.claims import Claims
-from agent.membership.member import Member
-from agent.site.gateway_view import known_models
-from agent.site.models.lifecycle import ModelState
-from agent.site.site import Site
+from agent.logic.catalog.rollout import at_once, with_waiver
+from agent.logic.identity.claims import Claims
+from agent.logic.membership.member import Member
+from agent.logic.site.gateway_view import known_models
+from agent.logic.site.models.lifecycle import ModelState
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import ATTEMPT_BITS, Deployment, Key
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key

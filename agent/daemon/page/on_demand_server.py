@@ -27,8 +27,8 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import ConfigError, Malformed, Refused, UsageError
 from agent.foundation.ids import SiteId
-from agent.membership.coordinates import Coordinate
-from agent.site.site import Site
+from agent.logic.membership.coordinates import Coordinate
+from agent.logic.site.site import Site
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.questions import NOTHING, REPORT
 

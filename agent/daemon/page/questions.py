@@ -20,9 +20,9 @@ from agent.daemon.api.site_questions import SiteQuestionOperations, stream_answe
 from agent.daemon.page.document_signing import own_key
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
-from agent.identity.admin_challenges import sign_question
-from agent.identity.certificates import key_id
-from agent.training.data_statistics.request import signed_text
+from agent.logic.identity.admin_challenges import sign_question
+from agent.logic.identity.certificates import key_id
+from agent.logic.training.data_statistics.request import signed_text
 from agent.wire.questions import CHALLENGE
 
 

@@ -28,7 +28,7 @@ from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX, SiteFilter, by_region
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, UsageError
-from agent.hardware.fleet_drift import differences, read_report
+from agent.logic.hardware.fleet_drift import differences, read_report
 
 REPORT_FRESH_S = 30.0
 """Age at which a report is asked for again."""

@@ -16,13 +16,13 @@ from typing import cast, get_args
 
 from aiohttp import web
 
-from agent.catalog.catalog import Catalog
 from agent.daemon.api.derived import itemized
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.error_texts import without_error_texts
 from agent.daemon.jobs.result_routes import Part, ResultOperations
 from agent.foundation.errors import NotFound
+from agent.logic.catalog.catalog import Catalog
 from agent.wire.catalog_documents import Job, Key
 from agent.wire.documents.kinds import BODIES
 

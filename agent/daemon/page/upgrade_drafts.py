@@ -16,7 +16,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.foundation.errors import NotFound, UsageError
-from agent.upgrades.release_rollout import withdrawn
+from agent.logic.upgrades.release_rollout import withdrawn
 from agent.wire.catalog_documents import ATTEMPT_BITS, Release
 from agent.wire.documents.kinds import BODIES
 

@@ -1,1 +1,1 @@
-"""Shows where the demand and the copies of models are. ``agent.placement`` decides on them."""
+"""Shows where the demand and the copies of models are. ``agent.logic.placement`` decides on them."""

@@ -15,9 +15,9 @@ from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.placement.site_report import MODELS_TOLD_MAX
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.membership.member import REACHABLE
-from agent.placement.explanation import SHUT_OUT
-from agent.site.site import Site
+from agent.logic.membership.member import REACHABLE
+from agent.logic.placement.explanation import SHUT_OUT
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.question_types import ModelWanted, Placements
 from agent.wire.questions import PLACEMENT

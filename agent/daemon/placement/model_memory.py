@@ -9,7 +9,7 @@ import psutil
 
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.models.workers import Workers
-from agent.site.site_events_and_effects import MemoryMeasured
+from agent.logic.site.site_events_and_effects import MemoryMeasured
 
 EVERY_S: Final = 5.0
 

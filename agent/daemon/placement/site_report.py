@@ -7,11 +7,11 @@ from typing import Any, Final
 from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import monotonic_s
-from agent.placement.explanation import FAILURE_SHOWN_S, RECENT_S, Explanation, count_labels, explain
-from agent.placement.surroundings import Label
-from agent.site.models.handovers import HANDED_OVER
-from agent.site.site import Site
-from agent.training.origin_policy import WITHHELD
+from agent.logic.placement.explanation import FAILURE_SHOWN_S, RECENT_S, Explanation, count_labels, explain
+from agent.logic.placement.surroundings import Label
+from agent.logic.site.models.handovers import HANDED_OVER
+from agent.logic.site.site import Site
+from agent.logic.training.origin_policy import WITHHELD
 from agent.wire.origin import Origin
 from agent.wire.placement_messages import ONLY_HERE
 from agent.wire.question_types import Placements, SiteDemand

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from agent.catalog.deployment_site_matching import list_unknown_places
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.site_names import NAMED_MAX
+from agent.logic.catalog.deployment_site_matching import list_unknown_places
 from agent.wire.catalog_documents import Deployment
 
 

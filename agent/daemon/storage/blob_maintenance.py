@@ -15,13 +15,13 @@ from agent.daemon.api.unix_socket import peer_pid
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.storage.resumable_uploads import ResumableUploads
-from agent.distribution.retention import BlobUse
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Corruption, Malformed, Refused, UsageError
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
-from agent.site.site_events_and_effects import BlobDamaged, BlobsFull, BlobStored, CollectRequested
+from agent.logic.distribution.retention import BlobUse
+from agent.logic.site.site_events_and_effects import BlobDamaged, BlobsFull, BlobStored, CollectRequested
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.residency_matching import is_within
 

@@ -7,12 +7,12 @@ from collections.abc import Callable, Collection
 from random import Random
 from typing import Final
 
-from agent.distribution.scrub_schedule import FileState, Scrub
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.foundation.ids import Digest, short
-from agent.site.site_events_and_effects import BlobDamaged
+from agent.logic.distribution.scrub_schedule import FileState, Scrub
+from agent.logic.site.site_events_and_effects import BlobDamaged
 
 LOOK_S: Final = 5.0
 """How often file sizes and times are read: a few milliseconds for a thousand files."""

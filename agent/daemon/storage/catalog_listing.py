@@ -5,16 +5,16 @@ from collections.abc import Callable, Iterable, Mapping
 
 from aiohttp import web
 
-from agent.catalog.catalog import Catalog
-from agent.catalog.history import TABLE
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.logins import LOGIN
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.foundation.errors import NotFound, Refused, UsageError
-from agent.identity.publishers import names_by_key
-from agent.site.mesh.removed_keys import RemovedKeys
+from agent.logic.catalog.catalog import Catalog
+from agent.logic.catalog.history import TABLE
+from agent.logic.identity.publishers import names_by_key
+from agent.logic.site.mesh.removed_keys import RemovedKeys
 from agent.wire.catalog_documents import Document, Key
 from agent.wire.documents.applied_file import FILE
 from agent.wire.documents.kinds import FILE_KINDS, KINDS, key_of

@@ -13,7 +13,7 @@ from agent.daemon.storage.blob_scrubbing import BlobScrubbing
 from agent.daemon.storage.catalog_listing import AdminCatalog, orphan_routes
 from agent.daemon.storage.database_copy import AdminDatabase
 from agent.drivers.database.audit_log import AuditLog
-from agent.site.long_site_lists import unread
+from agent.logic.site.long_site_lists import unread
 
 
 def wire_storage(core: Core, audit: AuditLog) -> Feature:

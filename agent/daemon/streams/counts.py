@@ -19,9 +19,9 @@ from agent.drivers.database.totals_store import TotalsStore, existing_totals
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import StoreFault, UsageError
 from agent.foundation.toml_reading import LengthLimit, keys_of, listed, read_table
-from agent.streams.line_sides import inside_of, shape_warnings
-from agent.streams.total_periods import DAY_S_MAX, Door, day_start, figures, local, periods, summed
-from agent.streams.totals import KEPT_DAYS, Series, quarter_of
+from agent.logic.streams.line_sides import inside_of, shape_warnings
+from agent.logic.streams.total_periods import DAY_S_MAX, Door, day_start, figures, local, periods, summed
+from agent.logic.streams.totals import KEPT_DAYS, Series, quarter_of
 from agent.wire.origin import Origin
 
 ROWS_MAX: Final = 1200

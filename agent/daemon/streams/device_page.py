@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from agent.bundles.column_kinds import column_name
 from agent.config.data_origins import dataset_origin
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.requester import Requester
@@ -19,10 +18,11 @@ from agent.daemon.streams.normal_answers import dataset_of, normal_answers
 from agent.drivers.processes.learning_client import LearningClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
-from agent.learning.sampling import DAY_S
-from agent.streams.device_alarms import AlarmRule
-from agent.streams.device_history import DeviceHistory, KeptReading
-from agent.streams.source_spec import SILENT_AFTER_S
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.learning.sampling import DAY_S
+from agent.logic.streams.device_alarms import AlarmRule
+from agent.logic.streams.device_history import DeviceHistory, KeptReading
+from agent.logic.streams.source_spec import SILENT_AFTER_S
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.learning_routes import DEVICE_PATH
 from agent.wire.origin import Origin

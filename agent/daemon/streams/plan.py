@@ -14,7 +14,7 @@ from agent.wire.residency_matching import Group, is_within
 RUNS_MAX: Final = 256
 """Two streams on each of the most sources that a site may have."""
 RATE_SHARES: Final = (1.0, 1.0, 0.5, 0.0)
-"""The share of their frame rates that streams keep at each step of ``agent.hardware.load_shedding``."""
+"""The share of their frame rates that streams keep at each step of ``agent.logic.hardware.load_shedding``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.core.site_names import name_of
 from agent.drivers.system.clock import wall_s
-from agent.training.origin_policy import VIEWER
+from agent.logic.training.origin_policy import VIEWER
 from agent.wire.documents.stream import Stream
 
 if TYPE_CHECKING:

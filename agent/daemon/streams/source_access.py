@@ -18,9 +18,9 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.streams.device_page import DevicePage
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
-from agent.streams.line_sides import inside_of, shape_warnings
-from agent.streams.liveness import NAME_CHARS_MAX
-from agent.streams.total_periods import local
+from agent.logic.streams.line_sides import inside_of, shape_warnings
+from agent.logic.streams.liveness import NAME_CHARS_MAX
+from agent.logic.streams.total_periods import local
 from agent.wire.origin import Origin
 from agent.wire.question_types import LatestEvents
 

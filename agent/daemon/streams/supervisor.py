@@ -6,8 +6,6 @@ from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
 
-from agent.audit.hash_chain import Decision
-from agent.audit.sink_batches import permitted
 from agent.config.data_origins import person_fields
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.settings import SiteSettings
@@ -22,8 +20,10 @@ from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.processes.learning_client import LearningClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError
-from agent.serving.error_responses import OK, status_of
-from agent.site.models.trained_versions import stamp_of
+from agent.logic.audit.hash_chain import Decision
+from agent.logic.audit.sink_batches import permitted
+from agent.logic.serving.error_responses import OK, status_of
+from agent.logic.site.models.trained_versions import stamp_of
 from agent.wire.catalog_documents import Key
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import (

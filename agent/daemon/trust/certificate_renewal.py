@@ -29,10 +29,10 @@ from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.identity.certificates import RENEWAL_SHARE, Identity, issuer_end, issuer_removed, key_id, read_passport
-from agent.identity.claims import LIFE_S_MAX, Claims
-from agent.identity.known_identities import KnownIdentities
-from agent.identity.renewal_plan import (
+from agent.logic.identity.certificates import RENEWAL_SHARE, Identity, issuer_end, issuer_removed, key_id, read_passport
+from agent.logic.identity.claims import LIFE_S_MAX, Claims
+from agent.logic.identity.known_identities import KnownIdentities
+from agent.logic.identity.renewal_plan import (
     AskIssuer,
     CertifyMyself,
     ClockMoved,
@@ -45,7 +45,7 @@ from agent.identity.renewal_plan import (
     RoundEnded,
     Wanted,
 )
-from agent.identity.renewal_protocol import (
+from agent.logic.identity.renewal_protocol import (
     REFERRALS_MAX,
     Referral,
     RenewalReply,
@@ -56,11 +56,11 @@ from agent.identity.renewal_protocol import (
     renew_myself,
     with_trust,
 )
-from agent.identity.site_moves import moved, newest_claims
-from agent.identity.trust_log import TrustLog
-from agent.membership.member_addresses import callable_endpoints, is_hidden
-from agent.site.site import Site
-from agent.site.site_events_and_effects import Recertified, TrustFetched
+from agent.logic.identity.site_moves import moved, newest_claims
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.membership.member_addresses import callable_endpoints, is_hidden
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import Recertified, TrustFetched
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.membership_records import STATEMENTS, Endpoint, SiteRecord
 from agent.wire.mesh_calls import Introduction

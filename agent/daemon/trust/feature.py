@@ -22,8 +22,8 @@ from agent.daemon.trust.publisher_expiry import check_expiry
 from agent.daemon.trust.retired_issuers import retired_issuers, sync_certificates
 from agent.drivers.mesh.server import MeshServer
 from agent.drivers.system.clock import wall_s
-from agent.identity.certificates import key_id
-from agent.identity.expired_certificate_instructions import join_commands
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.expired_certificate_instructions import join_commands
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.mesh_calls import Introduction
 from agent.wire.questions import NAMESAKES, RENEW, SYNC_CERTIFICATES, TOKEN

@@ -5,8 +5,8 @@ from agent.daemon.core.holdings import Change, Finder
 from agent.daemon.core.site_names import name_of
 from agent.daemon.trust.retired_issuers import retired_issuers
 from agent.foundation.ids import SiteId
-from agent.membership.member_addresses import is_hidden
-from agent.site.site import Site
+from agent.logic.membership.member_addresses import is_hidden
+from agent.logic.site.site import Site
 
 
 def dependent_sites(site: Site) -> dict[HoldingKind, Finder]:

@@ -14,8 +14,8 @@ from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
 from agent.foundation.errors import AtollError, Refused
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import IssuerKey, key_id
-from agent.identity.trust_log import TrustLog
+from agent.logic.identity.certificates import IssuerKey, key_id
+from agent.logic.identity.trust_log import TrustLog
 from agent.wire.mesh_calls import Call, Declined, IssuerKeyOffer, IssuerKeyWanted, Reply
 from agent.wire.messagepack_codec import pack
 
@@ -50,7 +50,7 @@ class IssuerSetup:
             Refused: this site is revoked.
             ConfigError: the identity folder cannot be written.
         """
-        from agent.identity.issuer_certification import make_issuer_request  # noqa: PLC0415 - loaded on first use
+        from agent.logic.identity.issuer_certification import make_issuer_request  # noqa: PLC0415 - loaded on first use
 
         keys = self._renewing.keys
         if keys.site in self._trust.revoked():

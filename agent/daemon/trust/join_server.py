@@ -4,7 +4,7 @@ The token is marked as spent on disk before the certificate is sent. After a cra
 the same site can ask again.
 
 A site that joins under the name of existing identities replaces them; its certificate says so
-(``agent.identity.replaced_identities``).
+(``agent.logic.identity.replaced_identities``).
 """
 
 import asyncio
@@ -27,9 +27,9 @@ from agent.drivers.system.keystore import SiteKeys, has_stored_passphrase
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import Identity, IssuerKey, key_id, read_passport
-from agent.identity.claims import LIFE_S_MAX, REPLACES_MAX, Claims, check_place
-from agent.identity.join_tokens import (
+from agent.logic.identity.certificates import Identity, IssuerKey, key_id, read_passport
+from agent.logic.identity.claims import LIFE_S_MAX, REPLACES_MAX, Claims, check_place
+from agent.logic.identity.join_tokens import (
     IssuerProof,
     JoinReply,
     JoinRequest,
@@ -40,12 +40,12 @@ from agent.identity.join_tokens import (
     joiner_of,
     redeem,
 )
-from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
-from agent.identity.known_identities import KnownIdentities
-from agent.identity.replaced_identities import predecessors
-from agent.identity.site_moves import alias_in_use, with_former_names
-from agent.identity.trust_log import TrustLog
-from agent.site.site import Site
+from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
+from agent.logic.identity.known_identities import KnownIdentities
+from agent.logic.identity.replaced_identities import predecessors
+from agent.logic.identity.site_moves import alias_in_use, with_former_names
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.site.site import Site
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.membership_records import Closed, SiteRecord
 from agent.wire.mesh_calls import Introduction

@@ -18,11 +18,11 @@ from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.ids import ID_BYTES, SiteId, short
-from agent.identity.certificates import Identity
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import read_entry
-from agent.site.gateway_view import policies
-from agent.site.site_events_and_effects import TrustSubmitted
+from agent.logic.identity.certificates import Identity
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import read_entry
+from agent.logic.site.gateway_view import policies
+from agent.logic.site.site_events_and_effects import TrustSubmitted
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Declined, IssuerKeyOffer, IssuerKeyWanted
 

@@ -12,8 +12,8 @@ from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store import Store
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.database_write_requests import Put
-from agent.identity.trust_log import TrustLog
-from agent.site.mesh.state_sync import TRUST_DOUBTED
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.site.mesh.state_sync import TRUST_DOUBTED
 
 _log = logging.getLogger("atoll.trust")
 

@@ -8,10 +8,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.daemon.api.json_bodies import Json
 from agent.foundation.ids import short
-from agent.identity.admin_names import admin_title
-from agent.identity.certificates import issuer_end, key_id
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import (
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.identity.certificates import issuer_end, key_id
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import (
     Action,
     AddAdmin,
     AddIssuer,

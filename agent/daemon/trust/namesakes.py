@@ -5,9 +5,9 @@ from contextlib import suppress
 from typing import Any
 
 from agent.foundation.errors import AtollError, UsageError
-from agent.identity.certificates import Identity, read_passport
-from agent.identity.claims import REPLACES_MAX
-from agent.identity.known_identities import KnownIdentities
+from agent.logic.identity.certificates import Identity, read_passport
+from agent.logic.identity.claims import REPLACES_MAX
+from agent.logic.identity.known_identities import KnownIdentities
 from agent.wire.membership_records import Passport
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from agent.daemon.core.findings import Finding, Reader
-from agent.identity.admin_names import admin_title
-from agent.identity.trust_log import TrustLog
+from agent.logic.identity.admin_names import admin_title
+from agent.logic.identity.trust_log import TrustLog
 
 
 def advice(trust: TrustLog, own: bytes | None, file: Path) -> list[Finding]:

@@ -6,8 +6,8 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import wall_s
-from agent.identity.publisher_listing import publisher_rows
-from agent.identity.reviews import id_of
+from agent.logic.identity.publisher_listing import publisher_rows
+from agent.logic.identity.reviews import id_of
 from agent.wire.catalog_documents import Reviewer, Submitter
 
 

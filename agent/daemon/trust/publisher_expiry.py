@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from agent.catalog.catalog import Catalog
 from agent.daemon.core.expiry_notice import is_notice_due
 from agent.daemon.core.findings import Finding, Reader
-from agent.identity.publishers import format_time
+from agent.logic.catalog.catalog import Catalog
+from agent.logic.identity.publishers import format_time
 from agent.wire.documents.kinds import key_of
 from agent.wire.documents.publisher import Publisher
 

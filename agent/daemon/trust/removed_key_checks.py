@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable
 
-from agent.catalog.document_lifetime import is_forgotten, is_withdrawn
 from agent.daemon.core.findings import Finding
 from agent.drivers.system.clock import wall_s
 from agent.foundation.ids import short
-from agent.site.site import Site
+from agent.logic.catalog.document_lifetime import is_forgotten, is_withdrawn
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Body, Key
 from agent.wire.documents.kinds import key_of, kind_of
 

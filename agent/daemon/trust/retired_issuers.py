@@ -6,9 +6,9 @@ from typing import Any
 
 from agent.daemon.core.state_machine_driver import Driver
 from agent.foundation.ids import SiteId
-from agent.membership.roster import LOST
-from agent.site.site import Site
-from agent.site.site_events_and_effects import SyncRequested
+from agent.logic.membership.roster import LOST
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import SyncRequested
 from agent.wire.documents.retired_issuer import ID_DIGITS, RetiredIssuer
 from agent.wire.question_types import KnownIssuers
 

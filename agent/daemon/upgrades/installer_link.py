@@ -12,9 +12,9 @@ from agent.daemon.core.effect_runner import EffectRunner
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.installer_files import OrderFiles, read_journal, why_fixed
 from agent.foundation.errors import AtollError
-from agent.identity.trust_log import TrustLog
-from agent.site.restored_state import Program
-from agent.site.site_events_and_effects import InstallerReported, OrderInstaller, ReportHealth
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.site.restored_state import Program
+from agent.logic.site.site_events_and_effects import InstallerReported, OrderInstaller, ReportHealth
 from agent.wire.installer_messages import InstallerOrder, Journal
 
 LOOK_S = 1.0

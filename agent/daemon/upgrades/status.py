@@ -7,7 +7,7 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.wave_report import own_progress, report_checks, wave_report
 from agent.drivers.system.clock import monotonic_s
-from agent.site.site import Site
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX
 
 

@@ -19,9 +19,9 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import AtollError, Busy, Refused, StoreFault
 from agent.foundation.ids import SiteId, short
-from agent.membership.roster import LOST
-from agent.serving.usage.copy_plan import COPY_EVERY_S, METERED_EVERY_S, CopyPlan, Keeper, may_keep
-from agent.site.site import Site
+from agent.logic.membership.roster import LOST
+from agent.logic.serving.usage.copy_plan import COPY_EVERY_S, METERED_EVERY_S, CopyPlan, Keeper, may_keep
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.mesh_calls import Call, Declined, Reply
 from agent.wire.usage_records import LEDGERS_MAX, ROWS_MAX, KeepUsage, LedgerHead, LedgerPart, UsageKept

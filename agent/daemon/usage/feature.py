@@ -28,9 +28,9 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.ids import SiteId
-from agent.serving.usage.query import read_query
-from agent.site.application_entries import list_entries
-from agent.training.origin_policy import OPERATOR
+from agent.logic.serving.usage.query import read_query
+from agent.logic.site.application_entries import list_entries
+from agent.logic.training.origin_policy import OPERATOR
 from agent.wire.question_types import Packed, UsageClosed
 from agent.wire.questions import CLOSE_USAGE, USAGE_LEDGERS, USAGE_SUMS
 

@@ -20,11 +20,11 @@ from agent.daemon.usage.site_usage import pack_json, unpack_json
 from agent.foundation.errors import Malformed, Unreachable, UsageError, Withheld
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import SiteId
-from agent.serving.error_responses import TooLarge
-from agent.serving.usage.gaps import describe_gaps
-from agent.serving.usage.query import KEPT_DAYS, UsageQuery, read_query
-from agent.serving.usage.sums import Sums, add_figures, list_rows, list_targets
-from agent.training.origin_policy import WITHHELD
+from agent.logic.serving.error_responses import TooLarge
+from agent.logic.serving.usage.gaps import describe_gaps
+from agent.logic.serving.usage.query import KEPT_DAYS, UsageQuery, read_query
+from agent.logic.serving.usage.sums import Sums, add_figures, list_rows, list_targets
+from agent.logic.training.origin_policy import WITHHELD
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
 from agent.wire.usage_records import LEDGERS_MAX, Ledger, LedgerHead, LedgerList, LedgersWanted, SumsWanted, UsageSums

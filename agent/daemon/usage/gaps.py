@@ -16,8 +16,8 @@ from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Malformed
-from agent.serving.usage.gaps import REMEMBERED_S, OlderSite, follow_older_sites, make_gap
-from agent.site.site import Site
+from agent.logic.serving.usage.gaps import REMEMBERED_S, OlderSite, follow_older_sites, make_gap
+from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.usage_records import Gap

@@ -12,11 +12,11 @@ from agent.daemon.usage.fleet_report import FleetUsage
 from agent.daemon.usage.site_usage import SiteUsage
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, Busy
-from agent.serving.error_responses import OK, TooLarge, error_body, status_of
-from agent.serving.usage.latency_targets import RecentVerdicts
-from agent.serving.usage.query import read_query
-from agent.serving.usage.sums import get_verdicts
-from agent.training.origin_policy import VIEWER
+from agent.logic.serving.error_responses import OK, TooLarge, error_body, status_of
+from agent.logic.serving.usage.latency_targets import RecentVerdicts
+from agent.logic.serving.usage.query import read_query
+from agent.logic.serving.usage.sums import get_verdicts
+from agent.logic.training.origin_policy import VIEWER
 from agent.wire.origin import Origin
 from agent.wire.usage_records import (
     LEDGER_S,

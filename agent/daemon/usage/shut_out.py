@@ -14,8 +14,8 @@ from agent.daemon.core.feature_interface import Core
 from agent.drivers.mesh.unreachable_reason import cause_of_refusal
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.state_entries import StateFile
-from agent.identity.certificates import issuer_removed
-from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.identity.certificates import issuer_removed
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.usage_records import UsageShutOut
 
 LOOK_EVERY_S: Final = 2.0

@@ -17,9 +17,9 @@ from agent.drivers.database.usage_store import DamagedUsage, UsageStore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.errors import Busy, Malformed, StoreFault, Withheld
-from agent.serving.usage.query import UsageQuery, read_query
-from agent.serving.usage.sums import add_figures
-from agent.training.origin_policy import WITHHELD, Recipient
+from agent.logic.serving.usage.query import UsageQuery, read_query
+from agent.logic.serving.usage.sums import add_figures
+from agent.logic.training.origin_policy import WITHHELD, Recipient
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.question_types import Packed
 from agent.wire.residency_matching import Group

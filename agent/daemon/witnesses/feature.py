@@ -14,7 +14,7 @@ from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.sealed_notes import PATIENCE_S, SealedNotes
 from agent.daemon.core.site_names import name_of
 from agent.daemon.witnesses.note_keeping import NoteKeeping
-from agent.serving.error_responses import END_THE_WAIT
+from agent.logic.serving.error_responses import END_THE_WAIT
 
 _log = logging.getLogger("atoll.witnesses")
 

@@ -11,8 +11,8 @@ from agent.drivers.mesh.server import Handle
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Refused
 from agent.foundation.ids import SiteId
-from agent.site.mesh.state_sync import digest8
-from agent.site.site import Site
+from agent.logic.site.mesh.state_sync import digest8
+from agent.logic.site.site import Site
 from agent.wire.mesh_calls import Call, Declined, Reply
 from agent.wire.note_messages import KeepNote, NoteKept
 

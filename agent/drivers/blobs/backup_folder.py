@@ -17,7 +17,7 @@ from typing import Final
 from agent.drivers.system.state_files import move_into_place, replace_file, sync_path
 from agent.foundation.errors import AtollError, Corruption
 from agent.foundation.ids import SiteId
-from agent.identity.backup_signing import Backup, verify_backup
+from agent.logic.identity.backup_signing import Backup, verify_backup
 from agent.wire.backup_messages import DESCRIPTION_BYTES_MAX, SignedBackup
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.messagepack_codec import pack, unpack

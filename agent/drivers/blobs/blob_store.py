@@ -27,7 +27,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from agent.distribution.manifest import Manifest, parse
 from agent.drivers.blobs.fetch import BlobFetch, ChunkSource
 from agent.drivers.blobs.file_writing import BlobFiles, Incoming, PartialFile, absent, file_chunks, name_of
 from agent.drivers.system.clock import monotonic_s
@@ -37,6 +36,7 @@ from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, Corruption, NotFound
 from agent.foundation.ids import ID_BYTES, Digest, short
 from agent.foundation.randomness import Rng
+from agent.logic.distribution.manifest import Manifest, parse
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES
 
 FETCHES_MAX: Final = 64

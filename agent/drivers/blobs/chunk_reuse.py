@@ -8,10 +8,10 @@ import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from agent.distribution.manifest import Manifest, parse
 from agent.drivers.system.directory_fsync_and_listing import blobs_in
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
+from agent.logic.distribution.manifest import Manifest, parse
 
 BLOBS_SEARCHED_MAX = 256
 MANIFEST_BYTES_READ_MAX = 32 << 20

@@ -1,4 +1,4 @@
-"""Fetches one blob: runs the pure schedule (``agent.distribution.fetch_schedule``) on real sources."""
+"""Fetches one blob: runs the pure schedule (``agent.logic.distribution.fetch_schedule``) on real sources."""
 
 import asyncio
 import contextlib
@@ -6,8 +6,13 @@ from collections.abc import Awaitable, Callable, Collection, Container, Sequence
 from functools import partial
 from typing import Any, Final, Protocol, assert_never
 
-from agent.distribution.chunk_availability import ChunkAvailability
-from agent.distribution.fetch_schedule import (
+from agent.drivers.system.link_timeouts import SlowestLink, link_timeout
+from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
+from agent.foundation.ids import Digest, short
+from agent.foundation.randomness import Rng
+from agent.foundation.state_machine_interface import Woke
+from agent.logic.distribution.chunk_availability import ChunkAvailability
+from agent.logic.distribution.fetch_schedule import (
     SOURCES_MAX,
     AvailabilityFailed,
     AvailabilityReceived,
@@ -23,12 +28,7 @@ from agent.distribution.fetch_schedule import (
     RequestChunk,
     SourceAdded,
 )
-from agent.distribution.manifest import Manifest, parse
-from agent.drivers.system.link_timeouts import SlowestLink, link_timeout
-from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
-from agent.foundation.ids import Digest, short
-from agent.foundation.randomness import Rng
-from agent.foundation.state_machine_interface import Woke
+from agent.logic.distribution.manifest import Manifest, parse
 
 CHUNK_TIMEOUT_S: Final = 15.0
 """256 KiB at 150 kbit/s; a slower source is not worth waiting for."""

@@ -17,7 +17,6 @@ from itertools import count
 from pathlib import Path
 from typing import BinaryIO
 
-from agent.distribution.manifest import Manifest, build, digest_of, encode
 from agent.drivers.blobs.chunk_reuse import shared_chunks
 from agent.drivers.blobs.quota import BlobQuota
 from agent.drivers.system.directory_fsync_and_listing import synced
@@ -25,6 +24,7 @@ from agent.drivers.system.disk_errors import as_store_fault, fault_of
 from agent.drivers.system.state_files import BY_UMASK, replace_file
 from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault
 from agent.foundation.ids import ID_BYTES, Digest, short
+from agent.logic.distribution.manifest import Manifest, build, digest_of, encode
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MESH_BODY_BYTES_MAX
 
 _log = logging.getLogger(__name__)

@@ -11,8 +11,8 @@ Outcomes of decisions are written later, as nobody waits for them: with the next
 Commits of their own would delay the decisions that arrive meanwhile. They are chained and signed when they arrive, if
 no commit is under way, so that the next decision does not wait for that either.
 
-Entries that are in the audit journal (``agent.audit.write_ahead_journal_format``) are on disk already, and wait up to
-``JOURNALED_DELAY_S``. If their commit fails, it is repeated until it succeeds.
+Entries that are in the audit journal (``agent.logic.audit.write_ahead_journal_format``) are on disk already, and wait
+up to ``JOURNALED_DELAY_S``. If their commit fails, it is repeated until it succeeds.
 """
 
 import asyncio
@@ -24,8 +24,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from agent.audit.hash_chain import AuditChain, Decision, Head, Verifier, decoded, head_of
-from agent.audit.write_ahead_journal_format import JournalEntry
 from agent.drivers.database.audit_write_ahead_journal import COUNT_BITS, read_journal
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store import Store
@@ -34,6 +32,8 @@ from agent.foundation.errors import AtollError, Busy
 from agent.foundation.ids import SiteId
 from agent.foundation.read_only_dataclass import read_only
 from agent.foundation.signer_interface import Signer
+from agent.logic.audit.hash_chain import AuditChain, Decision, Head, Verifier, decoded, head_of
+from agent.logic.audit.write_ahead_journal_format import JournalEntry
 
 WAITING_MAX: Final = 2048
 """Decisions that may wait for the next commit: a fifth of a second at the slowest rate measured."""
@@ -121,7 +121,7 @@ class AuditLog:
     ) -> "AuditLog":
         """Continue the chain that the store holds, and add the entries that a crash left in the ``journal`` only.
 
-        ``describe``: adds to a decision who its receiver is (``agent.audit.egress_report.describe``).
+        ``describe``: adds to a decision who its receiver is (``agent.logic.audit.egress_report.describe``).
 
         Raises:
             Corruption: its last entry is damaged.

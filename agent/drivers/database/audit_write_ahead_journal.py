@@ -1,4 +1,4 @@
-"""Writes the audit journal (``agent.audit.write_ahead_journal_format``) in its own thread.
+"""Writes the audit journal (``agent.logic.audit.write_ahead_journal_format``) in its own thread.
 
 Records of one turn of the loop share one flush, and so do all that come while the thread writes. A record has some
 150 bytes, for which the page cache would write 4,096 or more, so the file is written directly, in sectors, where the
@@ -18,7 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from agent.audit.write_ahead_journal_format import JOURNAL_BYTES, JournalEntry, decode, encode
+from agent.logic.audit.write_ahead_journal_format import JOURNAL_BYTES, JournalEntry, decode, encode
 
 RUN_BITS: Final = 30
 """Random bits that begin the numbers of a run, so that a later run does not repeat them."""

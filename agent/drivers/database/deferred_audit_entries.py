@@ -9,13 +9,13 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
-from agent.audit.hash_chain import Decision
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import keep_beside_keys
 from agent.drivers.system.state_files import read_state_file
 from agent.foundation.errors import AtollError
+from agent.logic.audit.hash_chain import Decision
 from agent.wire.messagepack_codec import pack, unpack
 
 PREFIX = "audit-entry-"

@@ -13,8 +13,6 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
-from agent.audit.export_verification import RECEIPTS_MAX, first_line, read_rows
-from agent.audit.hash_chain import decoded
 from agent.drivers.database.audit_log import PAGE_ROWS
 from agent.drivers.database.sqlite_files import open_copy
 from agent.drivers.system.keystore import Certificates
@@ -22,6 +20,8 @@ from agent.drivers.system.state_files import move_into_place, open_replacement
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.errors import Corruption, Malformed
 from agent.foundation.ids import short
+from agent.logic.audit.export_verification import RECEIPTS_MAX, first_line, read_rows
+from agent.logic.audit.hash_chain import decoded
 from agent.wire.messagepack_codec import pack
 
 Row = Mapping[str, Scalar]

@@ -1,4 +1,4 @@
-"""The copy on disk of the inboxes of MQTT sources; ``agent.streams.inbox`` makes and reads its entries.
+"""The copy on disk of the inboxes of MQTT sources; ``agent.logic.streams.inbox`` makes and reads its entries.
 
 Only one thread may call the methods. The file exists only while it has entries.
 """

@@ -18,7 +18,6 @@ from typing import Any, BinaryIO, Final, NamedTuple
 
 import orjson
 
-from agent.bundles.column_kinds import column_name
 from agent.drivers.database.sqlite_files import (
     DamagedContent,
     Durability,
@@ -31,9 +30,10 @@ from agent.drivers.database.sqlite_files import (
 )
 from agent.drivers.system.state_files import require_type
 from agent.foundation.errors import NotFound
-from agent.learning.labels import Label, Labeller
-from agent.learning.persons import written_key
-from agent.learning.sampling import Reason
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.learning.labels import Label, Labeller
+from agent.logic.learning.persons import written_key
+from agent.logic.learning.sampling import Reason
 from agent.wire.internal.learning_messages import LABELLED, TAPPED_BYTES_MAX, TappedRequest
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.origin import Origin

@@ -21,7 +21,7 @@ from agent.drivers.database.sqlite_files import (
     set_aside,
 )
 from agent.foundation.errors import StoreFault
-from agent.streams.totals import PAUSE_S_MAX, Quarter, Recording, Series, Totals, by_quarter, quarter_of
+from agent.logic.streams.totals import PAUSE_S_MAX, Quarter, Recording, Series, Totals, by_quarter, quarter_of
 
 RECORDINGS_MAX: Final = 200_000
 """Of one stream and source: as many as a watched folder may hold."""

@@ -22,8 +22,8 @@ from agent.drivers.database.sqlite_files import (
     set_aside,
 )
 from agent.foundation.errors import Malformed, Refused, StoreFault
-from agent.serving.usage.query import KEPT_DAYS, UsageQuery
-from agent.serving.usage.sums import sum_page
+from agent.logic.serving.usage.query import KEPT_DAYS, UsageQuery
+from agent.logic.serving.usage.sums import sum_page
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.usage_records import (
     FIGURES,

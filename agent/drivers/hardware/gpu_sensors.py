@@ -16,7 +16,7 @@ from typing import Any
 
 from agent.drivers.hardware.nvml import GPUS_MAX
 from agent.drivers.system.python_command import module_command, without_python_settings
-from agent.hardware.temperatures import Temperature
+from agent.logic.hardware.temperatures import Temperature
 
 EVERY_S = 1.0
 SILENT_S = 30.0

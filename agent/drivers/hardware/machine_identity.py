@@ -6,8 +6,8 @@ from pathlib import Path
 import psutil
 
 from agent.drivers.hardware.detect import read_machine
-from agent.hardware.sysfs_facts import text_of
-from agent.identity.enrolment.requests import FACT_CHARS_MAX, HARDWARE_CHARS_MAX, MachineDescription
+from agent.logic.hardware.sysfs_facts import text_of
+from agent.logic.identity.enrolment.requests import FACT_CHARS_MAX, HARDWARE_CHARS_MAX, MachineDescription
 
 SERIAL_FILES = (
     "sys/class/dmi/id/product_serial",

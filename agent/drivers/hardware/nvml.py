@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
-from agent.hardware.facts import Fact
+from agent.logic.hardware.facts import Fact
 
 GPUS_MAX = 64
 ANSWER_BYTES_MAX = 1 << 20

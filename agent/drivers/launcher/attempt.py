@@ -19,7 +19,7 @@ from agent.drivers.processes.job_logs import KEPT_BYTES
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.python_command import module_command
 from agent.foundation.errors import Malformed
-from agent.training.launched_ranks import (
+from agent.logic.training.launched_ranks import (
     ENDED,
     LOG,
     MESSAGE_BYTES_MAX,

@@ -17,7 +17,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from agent.training.launched_ranks import DONE, ENDED, PHASE, WAIT
+from agent.logic.training.launched_ranks import DONE, ENDED, PHASE, WAIT
 
 LOOK_S: Final = 0.2
 BEAT_LOOKS: Final = 5

@@ -23,9 +23,9 @@ from agent.drivers.system.link_timeouts import kernel_round_trip_s
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s
-from agent.identity.certificates import read_passport
-from agent.identity.join_tokens import IssuerProof
-from agent.identity.renewal_protocol import REPLY_ENTRIES_BYTES_MAX, RenewalReply, make_renewal
+from agent.logic.identity.certificates import read_passport
+from agent.logic.identity.join_tokens import IssuerProof
+from agent.logic.identity.renewal_protocol import REPLY_ENTRIES_BYTES_MAX, RenewalReply, make_renewal
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.membership_records import Endpoint, Passport
 from agent.wire.messagepack_codec import pack, unpack

@@ -6,7 +6,6 @@ from http import HTTPStatus
 
 import aiohttp
 
-from agent.distribution.chunk_availability import HOLDING_BYTES_MAX, ChunkAvailability, parse_holding
 from agent.drivers.mesh.call_budget import CallPool, LateRequests
 from agent.drivers.mesh.dialer import Dialer
 from agent.drivers.mesh.routes import CALL_PATH, IDLE_S, REFUSAL_HEADER
@@ -21,7 +20,8 @@ from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Malformed, NotFound, NotUnderstood, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS
-from agent.site.unreachable_reason_codes import NO_ANSWER, UnreachableReason
+from agent.logic.distribution.chunk_availability import HOLDING_BYTES_MAX, ChunkAvailability, parse_holding
+from agent.logic.site.unreachable_reason_codes import NO_ANSWER, UnreachableReason
 from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import CALLS, REPLIES, Call, Reply

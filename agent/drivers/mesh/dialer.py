@@ -25,8 +25,8 @@ from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
-from agent.membership.member_addresses import can_relay, has_one_port, ip_of, is_hidden, is_off_limits
-from agent.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
+from agent.logic.membership.member_addresses import can_relay, has_one_port, ip_of, is_hidden, is_off_limits
+from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
 from agent.wire.home_messages import CallBack
 from agent.wire.membership_records import Address
 

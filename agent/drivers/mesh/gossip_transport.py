@@ -26,9 +26,9 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, ConfigError, Malformed
 from agent.foundation.ids import SiteId, short
 from agent.foundation.token_bucket import SenderBuckets
-from agent.identity.gossip_encryption import FORWARD_BYTES, FORWARDED, FORWARDS_MAX, SHORT_ID_BYTES, Forwarded
-from agent.membership.gossip_paths import GossipPaths, Hop
-from agent.membership.member_addresses import ip_of
+from agent.logic.identity.gossip_encryption import FORWARD_BYTES, FORWARDED, FORWARDS_MAX, SHORT_ID_BYTES, Forwarded
+from agent.logic.membership.gossip_paths import GossipPaths, Hop
+from agent.logic.membership.member_addresses import ip_of
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
 from agent.wire.membership_records import Address, Endpoint
@@ -63,7 +63,7 @@ _log = logging.getLogger("atoll.gossip")
 
 
 class Seal(Protocol):
-    """The part of ``agent.identity.gossip_encryption.Sealer`` that is used here."""
+    """The part of ``agent.logic.identity.gossip_encryption.Sealer`` that is used here."""
 
     def seal(self, target: SiteId, body: bytes) -> bytes:
         """Encrypt a packet for ``target``."""

@@ -24,8 +24,8 @@ from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Busy, Malformed, NotFound
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS
-from agent.membership.member_addresses import has_one_port
-from agent.site.mesh.connection_planning import ConnectionPlanner
+from agent.logic.membership.member_addresses import has_one_port
+from agent.logic.site.mesh.connection_planning import ConnectionPlanner
 
 TO_PATH: Final = "/relay/1/to/{site}/{port}"
 WAIT_PATH: Final = "/relay/1/wait"

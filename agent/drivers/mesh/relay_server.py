@@ -19,9 +19,9 @@ from agent.drivers.network.tls_detach import accept_detach
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import Busy, Malformed, NotFound, Refused
 from agent.foundation.ids import ID_BYTES, SiteId
-from agent.membership.member import REACHABLE
-from agent.membership.member_addresses import has_one_port
-from agent.site.mesh.connection_planning import ConnectionPlanner
+from agent.logic.membership.member import REACHABLE
+from agent.logic.membership.member_addresses import has_one_port
+from agent.logic.site.mesh.connection_planning import ConnectionPlanner
 from agent.wire.home_messages import CallBack
 from agent.wire.membership_records import Address, Feature
 

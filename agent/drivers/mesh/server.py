@@ -26,7 +26,7 @@ from agent.drivers.network.tls_handshake_limits import Divert, HandshakeGate, Me
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError, Busy, ConfigError, Malformed, NotFound, Refused
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import Identity
+from agent.logic.identity.certificates import Identity
 from agent.wire.limits import MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import CALLS, REPLIES, Call, Reply
 

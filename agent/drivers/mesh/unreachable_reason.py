@@ -1,4 +1,4 @@
-"""Maps errors of libraries and the kernel to ``agent.site.unreachable_reason_codes``."""
+"""Maps errors of libraries and the kernel to ``agent.logic.site.unreachable_reason_codes``."""
 
 import errno
 import socket
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import aiohttp
 
 from agent.foundation.errors import AtollError, Malformed, Unreachable
-from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
 
 CHAIN_MAX = 8
 """Longest chain of causes that is followed."""
@@ -48,7 +48,7 @@ _ALERTS = {  # faults of our chain reported by the peer (RFC 8446, section 6.2),
     "CERTIFICATE_REVOKED": UnreachableReason.WE_REVOKED,
     "BAD_CERTIFICATE": UnreachableReason.WE_NOT_YET_VALID,  # OpenSSL's alert for X509_V_ERR_CERT_NOT_YET_VALID
 }
-_REFUSALS = (  # texts of agent.identity.certificates and agent.drivers.network.tls
+_REFUSALS = (  # texts of agent.logic.identity.certificates and agent.drivers.network.tls
     ("is revoked", UnreachableReason.REVOKED, UnreachableReason.WE_REVOKED),
     ("is retired", UnreachableReason.REVOKED, UnreachableReason.WE_REVOKED),
     ("has expired", UnreachableReason.EXPIRED, UnreachableReason.WE_EXPIRED),

@@ -30,8 +30,8 @@ import orjson
 from agent.drivers.network.http_response_reader import ResponseReader
 from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.text_file_encoding import decode_text
-from agent.serving.language.server_errors import read_error_response
-from agent.serving.language.server_model_names import is_same_model
+from agent.logic.serving.language.server_errors import read_error_response
+from agent.logic.serving.language.server_model_names import is_same_model
 from agent.wire.limits import UPSTREAM_SERVERS_MAX
 
 CONNECT_TIMEOUT_S: Final = 5.0

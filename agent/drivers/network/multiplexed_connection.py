@@ -1,4 +1,4 @@
-"""Drives the ends of ``agent.serving.multiplexing`` on a connection that HTTP has handed over.
+"""Drives the ends of ``agent.logic.serving.multiplexing`` on a connection that HTTP has handed over.
 
 All frames of one turn of the loop leave in one write. Heartbeats have the intervals of ``request_heartbeat``.
 """
@@ -20,7 +20,7 @@ from agent.drivers.system.link_timeouts import kernel_round_trip_s, kernel_silen
 from agent.drivers.system.linux_calls import TCP_NOTSENT_LOWAT
 from agent.foundation.errors import Malformed
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
-from agent.serving.multiplexing import Answer, AnsweringEnd, CallingEnd
+from agent.logic.serving.multiplexing import Answer, AnsweringEnd, CallingEnd
 
 UNSENT_BYTES: Final = 128 << 10
 """What may wait in the kernel, and again in TLS, before chunks are held back. A small frame waits behind it."""

@@ -12,7 +12,7 @@ from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.link_timeouts import kernel_round_trip_s, note_round_trip
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
-from agent.membership.member_addresses import ip_of
+from agent.logic.membership.member_addresses import ip_of
 from agent.wire.membership_records import Address
 
 KEEPALIVE_AFTER_S: Final = 3

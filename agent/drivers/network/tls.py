@@ -18,7 +18,7 @@ from datetime import datetime
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import Identity, check_standing, read_verified_leaf
+from agent.logic.identity.certificates import Identity, check_standing, read_verified_leaf
 
 ALPN = "atoll/1"
 DATA_ALPN = "atoll-data/1"
@@ -63,7 +63,7 @@ def join_context() -> ssl.SSLContext:
     """Return the context for joining with a token. It verifies **nothing** by itself.
 
     The joining site compares ``peer_leaf`` and the chain with its token
-    (``agent.identity.join_tokens.check_issuer``) before it sends its request.
+    (``agent.logic.identity.join_tokens.check_issuer``) before it sends its request.
     """
     return _client(ssl.CERT_NONE)
 
@@ -72,7 +72,7 @@ def renew_context(keys: SiteKeys) -> ssl.SSLContext:
     """Return the context for renewal: accepts sites of this cluster, sends no client certificate.
 
     Dates are not checked, because this site's clock may be wrong; the other site reports by how much. No
-    secrets are sent, and the reply is verified separately (``agent.identity.renewal_protocol.check_renewed``).
+    secrets are sent, and the reply is verified separately (``agent.logic.identity.renewal_protocol.check_renewed``).
     """
     context = _client(ssl.CERT_REQUIRED)
     context.verify_flags |= ssl.VerifyFlags(NO_CHECK_TIME)

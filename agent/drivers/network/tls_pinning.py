@@ -9,7 +9,7 @@ import ssl
 from agent.drivers.network.tls import Connection, Verify, peer_identity, require_peer
 from agent.foundation.errors import AtollError, Refused
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import Identity
+from agent.logic.identity.certificates import Identity
 
 _SUFFIX = ".site.atoll"
 

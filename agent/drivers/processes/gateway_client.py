@@ -10,7 +10,7 @@ from typing import Any
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.processes.shared_memory import TENSORS_BYTES_MAX, SharedSlots
 from agent.foundation.errors import Busy
-from agent.serving.error_responses import OK, RequestLost, TooLarge, error_message, error_of
+from agent.logic.serving.error_responses import OK, RequestLost, TooLarge, error_message, error_of
 from agent.wire.internal.calls import Caller, InternalCall, InternalReply
 from agent.wire.messagepack_codec import pack, unpack
 

@@ -9,7 +9,7 @@ import orjson
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
-from agent.serving.error_responses import OK, error_of
+from agent.logic.serving.error_responses import OK, error_of
 
 TIMEOUT_S = 120.0
 """Forgetting rewrites a data set's database."""

@@ -26,7 +26,7 @@ from agent.drivers.system.linux_calls import (
     memfd_create,
 )
 from agent.foundation.errors import Malformed
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX
+from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX
 
 SLOTS_MAX = 256
 """Limit of the configuration; their notes (twice 8 bytes each) fit into the header."""

@@ -16,8 +16,6 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.locked_wheels import Wheel, wheels_needed
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.file_descriptors import lock_folder
@@ -28,7 +26,9 @@ from agent.drivers.system.python_command import code_path, module_command
 from agent.drivers.system.short_process import run_process_async
 from agent.drivers.system.state_files import sync_path
 from agent.foundation.errors import AtollError
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.locked_wheels import Wheel, wheels_needed
+from agent.logic.training.trainer_messages import AttemptFailed
 
 UNPACK_S_MAX = 900.0
 """The largest packages take a minute, and a small board with an SD card ten times as long."""

@@ -11,7 +11,7 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.drivers.system.keystore import keep_beside_keys
-from agent.identity.claims import REPLACES_MAX
+from agent.logic.identity.claims import REPLACES_MAX
 
 FILE_NAME: Final = "former-gossip-keys"
 _KEY_BYTES: Final = 32

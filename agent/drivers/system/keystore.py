@@ -52,7 +52,7 @@ from agent.foundation.errors import AtollError, ConfigError
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Entropy
 from agent.foundation.text_file_encoding import plain_pem
-from agent.identity.certificates import (
+from agent.logic.identity.certificates import (
     Identity,
     IssuerKey,
     RootKey,
@@ -65,11 +65,11 @@ from agent.identity.certificates import (
     read_passport,
     site_id,
 )
-from agent.identity.claims import Claims, check_place
-from agent.identity.passphrase_normalization import PASSPHRASE_CHARS_MIN, candidates
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import Genesis
-from agent.identity.trust_log_signing import sign_entry
+from agent.logic.identity.claims import Claims, check_place
+from agent.logic.identity.passphrase_normalization import PASSPHRASE_CHARS_MIN, candidates
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import Genesis
+from agent.logic.identity.trust_log_signing import sign_entry
 from agent.wire.membership_records import PackedTrustLog, Passport
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -293,7 +293,7 @@ def prepare_join(directory: Path) -> JoinKeys:
 
 
 def complete_join(directory: Path, *, chain: tuple[bytes, ...], root: bytes, trust: tuple[bytes, ...]) -> SiteKeys:
-    """Store the issuer's answer, which ``agent.identity.join_tokens.accept_reply`` has verified.
+    """Store the issuer's answer, which ``agent.logic.identity.join_tokens.accept_reply`` has verified.
 
     Raises:
         ConfigError: the folder cannot be written, or the answer is not for the keys in it.

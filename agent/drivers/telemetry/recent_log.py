@@ -33,7 +33,7 @@ import orjson
 from agent.drivers.system.state_files import read_state_file, replace_file, require_type
 from agent.foundation.errors import AtollError, Corruption
 from agent.foundation.secret_redaction import HIDDEN, redacted
-from agent.training.origin_policy import ANYONE, Recipient
+from agent.logic.training.origin_policy import ANYONE, Recipient
 from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin
 
 FILE_BYTES_MAX = 2 << 20

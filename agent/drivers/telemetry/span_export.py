@@ -16,7 +16,7 @@ from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.id_generator import IdGenerator
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON
 
-from agent.serving.trace_context import Trace
+from agent.logic.serving.trace_context import Trace
 
 TIMEOUT_S = 5.0
 SEND_EVERY_S = 1.0

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
-from agent.training.trainer_messages import (
+from agent.logic.training.secure_sums.worker_messages import AddWords, UnmaskSum
+from agent.logic.training.trainer_messages import (
     AttemptFailed,
     Averaged,
     BeginMean,
@@ -125,7 +125,7 @@ class AggregationProcess:
             round: part of the result's file name.
             updates: the same part of each update; added in this order.
             base: the round's parameters.
-            part: index, and number of parts (``agent.training.update_ranges``).
+            part: index, and number of parts (``agent.logic.training.update_ranges``).
 
         Raises:
             UpdatesRejected, AttemptFailed: as ``aggregate``.

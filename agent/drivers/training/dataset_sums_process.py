@@ -2,7 +2,7 @@
 
 from agent.drivers.system.python_command import code_path, module_command
 from agent.drivers.system.short_process import Outcome, run_process_async
-from agent.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
+from agent.logic.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
 from agent.wire.limits import MESH_BODY_BYTES_MAX
 from agent.wire.messagepack_codec import pack
 from agent.wire.statistics_messages import DataSums

@@ -11,7 +11,7 @@ from pathlib import Path
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.system.state_files import move_into_place
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.training.gate_messages import Released, ReleaseUpdate
+from agent.logic.training.gate_messages import Released, ReleaseUpdate
 from agent.wire.catalog_documents import Job
 
 RELEASE_S_MAX = 3600.0

@@ -18,8 +18,8 @@ from pathlib import Path
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import end_of, shorten
 from agent.drivers.training.trainer_client import PREPARE_S_MAX, JobTrainer
-from agent.training.parameter_header import LENGTH_BYTES
-from agent.training.trainer_messages import (
+from agent.logic.training.parameter_header import LENGTH_BYTES
+from agent.logic.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
     LocalData,

@@ -12,10 +12,10 @@ from hashlib import blake2b
 from itertools import islice
 from pathlib import Path
 
-from agent.bundles.error_summary import summary_of
-from agent.training.code_report_filter import BAD_ROW, BELOW_MINIMUM, COLUMN_UNCLEAR, TOO_FEW_ROWS
-from agent.training.egress_policy import EgressPolicy, full_text
-from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.code_report_filter import BAD_ROW, BELOW_MINIMUM, COLUMN_UNCLEAR, TOO_FEW_ROWS
+from agent.logic.training.egress_policy import EgressPolicy, full_text
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Job
 from agent.wire.internal.learning_messages import LABELLED
 
@@ -116,7 +116,7 @@ def _with_origin(text: str, data: LocalData) -> str:
 
 
 def _files(path: Path) -> Iterable[Path]:
-    from agent.training.data_format_detection import files_in  # noqa: PLC0415 - loaded on first use
+    from agent.logic.training.data_format_detection import files_in  # noqa: PLC0415 - loaded on first use
 
     return (path / file for file in files_in(path)) if path.is_dir() else (path, Path(f"{path}-wal"))
 

@@ -23,8 +23,6 @@ from functools import partial
 from pathlib import Path
 from zlib import crc32
 
-from agent.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows, Reaction
-from agent.bundles.code_bundle import Classes
 from agent.drivers.launcher.attempt import LOOK_S, Launcher, delete_earlier_attempts
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import JobLogs, append
@@ -51,13 +49,15 @@ from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.ids import JobId
 from agent.foundation.valid_name_patterns import JOB_ID
-from agent.training import built_in_metrics
-from agent.training.budget.plan import Plan, plan_for
-from agent.training.code_report_filter import ACROSS_ROWS, BAD_ROW, COLUMN_UNCLEAR, NO_EXAMPLE_HERE, START_DIFFERS
-from agent.training.egress_policy import EgressPolicy, withhold
-from agent.training.export_verdict import Verdict, verdict_of
-from agent.training.safetensors_header import HEAD_BYTES_MAX, TensorFile, check_start
-from agent.training.trainer_messages import (
+from agent.logic.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows, Reaction
+from agent.logic.bundles.code_bundle import Classes
+from agent.logic.training import built_in_metrics
+from agent.logic.training.budget.plan import Plan, plan_for
+from agent.logic.training.code_report_filter import ACROSS_ROWS, BAD_ROW, COLUMN_UNCLEAR, NO_EXAMPLE_HERE, START_DIFFERS
+from agent.logic.training.egress_policy import EgressPolicy, withhold
+from agent.logic.training.export_verdict import Verdict, verdict_of
+from agent.logic.training.safetensors_header import HEAD_BYTES_MAX, TensorFile, check_start
+from agent.logic.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
     CheckReply,
@@ -339,7 +339,7 @@ class Trainers:
         base: Path,
         advanced: Callable[[TrainProgress], object],
     ) -> TrainingResult:
-        from agent.training.budget.noise_shares import range_problem  # noqa: PLC0415 - only for isolated shards
+        from agent.logic.training.budget.noise_shares import range_problem  # noqa: PLC0415 - only for isolated shards
 
         if problem := range_problem(job):
             raise AttemptFailed(problem, summary=problem, cause="code")

@@ -3,12 +3,12 @@
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from agent.bundles.column_kinds import column_name
-from agent.bundles.column_values import AmbiguousCell, ValueReader
-from agent.bundles.text_table import choose_layout, read_table
 from agent.foundation.errors import UsageError
 from agent.foundation.text_file_encoding import decode_spreadsheet
-from agent.learning.labels import Label, LabelRules, checked_label
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.bundles.column_values import AmbiguousCell, ValueReader
+from agent.logic.bundles.text_table import choose_layout, read_table
+from agent.logic.learning.labels import Label, LabelRules, checked_label
 
 FILE_BYTES_MAX: Final = 16 << 20
 CASES_MAX: Final = 5000

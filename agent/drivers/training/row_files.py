@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from agent.drivers.system.state_files import move_into_place
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed
 
 
 class RowFiles:

@@ -20,9 +20,9 @@ from agent.drivers.training.gate_process import RELEASE_S_MAX, Gate
 from agent.drivers.training.sum_secrets import Kept, SumSecrets
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
-from agent.training.gate_messages import Released
-from agent.training.secure_sums.cohort import Cohort
-from agent.training.secure_sums.envelopes import (
+from agent.logic.training.gate_messages import Released
+from agent.logic.training.secure_sums.cohort import Cohort
+from agent.logic.training.secure_sums.envelopes import (
     PACKED_BYTES_MAX,
     Envelope,
     SitesAtFault,
@@ -30,11 +30,11 @@ from agent.training.secure_sums.envelopes import (
     opening_masks,
     tally_of,
 )
-from agent.training.secure_sums.figures import Figures, RoundKey
-from agent.training.secure_sums.masks import Stream, masked
-from agent.training.secure_sums.site_secret import SiteSecret, usable_keys
-from agent.training.secure_sums.worker_messages import AddWords, Mask, MaskUpdate, UnmaskSum
-from agent.training.trainer_messages import AttemptFailed, Metrics, UpdatesRejected
+from agent.logic.training.secure_sums.figures import Figures, RoundKey
+from agent.logic.training.secure_sums.masks import Stream, masked
+from agent.logic.training.secure_sums.site_secret import SiteSecret, usable_keys
+from agent.logic.training.secure_sums.worker_messages import AddWords, Mask, MaskUpdate, UnmaskSum
+from agent.logic.training.trainer_messages import AttemptFailed, Metrics, UpdatesRejected
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import pack, unpack
@@ -209,7 +209,7 @@ class SecureSums:
 
 
 class _Terms:
-    """A job's cohort, as ``agent.training.secure_sums`` needs it."""
+    """A job's cohort, as ``agent.logic.training.secure_sums`` needs it."""
 
     def __init__(self, given: SumCohort) -> None:
         self.given = given

@@ -5,7 +5,7 @@ whole code, as with torchrun; the first one's answer counts.
 
 A recipe is part of this program. A job's own code is untrusted, and runs in the process that answers, so an answer
 may contain anything. The number of samples is known from the time before the code runs; metrics, errors and files are
-checked (``agent.training.code_report_filter``); the process is suspended between requests.
+checked (``agent.logic.training.code_report_filter``); the process is suspended between requests.
 """
 
 import asyncio
@@ -17,17 +17,17 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CHECKPOINT, CodeBundle, Words, parse_bundle, words
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import append, shorten
 from agent.drivers.training.code_resource_monitor import CodeLimits, CodeWatch, size_of
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.training.code_report_filter import EXCEEDED, NO_MEMORY, checked_metrics, is_of_code, summary_for_others
-from agent.training.data_report_filter import data_report, told_columns
-from agent.training.egress_policy import EgressPolicy
-from agent.training.parameter_header import HEADER_BYTES_MAX, LENGTH_BYTES, header_of_update
-from agent.training.trainer_messages import (
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CHECKPOINT, CodeBundle, Words, parse_bundle, words
+from agent.logic.training.code_report_filter import EXCEEDED, NO_MEMORY, checked_metrics, is_of_code, summary_for_others
+from agent.logic.training.data_report_filter import data_report, told_columns
+from agent.logic.training.egress_policy import EgressPolicy
+from agent.logic.training.parameter_header import HEADER_BYTES_MAX, LENGTH_BYTES, header_of_update
+from agent.logic.training.trainer_messages import (
     AttemptFailed,
     DataOutline,
     InputsReply,
@@ -68,11 +68,11 @@ class JobFiles:
     """Files that were submitted with a job."""
 
     code: Path
-    """The bundle of its own code (``agent.bundles.code_bundle``)."""
+    """The bundle of its own code (``agent.logic.bundles.code_bundle``)."""
     base: Path | None = None
-    """The fixed part of its model (``agent.training.safetensors_header``)."""
+    """The fixed part of its model (``agent.logic.training.safetensors_header``)."""
     wheels: Path | None = None
-    """Packages that it brings (``agent.bundles.locked_wheels``)."""
+    """Packages that it brings (``agent.logic.bundles.locked_wheels``)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,8 @@ failures in a row this site leaves the job to others until it restarts or its li
 
 from dataclasses import dataclass
 
-from agent.bundles.error_summary import summary_of
-from agent.training.trainer_messages import OutOfMemory
+from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.trainer_messages import OutOfMemory
 
 LOSSES_MAX = 3
 """Failures in a row; another program may have caused one or two."""

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO, Protocol, Self, TypeVar
 
-from agent.bundles.code_bundle import HASH_SEED
 from agent.drivers.processes.blocking_channel import Frame, pair
 from agent.drivers.processes.hang_detection import hang_of
 from agent.drivers.processes.job_logs import shorten
@@ -25,7 +24,8 @@ from agent.drivers.system.python_command import SOURCE_ROOT
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.hang_criteria import Liveness
 from agent.foundation.state_machine_interface import NEVER
-from agent.training.trainer_messages import AttemptFailed, OutOfMemory, RequestFailed, TrainerReady, TrainProgress
+from agent.logic.bundles.code_bundle import HASH_SEED
+from agent.logic.training.trainer_messages import AttemptFailed, OutOfMemory, RequestFailed, TrainerReady, TrainProgress
 from agent.wire.messagepack_codec import Tagged
 
 ReplyT = TypeVar("ReplyT")

@@ -11,11 +11,11 @@ from typing import Any, Final
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.state_machine_interface import NEVER
-from agent.limits.allowance import METERED, WIRED, Allowance
-from agent.limits.responses import make_error, write_headers
-from agent.limits.terms import KEYS, QUOTAS, describe_balance, read_limits, read_zone
-from agent.routing.text_length import TOKEN_BYTES, TextOutline
-from agent.serving.language.text_request import CHOICES_MAX
+from agent.logic.limits.allowance import METERED, WIRED, Allowance
+from agent.logic.limits.responses import make_error, write_headers
+from agent.logic.limits.terms import KEYS, QUOTAS, describe_balance, read_limits, read_zone
+from agent.logic.routing.text_length import TOKEN_BYTES, TextOutline
+from agent.logic.serving.language.text_request import CHOICES_MAX
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.limit_messages import (

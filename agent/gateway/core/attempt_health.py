@@ -8,13 +8,13 @@ from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
 from agent.gateway.core.request_outcomes import RequestOutcome
-from agent.routing.decisions.attempt_log import Attempt as LogEntry
-from agent.routing.router import Router
-from agent.routing.site_selection import Host
-from agent.serving.error_responses import UNAVAILABLE
-from agent.serving.outlier_detection import Attempt, OutlierDetection
-from agent.serving.request_endings import BAD_GATEWAY, FAULTS, Ending
-from agent.serving.token_authentication import LOCAL
+from agent.logic.routing.decisions.attempt_log import Attempt as LogEntry
+from agent.logic.routing.router import Router
+from agent.logic.routing.site_selection import Host
+from agent.logic.serving.error_responses import UNAVAILABLE
+from agent.logic.serving.outlier_detection import Attempt, OutlierDetection
+from agent.logic.serving.request_endings import BAD_GATEWAY, FAULTS, Ending
+from agent.logic.serving.token_authentication import LOCAL
 from agent.wire.gateway_control_messages import KNOWN_MAX, FailingModel
 
 

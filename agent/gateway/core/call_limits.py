@@ -8,8 +8,8 @@ import asyncio
 from typing import NamedTuple
 
 from agent.gateway.core.application_limits import ApplicationLimits, Permit
-from agent.limits.allowance import Allowance
-from agent.serving.error_responses import OverLimit, error_body
+from agent.logic.limits.allowance import Allowance
+from agent.logic.serving.error_responses import OverLimit, error_body
 from agent.wire.gateway_control_messages import KnownModel
 
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from agent.foundation.errors import AtollError
 from agent.gateway.core.call_limits import CallLimits
-from agent.serving.called_models import CalledModel, add_calls
-from agent.serving.error_responses import CALL_LIMITED, OverLimit, status_of
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.called_models import CalledModel, add_calls
+from agent.logic.serving.error_responses import CALL_LIMITED, OverLimit, status_of
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
 
 
 def describe_call(

@@ -21,15 +21,15 @@ from agent.gateway.core.fair_places import FairPlaces, ServerPlaces
 from agent.gateway.core.inference_dataclasses import Run
 from agent.gateway.core.model_to_model_connection import CallsLink
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone, WorkerLink
-from agent.routing.decisions.attempt_log import RunHere
-from agent.routing.decisions.situation import extended_deadline
-from agent.serving.admission import Admission, QueueTooLong, Ticket, flow_requests_max
-from agent.serving.error_responses import OK, DeadlineExceeded, RequestLost
-from agent.serving.fair_queue import QueueTurn
-from agent.serving.language.model_interface import UPSTREAM
-from agent.serving.language.token_cost import FADE_S, SLOWING, STALL_S, TokenMeter, TokenTimes
-from agent.serving.model_signature import LANGUAGE, signature_of_metadata
-from agent.serving.python_function_signature import kinds_of
+from agent.logic.routing.decisions.attempt_log import RunHere
+from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.serving.admission import Admission, QueueTooLong, Ticket, flow_requests_max
+from agent.logic.serving.error_responses import OK, DeadlineExceeded, RequestLost
+from agent.logic.serving.fair_queue import QueueTurn
+from agent.logic.serving.language.model_interface import UPSTREAM
+from agent.logic.serving.language.token_cost import FADE_S, SLOWING, STALL_S, TokenMeter, TokenTimes
+from agent.logic.serving.model_signature import LANGUAGE, signature_of_metadata
+from agent.logic.serving.python_function_signature import kinds_of
 from agent.wire.gateway_control_messages import LocalModel
 
 GRACE_S = 0.5

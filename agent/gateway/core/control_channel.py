@@ -16,7 +16,6 @@ from itertools import accumulate, islice
 from pathlib import Path
 from typing import TypeVar
 
-from agent.audit.write_ahead_journal_format import JournalEntry, decision_of
 from agent.drivers.database.audit_write_ahead_journal import AuditJournal
 from agent.drivers.network.connection_pool import Dialed, Target
 from agent.drivers.processes.blocking_channel import FRAME_BYTES_MAX
@@ -31,8 +30,9 @@ from agent.gateway.core.inference_dataclasses import InferenceResponse
 from agent.gateway.core.model_to_model_connection import Call, CallsLink
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import WorkerLink
-from agent.serving.error_responses import error_of, site_starting
-from agent.serving.token_authentication import TokenAuthenticator
+from agent.logic.audit.write_ahead_journal_format import JournalEntry, decision_of
+from agent.logic.serving.error_responses import error_of, site_starting
+from agent.logic.serving.token_authentication import TokenAuthenticator
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import (
     AUDIT_RECORDS_BYTES_MAX,

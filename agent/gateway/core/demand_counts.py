@@ -1,4 +1,4 @@
-"""Counts the requests for models that follow demand, until the control process takes them (``agent.placement``)."""
+"""Counts the requests for models that follow demand, until the control process takes them."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -8,12 +8,12 @@ from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.gateway.core.release_pace import ReleasePace
 from agent.gateway.core.request_outcomes import RequestOutcome
-from agent.routing.decisions.situation import Flow
-from agent.routing.policy_residency_labels import forwarded_label
-from agent.routing.site_eligibility import RESIDENCY_MAX, THROTTLED_S, RoutingRequest
-from agent.routing.view import View
-from agent.serving.request_endings import Ending
-from agent.serving.usage.latency_targets import meets_target
+from agent.logic.routing.decisions.situation import Flow
+from agent.logic.routing.policy_residency_labels import forwarded_label
+from agent.logic.routing.site_eligibility import RESIDENCY_MAX, THROTTLED_S, RoutingRequest
+from agent.logic.routing.view import View
+from agent.logic.serving.request_endings import Ending
+from agent.logic.serving.usage.latency_targets import meets_target
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import RemoteSite
 from agent.wire.placement_messages import ONLY_HERE, ROWS_MAX, DemandCounted, HostFound, ModelCounts, NoHostFound

@@ -8,8 +8,8 @@ import logging
 from collections.abc import Callable
 
 from agent.drivers.system.clock import monotonic_s
-from agent.serving.error_responses import SERVER_ERROR
-from agent.serving.trace_context import Trace
+from agent.logic.serving.error_responses import SERVER_ERROR
+from agent.logic.serving.trace_context import Trace
 
 SLOW_S = 5.0
 """Longer than a person waits for a page. Models that always take this long are visible in the metrics."""

@@ -16,8 +16,8 @@ from agent.gateway.core.peer_calls import CertificateExpired, NoFreeConnection
 from agent.gateway.core.request_outcomes import Measurement, RequestOutcome
 from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.decisions.attempt_log import Attempt
-from agent.serving.trace_context import SPAN_BYTES
+from agent.logic.routing.decisions.attempt_log import Attempt
+from agent.logic.serving.trace_context import SPAN_BYTES
 from agent.wire.gateway_control_messages import KnownModel
 
 OUTCOME_CHARS_MAX: Final = 200

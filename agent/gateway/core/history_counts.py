@@ -4,7 +4,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable
 
-from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR
+from agent.logic.serving.error_responses import CLIENT_ERROR, SERVER_ERROR
 from agent.wire.gateway_control_messages import ENDED_MODELS_MAX, RequestsEnded
 from agent.wire.history_points import BOUNDS_S, NO_REQUESTS, WHOLE_SITE, Requests
 from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin

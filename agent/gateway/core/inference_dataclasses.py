@@ -12,16 +12,16 @@ from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.called_tokens import CalledTokens
 from agent.gateway.core.stopped_work import StoppedAttempt
-from agent.routing.decisions.attempt_log import Attempt
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import CALL_LIMITED, OK, SERVER_ERROR
-from agent.serving.fair_queue import Priority
-from agent.serving.language.model_interface import SERVER_RETRY_AFTER
-from agent.serving.model_signature import Signature
-from agent.serving.request_endings import TIMED_OUT
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
-from agent.serving.token_authentication import LOCAL
-from agent.serving.trace_context import Trace
+from agent.logic.routing.decisions.attempt_log import Attempt
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import CALL_LIMITED, OK, SERVER_ERROR
+from agent.logic.serving.fair_queue import Priority
+from agent.logic.serving.language.model_interface import SERVER_RETRY_AFTER
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.request_endings import TIMED_OUT
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.token_authentication import LOCAL
+from agent.logic.serving.trace_context import Trace
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.internal.calls import Caller
 
@@ -82,7 +82,7 @@ class InferenceRequest:
     account: str = ""
     """The application's name if a token has proven it, at this site or the first one; otherwise empty."""
     tenant: str = LOCAL
-    """Requests share a queue, or anything that is remembered, only if this is the same (``agent.serving.tenants``)."""
+    """Only requests of one tenant share a queue or anything that is remembered (``agent.logic.serving.tenants``)."""
     permit: Permit | None = None
     """Set at the entry site and for a call between models, if the application has limits."""
 

@@ -25,8 +25,8 @@ from agent.gateway.core.stopped_work import (
     add_up,
     wait_for_run,
 )
-from agent.serving.called_models import subtract_calls
-from agent.serving.fair_queue import QueueTurn
+from agent.logic.serving.called_models import subtract_calls
+from agent.logic.serving.fair_queue import QueueTurn
 from agent.wire.gateway_control_messages import RemoteSite
 
 REQUESTS_MAX: Final = 4096

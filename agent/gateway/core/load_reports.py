@@ -7,8 +7,8 @@ from aiohttp import web
 from agent.foundation.ids import SiteId
 from agent.gateway.core.peer_calls import PeerResponse
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.site_eligibility import Eligibility
-from agent.serving.error_responses import OK
+from agent.logic.routing.site_eligibility import Eligibility
+from agent.logic.serving.error_responses import OK
 from agent.wire.gateway_control_messages import model_key
 
 LOAD_HEADER = "Atoll-Load"

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import orjson
 from aiohttp import web
 
-from agent.serving.plain_output_conversion import JSON
+from agent.logic.serving.plain_output_conversion import JSON
 
 AT_ONCE = 32
 """Models in one part; each takes some tens of microseconds."""

@@ -5,15 +5,15 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from agent.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
 from agent.drivers.telemetry.histogram import REQUEST_BOUNDS_S, Histogram
 from agent.drivers.telemetry.prometheus_format import metric_family, metric_parts
 from agent.gateway.core.request_outcomes import RequestOutcome, Usage
-from agent.serving import fair_queue
-from agent.serving.admission import OTHERS
-from agent.serving.fair_queue import PRIORITY_WEIGHTS, Priority
-from agent.serving.request_endings import FAULTS, Ending
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
+from agent.logic.serving import fair_queue
+from agent.logic.serving.admission import OTHERS
+from agent.logic.serving.fair_queue import PRIORITY_WEIGHTS, Priority
+from agent.logic.serving.request_endings import FAULTS, Ending
+from agent.logic.serving.shared_memory_doorbell import RunStats
 
 FAILURES = {
     Ending.OVERLOADED: "REJECTED",

@@ -17,8 +17,8 @@ from agent.foundation.errors import AtollError, Malformed, Refused
 from agent.gateway.core.called_tokens import CalledTokens
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, Run
-from agent.serving.error_responses import CANCELLED, INTERNAL_ERROR, SERVER_ERROR, TooLarge, error_body, status_of
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
+from agent.logic.serving.error_responses import CANCELLED, INTERNAL_ERROR, SERVER_ERROR, TooLarge, error_body, status_of
+from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 
 STREAMS_MAX = 16
 """Streams that one process may have open; each takes a place of a language model."""

@@ -18,7 +18,7 @@ from agent.drivers.network.http_client import Server
 from agent.drivers.network.multiplexed_connection import CallingConnection
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.ids import SiteId
-from agent.serving.connection_lanes import Destination
+from agent.logic.serving.connection_lanes import Destination
 from agent.wire.multiplexed_frames import PATH, PROTOCOL
 
 ASK_AGAIN_S: Final = 60.0

@@ -7,8 +7,8 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from agent.serving.called_models import CALLED_MAX, CalledModel
-from agent.serving.shared_memory_doorbell import NOT_RUN, SERVER_BYTES_MAX, RunStats
+from agent.logic.serving.called_models import CALLED_MAX, CalledModel
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, SERVER_BYTES_MAX, RunStats
 from agent.wire.limits import NAME_CHARS_MAX
 
 OUTCOME_HEADER: Final = "Atoll-Outcome"

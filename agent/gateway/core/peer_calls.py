@@ -49,14 +49,14 @@ from agent.gateway.core.forwarded_answer_framing import read_frame
 from agent.gateway.core.multiplexed_pool import Key, Multiplexed, MultiplexedPool
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER
 from agent.gateway.core.relay_watch import RelayWatch
-from agent.identity.certificates import Identity, check_standing, read_verified_leaf
-from agent.routing.decisions.situation import extended_deadline
-from agent.serving.connection_lanes import ConnectionLanes, Destination
-from agent.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
-from agent.serving.multiplexing import Answer
-from agent.serving.request import HEADER_NAME
-from agent.serving.tenants import has_room
-from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.identity.certificates import Identity, check_standing, read_verified_leaf
+from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.serving.connection_lanes import ConnectionLanes, Destination
+from agent.logic.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
+from agent.logic.serving.multiplexing import Answer
+from agent.logic.serving.request import HEADER_NAME
+from agent.logic.serving.tenants import has_room
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import RemoteSite, ViewChange
 from agent.wire.multiplexed_frames import pack_head, unpack_head
 
@@ -101,7 +101,7 @@ PRIORITY_HEADER = "Atoll-Priority"
 RESIDENCY_HEADER = "Atoll-Residency"
 SERVED_BY_HEADER = "Atoll-Served-By"
 TENANT_HEADER = "Atoll-Tenant"
-"""Whose request it is (``agent.serving.tenants``). It counts only on the data port, where the sender is a member."""
+"""Whose request it is (``agent.logic.serving.tenants``). It counts only on the data port, from a member."""
 DEPTH_HEADER = "Atoll-Call-Depth"
 """Number of model-to-model calls that have led to the request; missing if an application sent it."""
 IMPATIENT_HEADER = "Atoll-Impatient"

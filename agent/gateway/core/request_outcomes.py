@@ -16,10 +16,10 @@ from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, ModelAttempt, ReceiverFailed
 from agent.gateway.core.stopped_work import StoppedAttempt
-from agent.routing.decisions.situation import extended_deadline
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.called_models import CalledModel
-from agent.serving.error_responses import (
+from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.called_models import CalledModel
+from agent.logic.serving.error_responses import (
     CALL_LIMITED,
     CANCELLED,
     CLIENT_ERROR,
@@ -32,9 +32,9 @@ from agent.serving.error_responses import (
     is_memory_shortage,
     status_of,
 )
-from agent.serving.request_endings import Ending, ending_of
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
-from agent.serving.trace_context import Trace
+from agent.logic.serving.request_endings import Ending, ending_of
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.trace_context import Trace
 from agent.wire.gateway_control_messages import KnownModel
 
 EARLY_S_MAX: Final = 0.5

@@ -18,8 +18,8 @@ from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOu
 from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.version_blame import RunCopy, VersionBlame
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import (
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import (
     CALL_LIMITED,
     CLIENT_ERROR,
     FORBIDDEN,
@@ -28,11 +28,11 @@ from agent.serving.error_responses import (
     OverLimit,
     ShareUsedUp,
 )
-from agent.serving.fair_queue import QueueTurn
-from agent.serving.named.model_names import load_version
-from agent.serving.request_endings import Ending, ending_of
-from agent.serving.token_authentication import LOCAL
-from agent.serving.usage.latency_targets import meets_target
+from agent.logic.serving.fair_queue import QueueTurn
+from agent.logic.serving.named.model_names import load_version
+from agent.logic.serving.request_endings import Ending, ending_of
+from agent.logic.serving.token_authentication import LOCAL
+from agent.logic.serving.usage.latency_targets import meets_target
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.history_points import WHOLE_SITE
 from agent.wire.residency_matching import is_within

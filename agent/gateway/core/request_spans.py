@@ -11,9 +11,9 @@ from random import Random
 from typing import Literal, Protocol
 
 from agent.drivers.system.clock import wall_s
-from agent.serving.error_responses import SERVER_ERROR
-from agent.serving.shared_memory_doorbell import RunStats
-from agent.serving.trace_context import SPAN_BYTES, Headers, Trace, read_trace
+from agent.logic.serving.error_responses import SERVER_ERROR
+from agent.logic.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.trace_context import SPAN_BYTES, Headers, Trace, read_trace
 
 SAMPLED = 0b01
 NEW_FLAGS = 0b11

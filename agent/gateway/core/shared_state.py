@@ -14,7 +14,6 @@ from itertools import islice
 from random import Random
 from typing import Protocol
 
-from agent.audit.refusals import Refusals
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.drivers.telemetry.prometheus_format import metric_family
@@ -31,15 +30,16 @@ from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.core.usage_counts import UsageCounts
 from agent.gateway.core.worker_link import WorkerLink
-from agent.routing.decisions.attempt_log import Awaited
-from agent.routing.retry_budget import new_hedge_budget, new_retry_budget
-from agent.routing.router import Router
-from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
-from agent.routing.view import View
-from agent.serving.admission import RESERVED_PART, Admission, QueueTooLong
-from agent.serving.error_responses import deadline_exceeded, site_starting
-from agent.serving.tenants import Tenants
-from agent.serving.token_authentication import SECRET_BYTES, TokenAuthenticator
+from agent.logic.audit.refusals import Refusals
+from agent.logic.routing.decisions.attempt_log import Awaited
+from agent.logic.routing.retry_budget import new_hedge_budget, new_retry_budget
+from agent.logic.routing.router import Router
+from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
+from agent.logic.routing.view import View
+from agent.logic.serving.admission import RESERVED_PART, Admission, QueueTooLong
+from agent.logic.serving.error_responses import deadline_exceeded, site_starting
+from agent.logic.serving.tenants import Tenants
+from agent.logic.serving.token_authentication import SECRET_BYTES, TokenAuthenticator
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import (
     GOSSIPED_LOAD_SITES_MAX,

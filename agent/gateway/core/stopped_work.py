@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from agent.gateway.core.called_tokens import CalledTokens, describe_call
-from agent.serving.called_models import CalledModel, add_calls
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.called_models import CalledModel, add_calls
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
 
 STOPPING_S_MAX: Final = 10.0
 """A model's code may not notice that it was cancelled. After this time, its run is unmeasured."""

@@ -1,10 +1,10 @@
-"""Delays uploads as ``agent.distribution.upload_rate_limit`` decides."""
+"""Delays uploads as ``agent.logic.distribution.upload_rate_limit`` decides."""
 
 import asyncio
 from math import inf
 
-from agent.distribution.upload_rate_limit import UploadRateLimit
 from agent.foundation.ids import SiteId
+from agent.logic.distribution.upload_rate_limit import UploadRateLimit
 
 
 class UploadQueue:

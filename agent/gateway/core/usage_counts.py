@@ -5,10 +5,10 @@ from itertools import islice
 from typing import Final
 
 from agent.gateway.core.request_outcomes import RequestOutcome, Usage
-from agent.serving.error_responses import CALL_LIMITED, FORBIDDEN
-from agent.serving.request_endings import Ending, ending_of
-from agent.serving.token_authentication import LOCAL
-from agent.serving.usage.sums import add_figures
+from agent.logic.serving.error_responses import CALL_LIMITED, FORBIDDEN
+from agent.logic.serving.request_endings import Ending, ending_of
+from agent.logic.serving.token_authentication import LOCAL
+from agent.logic.serving.usage.sums import add_figures
 from agent.wire.limits import NAME_CHARS_MAX
 from agent.wire.origin import RESTRICTIONS_MAX
 from agent.wire.usage_records import LABELS_MAX, QUARTER_S, ROWS_MAX, Figures, Labels, RowKey, UsageCounted

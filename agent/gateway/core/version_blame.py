@@ -19,11 +19,11 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.metrics import VersionCounts
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.serving.blank_outputs import has_lost_values, has_nan_output, read_json_outputs
-from agent.serving.error_responses import UNAVAILABLE
-from agent.serving.model_signature import Signature, signature_of_metadata
-from agent.serving.outlier_detection import COPY_S_MIN, GIVEN_UP_S_MIN, PATIENCE_FACTOR
-from agent.serving.request_endings import FAULTS, Ending
+from agent.logic.serving.blank_outputs import has_lost_values, has_nan_output, read_json_outputs
+from agent.logic.serving.error_responses import UNAVAILABLE
+from agent.logic.serving.model_signature import Signature, signature_of_metadata
+from agent.logic.serving.outlier_detection import COPY_S_MIN, GIVEN_UP_S_MIN, PATIENCE_FACTOR
+from agent.logic.serving.request_endings import FAULTS, Ending
 
 COPIES_MAX: Final = 32
 """Copies that are under way at once; each keeps a body in memory."""

@@ -23,10 +23,10 @@ from agent.foundation.errors import Malformed, Unreachable
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.fair_places import FairPlaces
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
-from agent.routing.decisions.situation import extended_deadline
-from agent.serving.error_responses import OK, TooLarge, deadline_exceeded
-from agent.serving.fair_queue import QueueTurn
-from agent.serving.shared_memory_doorbell import (
+from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.serving.error_responses import OK, TooLarge, deadline_exceeded
+from agent.logic.serving.fair_queue import QueueTurn
+from agent.logic.serving.shared_memory_doorbell import (
     JOINED_MAX,
     NOT_RUN,
     PACKET_BYTES_MAX,

@@ -1,4 +1,4 @@
 """Sends a request to another site and receives its answers.
 
-It carries out what ``agent.routing`` decides, with retries and health checks.
+It carries out what ``agent.logic.routing`` decides, with retries and health checks.
 """

@@ -47,17 +47,17 @@ from agent.gateway.core.request_outcomes import Declined, RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
-from agent.routing.decisions.attempt_log import Attempt, Forward, Reason
-from agent.routing.decisions.site_rules import no_site_error
-from agent.routing.policy_residency_labels import forwarded_label
-from agent.routing.site_eligibility import Eligibility, RoutingRequest
-from agent.routing.site_selection import expected
-from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost, error_message
-from agent.serving.fair_queue import Priority
-from agent.serving.request import HEADER_NAME, header_length
-from agent.serving.run_times import size_class
-from agent.serving.token_authentication import LOCAL
-from agent.serving.trace_context import Trace
+from agent.logic.routing.decisions.attempt_log import Attempt, Forward, Reason
+from agent.logic.routing.decisions.site_rules import no_site_error
+from agent.logic.routing.policy_residency_labels import forwarded_label
+from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest
+from agent.logic.routing.site_selection import expected
+from agent.logic.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost, error_message
+from agent.logic.serving.fair_queue import Priority
+from agent.logic.serving.request import HEADER_NAME, header_length
+from agent.logic.serving.run_times import size_class
+from agent.logic.serving.token_authentication import LOCAL
+from agent.logic.serving.trace_context import Trace
 from agent.wire.gateway_control_messages import RemoteSite
 from agent.wire.residency_matching import spelled_for
 

@@ -1,6 +1,6 @@
 """Runs health checks and polls over the connections that requests use.
 
-``health_check_schedule`` and ``wait_poll_schedule`` of ``agent.routing`` decide when.
+``health_check_schedule`` and ``wait_poll_schedule`` of ``agent.logic.routing`` decide when.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core.load_reports import note_load
 from agent.gateway.core.peer_calls import HOPS_HEADER, ID_HEADER, PeerClient, connect_timeout_s
 from agent.gateway.core.shared_state import SiteState
-from agent.serving.error_responses import DeadlineExceeded
+from agent.logic.serving.error_responses import DeadlineExceeded
 from agent.wire.gateway_control_messages import KnownModel, RemoteSite
 
 LOOK_S = 0.2

@@ -5,11 +5,11 @@ from typing import NamedTuple
 
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.prefix_affinity import Beginning, PrefixAffinity
-from agent.routing.text_length import TOKEN_BYTES, TextLength, outline
-from agent.serving.language.text_request import CHOICES_MAX
-from agent.serving.language.token_cost import ANSWER_TOKENS
-from agent.serving.request import header_length
+from agent.logic.routing.prefix_affinity import Beginning, PrefixAffinity
+from agent.logic.routing.text_length import TOKEN_BYTES, TextLength, outline
+from agent.logic.serving.language.text_request import CHOICES_MAX
+from agent.logic.serving.language.token_cost import ANSWER_TOKENS
+from agent.logic.serving.request import header_length
 from agent.wire.gateway_control_messages import KNOWN_MAX, TextAsked
 
 SECRET_BYTES = 16

@@ -9,14 +9,14 @@ from typing import Any
 import orjson
 
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.routing.text_length import ELEMENT_BYTES
-from agent.serving.error_responses import OK
-from agent.serving.language.answer_reading import AnswerReading
-from agent.serving.language.several_choices import SeveralChoices, may_have_several
-from agent.serving.language.token_estimates import estimate_prompt
-from agent.serving.request import header_length
-from agent.serving.request_endings import BAD_GATEWAY
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.routing.text_length import ELEMENT_BYTES
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.language.answer_reading import AnswerReading
+from agent.logic.serving.language.several_choices import SeveralChoices, may_have_several
+from agent.logic.serving.language.token_estimates import estimate_prompt
+from agent.logic.serving.request import header_length
+from agent.logic.serving.request_endings import BAD_GATEWAY
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
 
 
 class UnreportedAnswers:

@@ -15,8 +15,8 @@ import orjson
 
 from agent.foundation.errors import Malformed, UsageError
 from agent.gateway.grpc.message_classes import message
-from agent.serving.json_size_limits import TENSOR_ITEMS_MAX
-from agent.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields
+from agent.logic.serving.json_size_limits import TENSOR_ITEMS_MAX
+from agent.logic.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields
 
 _INTEGERS = (-(1 << 63), (1 << 64) - 1)
 _CONTENTS: Mapping[str, tuple[str, str]] = {

@@ -61,8 +61,8 @@ from agent.gateway.requests.model_choice import ModelChoice, fallback_headers
 from agent.gateway.requests.model_repository import FilesInLoad, Repository
 from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.rest.http_listeners import Port, listen
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import (
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import (
     CLIENT_ERROR,
     INTERNAL_ERROR,
     OverLimit,
@@ -71,9 +71,9 @@ from agent.serving.error_responses import (
     error_text,
     status_of,
 )
-from agent.serving.fair_queue import Priority, read_priority
-from agent.serving.model_signature import Signature
-from agent.serving.token_authentication import LOCAL
+from agent.logic.serving.fair_queue import Priority, read_priority
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.token_authentication import LOCAL
 
 CALLS_MAX = 2048
 """Calls in progress, including those whose message is unread; the library refuses more."""

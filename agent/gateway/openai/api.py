@@ -45,22 +45,22 @@ from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import Responder, errors_as_json, json_response
 from agent.gateway.rest.openapi import Schema, documented
 from agent.gateway.rest.routes import Route, Undocumented
-from agent.routing.site_eligibility import RoutingRequest, resolve
-from agent.serving.error_responses import OK, ScopeLacking, error_body, status_of
-from agent.serving.hugging_face.language_tasks import schema_format
-from agent.serving.json_size_limits import check_json_nesting, check_json_size
-from agent.serving.json_with_nan import read_json
-from agent.serving.language.encoder_request import ONLY_FIRST
-from agent.serving.language.openai_response_bodies import TextResponse, list_response, openai_error
-from agent.serving.language.server_model_names import is_same_model
-from agent.serving.language.tasks import EMBED, RERANK
-from agent.serving.language.text_request import drop_unused
-from agent.serving.language.transcription_request import is_transcriber, read_transcription
-from agent.serving.language.translation.messages_answer import anthropic_error
-from agent.serving.language.translation.routes import ROUTES
-from agent.serving.plain_input_conversion import form_request
-from agent.serving.plain_output_conversion import JSON, plain_response
-from agent.serving.token_authentication import Application
+from agent.logic.routing.site_eligibility import RoutingRequest, resolve
+from agent.logic.serving.error_responses import OK, ScopeLacking, error_body, status_of
+from agent.logic.serving.hugging_face.language_tasks import schema_format
+from agent.logic.serving.json_size_limits import check_json_nesting, check_json_size
+from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.language.encoder_request import ONLY_FIRST
+from agent.logic.serving.language.openai_response_bodies import TextResponse, list_response, openai_error
+from agent.logic.serving.language.server_model_names import is_same_model
+from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language.text_request import drop_unused
+from agent.logic.serving.language.transcription_request import is_transcriber, read_transcription
+from agent.logic.serving.language.translation.messages_answer import anthropic_error
+from agent.logic.serving.language.translation.routes import ROUTES
+from agent.logic.serving.plain_input_conversion import form_request
+from agent.logic.serving.plain_output_conversion import JSON, plain_response
+from agent.logic.serving.token_authentication import Application
 from agent.wire.gateway_control_messages import KnownModel
 
 TOKEN_START = "Bearer atoll_"  # noqa: S105 - how every token begins

@@ -1,7 +1,7 @@
 """The OpenAPI document of the routes below ``/v1``, which follow OpenAI's and Anthropic's APIs.
 
-It describes the most important fields; ``agent.serving.language.text_request`` and
-``agent.serving.language.encoder_request`` have all.
+It describes the most important fields; ``agent.logic.serving.language.text_request`` and
+``agent.logic.serving.language.encoder_request`` have all.
 
 Source: OpenAPI Specification 3.1.1; OpenAI API reference; Claude API reference.
 """
@@ -11,11 +11,11 @@ from typing import Final
 
 from agent.gateway.rest.openapi import FLAG, TEXT, Schema, as_json, documented, envelope, list_of, with_path_parameters
 from agent.gateway.rest.routes import Route
-from agent.serving.form_data import MULTIPART
-from agent.serving.language.encoder_request import TEXTS_MAX
-from agent.serving.language.text_request import LOGPROBS_MAX
-from agent.serving.language.transcription_request import FORMATS
-from agent.serving.plain_output_conversion import JSON
+from agent.logic.serving.form_data import MULTIPART
+from agent.logic.serving.language.encoder_request import TEXTS_MAX
+from agent.logic.serving.language.text_request import LOGPROBS_MAX
+from agent.logic.serving.language.transcription_request import FORMATS
+from agent.logic.serving.plain_output_conversion import JSON
 
 _COUNT: Schema = {"type": "integer", "minimum": 1}
 

@@ -20,11 +20,11 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai.text_exchange import not_passed_on, response_of, text_of, upstream_body, with_content
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.rest.gateway_parts import Gateway
-from agent.routing.decisions.situation import extended_deadline
-from agent.serving.error_responses import OK, TooLarge
-from agent.serving.language.encoder_request import BASE64_NUMBER_BYTES, ITEM_BYTES, ONLY_FIRST, TEXTS_MAX
-from agent.serving.language.openai_response_bodies import list_response
-from agent.serving.language.tasks import EMBED
+from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.serving.error_responses import OK, TooLarge
+from agent.logic.serving.language.encoder_request import BASE64_NUMBER_BYTES, ITEM_BYTES, ONLY_FIRST, TEXTS_MAX
+from agent.logic.serving.language.openai_response_bodies import list_response
+from agent.logic.serving.language.tasks import EMBED
 
 BODIES_MAX: Final = 16
 """Memory for all joined answers, in bodies of the largest size. By default, 2,048 vectors of 8,192 numbers fit."""

@@ -18,9 +18,9 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.openai.text_exchange import content_of, not_passed_on, response_of, text_of, with_content
 from agent.gateway.requests.inference import InferenceHandler
-from agent.routing.decisions.situation import extended_deadline
-from agent.serving.error_responses import OK
-from agent.serving.language.openai_response_bodies import TextResponse, joined_answers
+from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.language.openai_response_bodies import TextResponse, joined_answers
 
 PROMPTS_MAX: Final = 256
 """Harnesses send up to 64. The answers wait in the gateway until the last one is there."""

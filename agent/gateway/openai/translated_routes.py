@@ -1,4 +1,7 @@
-"""Answers requests of OpenAI's Responses API and Anthropic's Messages API (``agent.serving.language.translation``)."""
+"""Answers requests of OpenAI's Responses API and Anthropic's Messages API.
+
+``agent.logic.serving.language.translation`` translates them.
+"""
 
 import asyncio
 import os
@@ -18,10 +21,16 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.openai.text_exchange import content_of, not_passed_on, response_of, text_of, with_content
 from agent.gateway.requests.inference import InferenceHandler, takes_no_key
 from agent.gateway.rest.answer_streams import EVENTS, AnswerStream, Encoding
-from agent.serving.error_responses import OK
-from agent.serving.language.translation.answer_blocks import AnswerBlocks
-from agent.serving.language.translation.recent_items import RecentItems, items_of_body, items_of_events
-from agent.serving.language.translation.routes import NATIVE, Route, server_request, site_request, upstream_request
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.language.translation.answer_blocks import AnswerBlocks
+from agent.logic.serving.language.translation.recent_items import RecentItems, items_of_body, items_of_events
+from agent.logic.serving.language.translation.routes import (
+    NATIVE,
+    Route,
+    server_request,
+    site_request,
+    upstream_request,
+)
 
 ENVELOPE_BYTES: Final = 1024
 """An upper bound for the bytes that the tensor's JSON adds to a request."""

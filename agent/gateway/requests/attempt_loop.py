@@ -14,9 +14,19 @@ from agent.foundation.errors import AtollError
 from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.decisions.attempt_log import Attempt, AttemptLog, Deliver, Fail, Hold, Reason, Start, Step, Verdict
-from agent.routing.decisions.bookkeeping import record
-from agent.routing.decisions.choose import choose
+from agent.logic.routing.decisions.attempt_log import (
+    Attempt,
+    AttemptLog,
+    Deliver,
+    Fail,
+    Hold,
+    Reason,
+    Start,
+    Step,
+    Verdict,
+)
+from agent.logic.routing.decisions.bookkeeping import record
+from agent.logic.routing.decisions.choose import choose
 
 TIMER_S_MIN: Final = 0.001
 """The event loop's timers count milliseconds, and one that fired early would only be set again."""

@@ -2,7 +2,7 @@
 
 Every admitted request has the name of an application: that of its token, ``local`` if no token is required and none
 was sent, and ``site NAME`` if another site sent it. Tokens never leave this site: a forwarded request is authenticated
-by the certificate of this site instead, which tells whose it is (``agent.serving.tenants``).
+by the certificate of this site instead, which tells whose it is (``agent.logic.serving.tenants``).
 
 A wrong token costs one SHA-256 and is refused before the body is read. Tokens have 2^256 possible values, so there is
 no lock-out after wrong ones, which would also affect other clients with the same address. Refusals are counted, and
@@ -19,8 +19,14 @@ from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.gateway.core.shared_state import SiteState
-from agent.serving.error_responses import FORBIDDEN, ScopeLacking, TokenOutsideResidency, Unauthenticated, site_starting
-from agent.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, infer
+from agent.logic.serving.error_responses import (
+    FORBIDDEN,
+    ScopeLacking,
+    TokenOutsideResidency,
+    Unauthenticated,
+    site_starting,
+)
+from agent.logic.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, infer
 
 APPLICATION: web.RequestKey[str] = web.RequestKey("application", str)
 """Name of the calling application; set for every request except health checks."""

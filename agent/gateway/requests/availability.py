@@ -13,9 +13,15 @@ from typing import Final
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.decisions.replicas import UNREADY_S, find_refusal, has_replica, is_loaded_on_request, may_be_loaded
-from agent.routing.site_eligibility import RoutingRequest
-from agent.routing.site_selection import WHOLE_SITE
+from agent.logic.routing.decisions.replicas import (
+    UNREADY_S,
+    find_refusal,
+    has_replica,
+    is_loaded_on_request,
+    may_be_loaded,
+)
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.routing.site_selection import WHOLE_SITE
 
 WATCHED_SITES: Final = 3
 VERDICT_S: Final = 2.0

@@ -16,7 +16,7 @@ from agent.foundation.errors import Busy, UsageError
 from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core.fair_places import add_count
 from agent.gateway.requests.body_heap import BodyHeap
-from agent.serving.error_responses import TooLarge, TooSlow, UnknownEncoding
+from agent.logic.serving.error_responses import TooLarge, TooSlow, UnknownEncoding
 from agent.wire.multiplexed_frames import INLINE_BYTES_MAX, Data
 
 BODY_TIMEOUT_S = 10.0

@@ -3,8 +3,8 @@
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Refused
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.policy_residency_labels import RequestOrigin, applicable_policies, policy_labels, require_label
-from agent.routing.site_eligibility import RoutingRequest, resolve
+from agent.logic.routing.policy_residency_labels import RequestOrigin, applicable_policies, policy_labels, require_label
+from agent.logic.routing.site_eligibility import RoutingRequest, resolve
 
 
 def routing_of_call(

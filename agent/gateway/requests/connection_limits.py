@@ -22,7 +22,7 @@ from aiohttp.typedefs import Handler, Middleware
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.open_files import fit_open_files
 from agent.gateway.requests.bodies import BODY_BYTES_PER_S_MIN, BODY_TIMEOUT_S, PAUSED
-from agent.serving.error_responses import INTERNAL_ERROR, SERVER_ERROR, error_body
+from agent.logic.serving.error_responses import INTERNAL_ERROR, SERVER_ERROR, error_body
 
 CONNECTIONS_MAX = 4096
 """For each port: the streams of a rack, and as many again for other requests."""

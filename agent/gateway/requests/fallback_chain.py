@@ -11,10 +11,10 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.call_routing import routing_of_call
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.routing.policy_residency_labels import PolicyLabel
-from agent.routing.site_eligibility import RoutingRequest, resolve
-from agent.serving.fallback_fit import OTHER_KIND, find_misfit
-from agent.serving.token_authentication import infer
+from agent.logic.routing.policy_residency_labels import PolicyLabel
+from agent.logic.routing.site_eligibility import RoutingRequest, resolve
+from agent.logic.serving.fallback_fit import OTHER_KIND, find_misfit
+from agent.logic.serving.token_authentication import infer
 from agent.wire.documents.fallback import FALLBACKS_MAX
 from agent.wire.gateway_control_messages import KNOWN_MAX, KnownModel
 

@@ -28,7 +28,7 @@ from agent.gateway.core.peer_calls import (
     TENANT_HEADER,
 )
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.policy_residency_labels import (
+from agent.logic.routing.policy_residency_labels import (
     PolicyLabel,
     RequestOrigin,
     applicable_policies,
@@ -36,11 +36,11 @@ from agent.routing.policy_residency_labels import (
     policy_labels,
     require_label,
 )
-from agent.routing.site_eligibility import RoutingRequest, check_received, parse_residency, resolve
-from agent.serving.fair_queue import APPLICATION_CHARS_MAX, Priority, is_application_name, read_priority
-from agent.serving.request import header_length
-from agent.serving.tenants import ANONYMOUS, Requester, Tenants
-from agent.serving.token_authentication import LOCAL
+from agent.logic.routing.site_eligibility import RoutingRequest, check_received, parse_residency, resolve
+from agent.logic.serving.fair_queue import APPLICATION_CHARS_MAX, Priority, is_application_name, read_priority
+from agent.logic.serving.request import header_length
+from agent.logic.serving.tenants import ANONYMOUS, Requester, Tenants
+from agent.logic.serving.token_authentication import LOCAL
 
 APPLICATION_HEADER = "Atoll-Application"
 PERSON_HEADER = "Atoll-Person"

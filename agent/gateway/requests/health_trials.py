@@ -16,10 +16,10 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import Forwarding
-from agent.routing.decisions.attempt_log import AttemptLog
-from agent.routing.decisions.situation import may_repeat
-from agent.serving.error_responses import OK
-from agent.serving.outlier_detection import WARM_UP_S
+from agent.logic.routing.decisions.attempt_log import AttemptLog
+from agent.logic.routing.decisions.situation import may_repeat
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.outlier_detection import WARM_UP_S
 
 TRIALS_MAX: Final = 16
 """Copies that are under way at once; each keeps a body in memory."""

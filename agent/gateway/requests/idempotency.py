@@ -25,9 +25,16 @@ from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.fair_places import add_count
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
-from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR, KeyReused, KeySpent, deadline_exceeded, status_of
-from agent.serving.shared_memory_doorbell import RunStats
-from agent.serving.tenants import has_room
+from agent.logic.serving.error_responses import (
+    CLIENT_ERROR,
+    SERVER_ERROR,
+    KeyReused,
+    KeySpent,
+    deadline_exceeded,
+    status_of,
+)
+from agent.logic.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.tenants import has_room
 from agent.wire.limits import ONCE_KEYS_MAX
 
 RUNNING_MAX = 256

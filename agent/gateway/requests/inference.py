@@ -23,8 +23,8 @@ from agent.gateway.requests.local_runs import LocalRuns
 from agent.gateway.requests.site_attempts import SiteAttempts
 from agent.gateway.requests.tap import Tap
 from agent.gateway.requests.tensor_guard import TensorGuard
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OK
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import OK
 
 
 class InferenceHandler:

@@ -25,15 +25,23 @@ from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_attempts import try_versions
 from agent.gateway.requests.named_questions import NamedQuestions
-from agent.routing.policy_residency_labels import RequestOrigin
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, RequestLost, TooLarge, error_body, status_of
-from agent.serving.fair_queue import Priority
-from agent.serving.named.questions import read_question
-from agent.serving.onnx.ultralytics_signature import signature_for_body
-from agent.serving.plain_input_conversion import infer_request
-from agent.serving.plain_output_conversion import JSON, plain_response
-from agent.serving.tenants import OWN_PROCESS
+from agent.logic.routing.policy_residency_labels import RequestOrigin
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import (
+    INTERNAL_ERROR,
+    OK,
+    SERVER_ERROR,
+    RequestLost,
+    TooLarge,
+    error_body,
+    status_of,
+)
+from agent.logic.serving.fair_queue import Priority
+from agent.logic.serving.named.questions import read_question
+from agent.logic.serving.onnx.ultralytics_signature import signature_for_body
+from agent.logic.serving.plain_input_conversion import infer_request
+from agent.logic.serving.plain_output_conversion import JSON, plain_response
+from agent.logic.serving.tenants import OWN_PROCESS
 from agent.wire.internal.calls import InternalCall, InternalReply
 from agent.wire.messagepack_codec import pack, unpack
 

@@ -15,13 +15,13 @@ from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone
 from agent.gateway.requests.tap import Tap
-from agent.routing.decisions.attempt_log import Attempt, Reason, RunHere
-from agent.serving.admission import Admission, QueueTooLong, Ticket
-from agent.serving.error_responses import CALL_LIMITED, UNAVAILABLE, RequestLost
-from agent.serving.fair_queue import QueueTurn
-from agent.serving.request import header_length
-from agent.serving.request_endings import TOO_MANY_REQUESTS, Ending
-from agent.serving.run_times import size_class
+from agent.logic.routing.decisions.attempt_log import Attempt, Reason, RunHere
+from agent.logic.serving.admission import Admission, QueueTooLong, Ticket
+from agent.logic.serving.error_responses import CALL_LIMITED, UNAVAILABLE, RequestLost
+from agent.logic.serving.fair_queue import QueueTurn
+from agent.logic.serving.request import header_length
+from agent.logic.serving.request_endings import TOO_MANY_REQUESTS, Ending
+from agent.logic.serving.run_times import size_class
 
 WAIT_SHARE_MAX = 0.5
 """A request without its own deadline is refused if its expected wait exceeds this share of the time allowed."""

@@ -16,11 +16,11 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import METADATA_TIMEOUT_S, Forwarding, GoneThere
 from agent.gateway.requests.model_attempts import try_versions
-from agent.routing.decisions.replicas import is_ready
-from agent.routing.shown_reasons import show_reason
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OK, error_message, error_of
-from agent.serving.model_signature import Signature, signature_of_metadata
+from agent.logic.routing.decisions.replicas import is_ready
+from agent.logic.routing.shown_reasons import show_reason
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import OK, error_message, error_of
+from agent.logic.serving.model_signature import Signature, signature_of_metadata
 from agent.wire.gateway_control_messages import KnownModel
 
 EXTENSIONS = (

@@ -19,7 +19,7 @@ from agent.gateway.core.request_outcomes import Declined, RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import GoneThere
 from agent.gateway.requests.attempt_loop import AttemptLoop
-from agent.routing.decisions.attempt_log import (
+from agent.logic.routing.decisions.attempt_log import (
     Attempt,
     AttemptLog,
     Awaited,
@@ -30,14 +30,20 @@ from agent.routing.decisions.attempt_log import (
     TryModel,
     Verdict,
 )
-from agent.routing.decisions.fallback_rules import RECORDING_S, find_overdue_at, list_lanes, model_of, usual_text_s
-from agent.routing.decisions.version_rules import LOOK_S, has_choice
-from agent.routing.text_length import outline
-from agent.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, DeadlineExceeded, status_of
-from agent.serving.fallback_fit import OTHER_SPACE
-from agent.serving.language.tasks import EMBED
-from agent.serving.request import header_length
-from agent.serving.request_endings import TIMED_OUT
+from agent.logic.routing.decisions.fallback_rules import (
+    RECORDING_S,
+    find_overdue_at,
+    list_lanes,
+    model_of,
+    usual_text_s,
+)
+from agent.logic.routing.decisions.version_rules import LOOK_S, has_choice
+from agent.logic.routing.text_length import outline
+from agent.logic.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, DeadlineExceeded, status_of
+from agent.logic.serving.fallback_fit import OTHER_SPACE
+from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.request import header_length
+from agent.logic.serving.request_endings import TIMED_OUT
 
 LINE_SHARE: Final = 0.8
 """Of the time that is left after a load, a request may spend this share behind others that have waited too."""

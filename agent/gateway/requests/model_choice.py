@@ -18,12 +18,12 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.fallback_chain import FallbackChain, has_fallback
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_attempts import ModelAttempts, try_versions
-from agent.routing.decisions.attempt_log import ModelPlan, Verdict
-from agent.routing.decisions.fallback_rules import list_lanes
-from agent.serving.error_responses import OK, status_of
-from agent.serving.hang_breaker import HangBreaker
-from agent.serving.model_signature import Signature
-from agent.serving.request_endings import TIMED_OUT, Ending, ending_of
+from agent.logic.routing.decisions.attempt_log import ModelPlan, Verdict
+from agent.logic.routing.decisions.fallback_rules import list_lanes
+from agent.logic.serving.error_responses import OK, status_of
+from agent.logic.serving.hang_breaker import HangBreaker
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.request_endings import TIMED_OUT, Ending, ending_of
 from agent.wire.gateway_control_messages import KnownModel
 
 FALLBACK_HEADER: Final = "Atoll-Fallback"

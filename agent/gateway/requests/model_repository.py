@@ -16,7 +16,7 @@ from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.shared_state import SiteState
-from agent.serving.json_size_limits import check_json_size
+from agent.logic.serving.json_size_limits import check_json_size
 
 PUSH = "atoll model push"
 BATCH_MAX = (1 << 31) - 1

@@ -29,13 +29,13 @@ from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_attempts import try_versions
 from agent.gateway.requests.model_choice import ModelChoice
-from agent.identity.publishers import matches
-from agent.routing.policy_residency_labels import PolicyLabel, RequestOrigin, forwarded_label
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OK
-from agent.serving.fair_queue import Priority
-from agent.serving.token_authentication import LOCAL
-from agent.serving.trace_context import SPAN_BYTES, Trace
+from agent.logic.identity.publishers import matches
+from agent.logic.routing.policy_residency_labels import PolicyLabel, RequestOrigin, forwarded_label
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.fair_queue import Priority
+from agent.logic.serving.token_authentication import LOCAL
+from agent.logic.serving.trace_context import SPAN_BYTES, Trace
 from agent.wire.gateway_control_messages import KnownModel
 
 CHAIN_MAX = 5

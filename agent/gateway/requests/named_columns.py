@@ -17,13 +17,13 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.named_questions import NamedQuestions
-from agent.serving.error_responses import CLIENT_ERROR, OK, KeyReused
-from agent.serving.json_with_nan import read_json
-from agent.serving.named.column_requests import ColumnRequest, read_column_request
-from agent.serving.named.model_names import NOTE
-from agent.serving.named.questions import Message
-from agent.serving.plain_output_conversion import JSON
-from agent.serving.request import header_length
+from agent.logic.serving.error_responses import CLIENT_ERROR, OK, KeyReused
+from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.named.column_requests import ColumnRequest, read_column_request
+from agent.logic.serving.named.model_names import NOTE
+from agent.logic.serving.named.questions import Message
+from agent.logic.serving.plain_output_conversion import JSON
+from agent.logic.serving.request import header_length
 
 MARK_BYTES_MAX = 256
 """Clients write a request's content type before its inputs."""

@@ -9,15 +9,15 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.routing.shown_reasons import is_unrestricted, show_reason
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OK
-from agent.serving.form_data import FormField
-from agent.serving.named.model_names import load_version
-from agent.serving.named.questions import Message, Question
-from agent.serving.plain_input_conversion import form_request
-from agent.serving.plain_output_conversion import Converted, plain_response
-from agent.serving.shared_memory_doorbell import NOT_RUN
+from agent.logic.routing.shown_reasons import is_unrestricted, show_reason
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.form_data import FormField
+from agent.logic.serving.named.model_names import load_version
+from agent.logic.serving.named.questions import Message, Question
+from agent.logic.serving.plain_input_conversion import form_request
+from agent.logic.serving.plain_output_conversion import Converted, plain_response
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN
 
 DIGEST_CHARS_SHOWN = 12
 

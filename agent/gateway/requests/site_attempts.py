@@ -17,10 +17,10 @@ from agent.gateway.core.worker_link import WorkerChanged, WorkerGone
 from agent.gateway.forwarding.forwarding import TRY_ELSEWHERE, ForwardDeclined, Forwarding
 from agent.gateway.requests.attempt_loop import AttemptLoop
 from agent.gateway.requests.local_runs import LocalRuns
-from agent.routing.decisions.attempt_log import Attempt, AttemptLog, Forward, RunHere, Verdict
-from agent.routing.decisions.site_rules import attempt_deadline
-from agent.serving.admission import QueueTooLong
-from agent.serving.error_responses import OK, RequestLost
+from agent.logic.routing.decisions.attempt_log import Attempt, AttemptLog, Forward, RunHere, Verdict
+from agent.logic.routing.decisions.site_rules import attempt_deadline
+from agent.logic.serving.admission import QueueTooLong
+from agent.logic.serving.error_responses import OK, RequestLost
 
 HELD_PIECES_MAX: Final = 256
 """Pieces without content that are held back; with more, the answer counts as begun."""

@@ -16,12 +16,12 @@ from agent.foundation.errors import AtollError, NotFound
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER
 from agent.gateway.requests.headers import PERSON_HEADER
-from agent.learning.persons import written_key
-from agent.learning.request_keys import id_in, keys_in
-from agent.serving.error_responses import OK
-from agent.serving.plain_output_conversion import JSON, plain_response
-from agent.serving.shared_memory_doorbell import NOT_RUN
-from agent.serving.tenants import CLAIMED
+from agent.logic.learning.persons import written_key
+from agent.logic.learning.request_keys import id_in, keys_in
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.plain_output_conversion import JSON, plain_response
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN
+from agent.logic.serving.tenants import CLAIMED
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.learning_messages import PERSONS_MAX, TAPPED_BYTES_MAX, TappedRequest, TappedRequests
 from agent.wire.internal.learning_routes import FEEDBACK_PATH, REQUESTS_PATH

@@ -21,11 +21,11 @@ from agent.drivers.system.tensor_memory import TensorMemory, locate_memory, read
 from agent.foundation.errors import AtollError, Corruption, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OK
-from agent.serving.model_signature import Signature
-from agent.serving.named.model_names import names_of
-from agent.serving.tensor_meaning import Fingerprint, TensorMeaning, read_meaning
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.named.model_names import names_of
+from agent.logic.serving.tensor_meaning import Fingerprint, TensorMeaning, read_meaning
 from agent.wire.gateway_control_messages import KnownModel
 
 FACTS_MAX: Final = 50_000

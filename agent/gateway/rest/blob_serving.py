@@ -14,7 +14,6 @@ from pathlib import Path
 
 from aiohttp import web
 
-from agent.distribution.chunk_availability import READERS_MAX, ChunkAvailability, encode_holding
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Corruption, NotFound, Refused, UsageError
@@ -27,6 +26,7 @@ from agent.gateway.requests.authorization import MEMBERS
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import CALLER, RELAY
 from agent.gateway.rest.routes import Ports, Route, Undocumented
+from agent.logic.distribution.chunk_availability import READERS_MAX, ChunkAvailability, encode_holding
 from agent.wire.residency_matching import is_within
 
 READER_S = 10.0

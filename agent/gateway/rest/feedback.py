@@ -10,7 +10,7 @@ from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_schemas import MODEL_ERRORS, MODEL_HEADERS
 from agent.gateway.rest.openapi import BODY_ERRORS, COUNT, NAME, Component, as_json, list_of, object_of, operation
 from agent.gateway.rest.routes import Route
-from agent.serving.plain_output_conversion import JSON
+from agent.logic.serving.plain_output_conversion import JSON
 
 FEEDBACK_BODY_BYTES_MAX: Final = 1 << 19
 """Enough for a label for each of the most rows that a request may have."""

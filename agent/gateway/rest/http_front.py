@@ -16,7 +16,7 @@ from agent.gateway.core.shutdown import UNCOUNTED, Shutdown
 from agent.gateway.requests.connection_limits import ConnectionLimits
 from agent.gateway.rest.cross_origin_protection import let_page_read
 from agent.gateway.rest.open_inference_http import error_response
-from agent.serving.error_responses import error_body
+from agent.logic.serving.error_responses import error_body
 
 ROUTES_MAX, PATH_CHARS_MAX = 2048, 512
 """Limits of the cache of resolved URLs: a few for each model of a large fleet, and 3 MiB at most."""

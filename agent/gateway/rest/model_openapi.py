@@ -8,13 +8,13 @@ from typing import Any
 from agent.gateway.requests.authorization import RUN_MODEL, Scope
 from agent.gateway.rest.open_inference_schemas import ASK
 from agent.gateway.rest.openapi import Schema, describe, envelope
-from agent.serving.form_data import MULTIPART
-from agent.serving.model_signature import FREE, Signature, TensorSpec
-from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
-from agent.serving.named.schemas import answer_schema, one_or_several, row_schema
-from agent.serving.onnx.ultralytics_signature import picture_signature
-from agent.serving.plain_output_conversion import JSON, TYPES
-from agent.serving.python_function_signature import Kind, kinds_of
+from agent.logic.serving.form_data import MULTIPART
+from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
+from agent.logic.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
+from agent.logic.serving.named.schemas import answer_schema, one_or_several, row_schema
+from agent.logic.serving.onnx.ultralytics_signature import picture_signature
+from agent.logic.serving.plain_output_conversion import JSON, TYPES
+from agent.logic.serving.python_function_signature import Kind, kinds_of
 
 _FILES = {"image": "image/*", "audio": "audio/wav", "file": "application/octet-stream"}
 _VALUES = {"bool": "boolean", "integer": "integer", "float": "number", "bytes": "string"}

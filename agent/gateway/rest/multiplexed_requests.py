@@ -27,9 +27,9 @@ from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.requests import bodies
 from agent.gateway.requests.connection_limits import CONNECTIONS_MAX, CROWD_MIN, STARTS_PER_TURN
 from agent.gateway.rest.http_listeners import IDLE_TIMEOUT_S
-from agent.identity.certificates import Identity
-from agent.serving.error_responses import INTERNAL_ERROR, DeadlineExceeded
-from agent.serving.multiplexing import AnsweringEnd, BodyContinued, Cancelled, RequestBegun
+from agent.logic.identity.certificates import Identity
+from agent.logic.serving.error_responses import INTERNAL_ERROR, DeadlineExceeded
+from agent.logic.serving.multiplexing import AnsweringEnd, BodyContinued, Cancelled, RequestBegun
 from agent.wire.multiplexed_frames import PROTOCOL, Data, pack_head, unpack_head
 
 REQUESTS_MAX: Final = CONNECTIONS_MAX

@@ -69,8 +69,8 @@ from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.rest.answer_streams import EVENTS, FRAMES, REPORTING_FRAMES, AnswerStream, Encoding, events
 from agent.gateway.rest.model_openapi import model_document
-from agent.routing.site_eligibility import RoutingRequest, TakesNoForwards
-from agent.serving.error_responses import (
+from agent.logic.routing.site_eligibility import RoutingRequest, TakesNoForwards
+from agent.logic.serving.error_responses import (
     CLIENT_ERROR,
     INTERNAL_ERROR,
     OK,
@@ -83,19 +83,19 @@ from agent.serving.error_responses import (
     error_body,
     status_of,
 )
-from agent.serving.hugging_face.tasks import translate
-from agent.serving.hugging_face.translation import Translation
-from agent.serving.language.transcription_request import is_transcriber
-from agent.serving.model_signature import Signature
-from agent.serving.named.column_tensors import TAKES_COLUMNS
-from agent.serving.named.model_names import NOTE, PERSON_FIELDS
-from agent.serving.named.questions import read_question
-from agent.serving.onnx.ultralytics_signature import signature_for_body
-from agent.serving.plain_input_conversion import infer_request
-from agent.serving.plain_output_conversion import JSON, plain_response
-from agent.serving.python_function_signature import kinds_of
-from agent.serving.request import HEADER_NAME
-from agent.serving.token_authentication import LOCAL
+from agent.logic.serving.hugging_face.tasks import translate
+from agent.logic.serving.hugging_face.translation import Translation
+from agent.logic.serving.language.transcription_request import is_transcriber
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.named.column_tensors import TAKES_COLUMNS
+from agent.logic.serving.named.model_names import NOTE, PERSON_FIELDS
+from agent.logic.serving.named.questions import read_question
+from agent.logic.serving.onnx.ultralytics_signature import signature_for_body
+from agent.logic.serving.plain_input_conversion import infer_request
+from agent.logic.serving.plain_output_conversion import JSON, plain_response
+from agent.logic.serving.python_function_signature import kinds_of
+from agent.logic.serving.request import HEADER_NAME
+from agent.logic.serving.token_authentication import LOCAL
 
 CALLER: web.RequestKey[SiteId] = web.RequestKey("caller", SiteId)
 """The site that sent the request; not set for applications."""

@@ -18,11 +18,11 @@ from agent.gateway.rest.openapi import (
     object_of,
     operation,
 )
-from agent.serving.datatypes import DATATYPES
-from agent.serving.fair_queue import APPLICATION_PATTERN, Priority
-from agent.serving.form_data import MULTIPART
-from agent.serving.plain_output_conversion import JSON, TYPES
-from agent.serving.request import HEADER_NAME
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.fair_queue import APPLICATION_PATTERN, Priority
+from agent.logic.serving.form_data import MULTIPART
+from agent.logic.serving.plain_output_conversion import JSON, TYPES
+from agent.logic.serving.request import HEADER_NAME
 
 MODEL_ERRORS = (400, 403, 404)
 MODEL_HEADERS = dict.fromkeys(("Atoll-Residency", "Atoll-Request-Id", "Atoll-Deadline-Ms"), TEXT)

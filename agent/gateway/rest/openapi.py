@@ -12,7 +12,7 @@ from typing import Any, Final
 import agent
 from agent.gateway.requests.authorization import ANYONE, Scope
 from agent.gateway.rest.routes import Ports, Route, Undocumented
-from agent.serving.plain_output_conversion import JSON
+from agent.logic.serving.plain_output_conversion import JSON
 
 Schema = dict[str, Any]
 

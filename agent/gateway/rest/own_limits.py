@@ -8,8 +8,8 @@ from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import json_response
 from agent.gateway.rest.openapi import Component, as_json, operation
 from agent.gateway.rest.routes import Route
-from agent.serving.error_responses import Unauthenticated
-from agent.serving.token_authentication import MAKE_ONE
+from agent.logic.serving.error_responses import Unauthenticated
+from agent.logic.serving.token_authentication import MAKE_ONE
 
 
 def limit_routes(gateway: Gateway) -> list[Route]:

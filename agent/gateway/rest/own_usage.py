@@ -12,10 +12,10 @@ from agent.gateway.requests.authorization import Scope
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.openapi import TEXT, Component, as_json, operation
 from agent.gateway.rest.routes import Route
-from agent.serving.error_responses import Unauthenticated
-from agent.serving.plain_output_conversion import JSON
-from agent.serving.token_authentication import MAKE_ONE
-from agent.serving.usage.query import PARAMETERS, read_query
+from agent.logic.serving.error_responses import Unauthenticated
+from agent.logic.serving.plain_output_conversion import JSON
+from agent.logic.serving.token_authentication import MAKE_ONE
+from agent.logic.serving.usage.query import PARAMETERS, read_query
 
 REPORTS_BURST: Final = 20
 REPORT_EVERY_S: Final = 10.0

@@ -25,10 +25,10 @@ from agent.gateway.rest.open_inference_http import json_response
 from agent.gateway.rest.open_inference_schemas import MODEL_ERRORS
 from agent.gateway.rest.openapi import FLAG, NAME, TEXT, as_json, list_of, object_of, operation
 from agent.gateway.rest.routes import Route
-from agent.routing.public_addresses import EntryRules, choose_public_sites
-from agent.routing.site_eligibility import parse_residency, resolve
-from agent.serving.error_responses import ScopeLacking
-from agent.serving.token_authentication import Application, infer
+from agent.logic.routing.public_addresses import EntryRules, choose_public_sites
+from agent.logic.routing.site_eligibility import parse_residency, resolve
+from agent.logic.serving.error_responses import ScopeLacking
+from agent.logic.serving.token_authentication import Application, infer
 
 
 def site_choice_routes(gateway: Gateway) -> list[Route]:

@@ -24,12 +24,12 @@ from agent.gateway.rest.multiplexed_requests import MultiplexedServer, Reply, Se
 from agent.gateway.rest.open_inference_http import answer_headers, with_body
 from agent.gateway.rest.routes import Ports, Route, Undocumented
 from agent.gateway.rest.stopped_requests import report_stopped
-from agent.identity.certificates import Identity
-from agent.routing.decisions.situation import extended_deadline
-from agent.serving.error_responses import INTERNAL_ERROR, DeadlineExceeded, error_body, status_of
-from agent.serving.request import HEADER_NAME
-from agent.serving.tenants import SITE
-from agent.serving.token_authentication import LOCAL
+from agent.logic.identity.certificates import Identity
+from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.serving.error_responses import INTERNAL_ERROR, DeadlineExceeded, error_body, status_of
+from agent.logic.serving.request import HEADER_NAME
+from agent.logic.serving.tenants import SITE
+from agent.logic.serving.token_authentication import LOCAL
 from agent.wire.multiplexed_frames import PATH
 
 _INFER: Final = re.compile(r"/v2/models/([^/]+)/versions/([^/]+)/infer")

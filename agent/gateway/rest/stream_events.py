@@ -18,7 +18,7 @@ from agent.gateway.rest.answer_streams import EVENTS
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.openapi import TEXT, operation
 from agent.gateway.rest.routes import Route
-from agent.serving.token_authentication import events
+from agent.logic.serving.token_authentication import events
 
 EVENT_ID_PATTERN: Final = "^[0-9]{1,18}$"
 READERS_MAX: Final = 64

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from agent.foundation.link_limits import link_limit_s
+from agent.logic.site.mesh.connection_planning import DIRECT, Way
 from agent.simulation.fleet.host import Host, Process
 from agent.simulation.fleet.links import Links
 from agent.simulation.fleet.scenario import (
@@ -21,7 +22,6 @@ from agent.simulation.fleet.scenario import (
     STREAM_FACTOR,
 )
 from agent.simulation.nat import SILENT_S
-from agent.site.mesh.connection_planning import DIRECT, Way
 
 HEAD_START_S: Final = 0.25
 """The dialer tries the next way after so long."""

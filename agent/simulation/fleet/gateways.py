@@ -3,11 +3,11 @@
 from typing import Final
 
 from agent.foundation.ids import SiteId
+from agent.logic.site.site_events_and_effects import GatewayViewInUse, LoadMeasured
 from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.host import Process
 from agent.simulation.fleet.links import Links
 from agent.simulation.fleet.requests import Application
-from agent.site.site_events_and_effects import GatewayViewInUse, LoadMeasured
 
 VIEW_DELAY_S, REPORT_S = 0.02, 1.0
 """As in ``daemon.models.serving_supervisor`` and the gateway."""

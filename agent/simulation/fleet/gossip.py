@@ -6,16 +6,16 @@ from random import Random
 from typing import Final, NamedTuple
 
 from agent.foundation.ids import SiteId
-from agent.identity.gossip_encryption import FORWARD_BYTES, FORWARDS_MAX
-from agent.membership.events import Heard, SendGossip
-from agent.membership.gossip_paths import Hop
-from agent.membership.home_selection import HomeSelection
+from agent.logic.identity.gossip_encryption import FORWARD_BYTES, FORWARDS_MAX
+from agent.logic.membership.events import Heard, SendGossip
+from agent.logic.membership.gossip_paths import Hop
+from agent.logic.membership.home_selection import HomeSelection
+from agent.logic.site.site_events_and_effects import HomesChanged
 from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.host import Process
 from agent.simulation.fleet.links import Links
 from agent.simulation.fleet.scenario import PACKET_BYTES, PACKET_S, SEGMENT_BYTES
 from agent.simulation.nat import PORT, SILENT_S
-from agent.site.site_events_and_effects import HomesChanged
 from agent.wire.gossip import GOSSIP, CatalogChange, GossipMessage
 from agent.wire.membership_records import Address
 

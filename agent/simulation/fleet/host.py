@@ -6,20 +6,20 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Final
 
-from agent.catalog.rollout import TABLE as ROLLOUTS
-from agent.catalog.rollout import RolloutState
-from agent.federation.state import events as job
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.membership.events import LoopLagged, SendGossip
+from agent.logic.catalog.rollout import TABLE as ROLLOUTS
+from agent.logic.catalog.rollout import RolloutState
+from agent.logic.federation.state import events as job
+from agent.logic.membership.events import LoopLagged, SendGossip
+from agent.logic.site.restored_state import COORDINATE_KEY, StoredState
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import BlobStored, SiteEffect, SiteEvent
 from agent.simulation.fleet.keys import SiteKeys
 from agent.simulation.fleet.scenario import EVENT_S, FleetScenario
 from agent.simulation.nat import Router
 from agent.simulation.network import Network
-from agent.site.restored_state import COORDINATE_KEY, StoredState
-from agent.site.site import Site
-from agent.site.site_events_and_effects import BlobStored, SiteEffect, SiteEvent
 from agent.wire.catalog_documents import Document
 from agent.wire.membership_records import Endpoint, Gate, Stage
 from agent.wire.mesh_calls import Introduction

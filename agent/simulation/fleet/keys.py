@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import (
+from agent.logic.identity.certificates import (
     Identity,
     cluster_id,
     is_signed_with,
@@ -18,12 +18,12 @@ from agent.identity.certificates import (
     make_root,
     read_passport,
 )
-from agent.identity.claims import Claims
-from agent.identity.document_signing import sign_document
-from agent.identity.known_identities import KnownIdentities, SiteSigner
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import Genesis
-from agent.identity.trust_log_signing import sign_entry
+from agent.logic.identity.claims import Claims
+from agent.logic.identity.document_signing import sign_document
+from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import Genesis
+from agent.logic.identity.trust_log_signing import sign_entry
 from agent.simulation.fleet.scenario import PASSPORT_S, SIGNATURE_S
 from agent.wire.catalog_documents import Body, Document, Stamp
 from agent.wire.membership_records import Passport

@@ -9,13 +9,13 @@ from typing import Final
 
 from agent.foundation.ids import Digest, JobId
 from agent.foundation.state_machine_interface import NEVER
-from agent.membership.member_addresses import is_hidden
-from agent.membership.settings import Settings
+from agent.logic.membership.member_addresses import is_hidden
+from agent.logic.membership.settings import Settings
+from agent.logic.site.site_events_and_effects import BlobStored, CallReceived
 from agent.simulation.fleet.host import Host, Process
 from agent.simulation.fleet.scenario import EVENT_S
 from agent.simulation.fleet.work import BLOB_BYTES
 from agent.simulation.fleet.world import DATASET, Fleet
-from agent.site.site_events_and_effects import BlobStored, CallReceived
 from agent.wire.catalog_documents import Body, Deployment, Job, ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage

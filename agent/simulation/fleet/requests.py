@@ -7,16 +7,16 @@ from functools import partial
 from typing import Final
 
 from agent.foundation.ids import SiteId
-from agent.routing.router import Router
-from agent.routing.site_eligibility import Eligibility, RoutingRequest, resolve
-from agent.routing.site_selection import Host, expected
-from agent.serving.outlier_detection import Attempt
-from agent.serving.request_endings import Ending
-from agent.serving.token_authentication import LOCAL
+from agent.logic.routing.router import Router
+from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest, resolve
+from agent.logic.routing.site_selection import Host, expected
+from agent.logic.serving.outlier_detection import Attempt
+from agent.logic.serving.request_endings import Ending
+from agent.logic.serving.token_authentication import LOCAL
+from agent.logic.site.gateway_view_changes import ViewChanges
 from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.host import Process
 from agent.simulation.fleet.links import Links
-from agent.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_control_messages import RemoteSite
 
 REQUESTS_PER_S: Final = 2.0

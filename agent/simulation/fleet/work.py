@@ -5,13 +5,13 @@ from functools import partial
 from hashlib import sha256
 from typing import Final
 
-from agent.distribution.fetch_schedule import SOURCES_MAX
-from agent.federation.state import events as job
 from agent.foundation.ids import Digest, JobId, SiteId
+from agent.logic.distribution.fetch_schedule import SOURCES_MAX
+from agent.logic.federation.state import events as job
+from agent.logic.site.site_events_and_effects import BlobFailed, BlobLoaded, BlobStored, FetchBlob, JobEventReceived
 from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.host import Host, Process
 from agent.simulation.fleet.links import Links
-from agent.site.site_events_and_effects import BlobFailed, BlobLoaded, BlobStored, FetchBlob, JobEventReceived
 
 BLOB_BYTES: Final = 1_000_000
 """Size of a model, of parameters and of an update."""

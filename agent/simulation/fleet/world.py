@@ -7,11 +7,14 @@ from itertools import count
 from random import Random
 from typing import Final
 
-from agent.federation.state import events as job
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.membership.events import SendGossip
-from agent.membership.settings import Settings
+from agent.logic.federation.state import events as job
+from agent.logic.membership.events import SendGossip
+from agent.logic.membership.settings import Settings
+from agent.logic.site import site_events_and_effects as events
+from agent.logic.site.restored_state import SiteCapabilities
+from agent.logic.site.site import Site
 from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.gateways import SERVICE_US, Gateways
 from agent.simulation.fleet.gossip import Gossip
@@ -22,9 +25,6 @@ from agent.simulation.fleet.scenario import EVENT_S, FleetScenario
 from agent.simulation.fleet.work import Work
 from agent.simulation.membership_world import StatementCache
 from agent.simulation.nat import PORT, Router
-from agent.site import site_events_and_effects as events
-from agent.site.restored_state import SiteCapabilities
-from agent.site.site import Site
 from agent.wire.catalog_documents import Body
 from agent.wire.membership_records import Closed, Endpoint, Signed
 from agent.wire.mesh_calls import CALLS, REPLIES, Call, DialBack, DialedBack, Introduction, Push, Reply, SyncRequest

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from agent.foundation.ids import SiteId
-from agent.placement.surroundings import Label, Neighbor
+from agent.logic.placement.surroundings import Label, Neighbor
 from agent.simulation.placement.gossip import Gossip
 from agent.simulation.placement.site import SimulatedSite
 from agent.simulation.placement.topology import FORWARD_S

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from agent.foundation.ids import SiteId
-from agent.placement.surroundings import Label, Neighbor
+from agent.logic.placement.surroundings import Label, Neighbor
 from agent.simulation.placement.topology import Topology
 
 NEIGHBORS_PER_TIER: Final = 3

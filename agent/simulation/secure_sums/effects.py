@@ -8,14 +8,14 @@ from ast import literal_eval
 from hashlib import sha256
 from typing import Any
 
-from agent.federation.state import events as job_events
-from agent.federation.state.events import JobEffect, JobEvent, SumEffect
 from agent.foundation.ids import Digest, SiteId
+from agent.logic.federation.state import events as job_events
+from agent.logic.federation.state.events import JobEffect, JobEvent, SumEffect
+from agent.logic.training.update_ranges import parts_of
 from agent.simulation.job_checks import carried_of, mean_of, named, summed_metrics
 from agent.simulation.job_site import FleetAccess, JobSite
 from agent.simulation.job_site_effects import SimulatedEffects, carries
 from agent.simulation.secure_sums.liar import Liar
-from agent.training.update_ranges import parts_of
 from agent.wire.mesh_calls import NoticeReply, Offer
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import MaskedVector, SumCohort

@@ -14,9 +14,9 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 from agent.drivers.processes.blocking_channel import exit_with_parent
 from agent.foundation.errors import AtollError
-from agent.serving.model_signature import LANGUAGE
-from agent.training.data_format_detection import paths_read
-from agent.training.trainer_messages import LocalData
+from agent.logic.serving.model_signature import LANGUAGE
+from agent.logic.training.data_format_detection import paths_read
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest
 from agent.wire.catalog_documents import Rollout
 from agent.wire.messagepack_codec import pack, unpack

@@ -6,14 +6,14 @@ from typing import Any
 from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Malformed
-from agent.serving.error_responses import OK
-from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.json_with_nan import read_json
-from agent.serving.model_signature import signature_of_metadata
-from agent.serving.plain_input_conversion import infer_request
-from agent.serving.plain_output_conversion import JSON, plain_response
-from agent.serving.python_function_signature import kinds_of
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.fair_queue import Priority, QueueTurn
+from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.model_signature import signature_of_metadata
+from agent.logic.serving.plain_input_conversion import infer_request
+from agent.logic.serving.plain_output_conversion import JSON, plain_response
+from agent.logic.serving.python_function_signature import kinds_of
+from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
 from agent.wire.accuracy_messages import AskedWorker
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 

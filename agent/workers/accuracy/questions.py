@@ -9,14 +9,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.foundation.errors import AtollError
-from agent.serving.form_data import FormField
-from agent.serving.language.model_interface import REQUEST
-from agent.serving.language.tasks import GENERATE
-from agent.serving.model_signature import FREE, LANGUAGE, PLATFORM, TensorSpec
-from agent.serving.named.model_names import CLASS, TEXT, names_of
-from agent.serving.named.questions import Message, read_question
-from agent.serving.plain_input_conversion import form_request, is_binary
-from agent.serving.plain_output_conversion import JSON, plain_response
+from agent.logic.serving.form_data import FormField
+from agent.logic.serving.language.model_interface import REQUEST
+from agent.logic.serving.language.tasks import GENERATE
+from agent.logic.serving.model_signature import FREE, LANGUAGE, PLATFORM, TensorSpec
+from agent.logic.serving.named.model_names import CLASS, TEXT, names_of
+from agent.logic.serving.named.questions import Message, read_question
+from agent.logic.serving.plain_input_conversion import form_request, is_binary
+from agent.logic.serving.plain_output_conversion import JSON, plain_response
 from agent.workers.accuracy.answers import CLASS_KEYS
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 from agent.workers.accuracy.held_out_rows import HeldOutRows

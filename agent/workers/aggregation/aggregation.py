@@ -13,9 +13,9 @@ import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import UsageError
-from agent.training.parameter_header import CONTROL
-from agent.training.secure_sums.worker_messages import AddWords, UnmaskSum
-from agent.training.trainer_messages import (
+from agent.logic.training.parameter_header import CONTROL
+from agent.logic.training.secure_sums.worker_messages import AddWords, UnmaskSum
+from agent.logic.training.trainer_messages import (
     FROM_AGGREGATION,
     TO_AGGREGATION,
     Averaged,
@@ -29,7 +29,7 @@ from agent.training.trainer_messages import (
     JoinRanges,
     TrainerReady,
 )
-from agent.training.update_ranges import cut
+from agent.logic.training.update_ranges import cut
 from agent.wire.catalog_documents import RANGES_MAX, Job
 from agent.workers.aggregation import rules
 from agent.workers.aggregation.blockwise import BlockHandler, Place, blocks, make_all, make_range, within

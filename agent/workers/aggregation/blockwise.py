@@ -7,7 +7,7 @@ from itertools import pairwise
 import numpy as np
 
 from agent.foundation.errors import Malformed
-from agent.training.update_ranges import cut
+from agent.logic.training.update_ranges import cut
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.parameter_files import Floats, Parameters, create_bytes, head_of
 from agent.workers.aggregation.rule import Buffers, Rule

@@ -5,8 +5,8 @@ import os
 import numpy as np
 
 from agent.foundation.errors import Malformed
-from agent.training.secure_sums.envelopes import ROW_BYTES_MAX
-from agent.training.secure_sums.worker_messages import MaskUpdate, UnmaskSum
+from agent.logic.training.secure_sums.envelopes import ROW_BYTES_MAX
+from agent.logic.training.secure_sums.worker_messages import MaskUpdate, UnmaskSum
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation import masking
 from agent.workers.aggregation.parameter_files import (

@@ -14,10 +14,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.foundation.errors import Malformed
-from agent.training.secure_sums.envelopes import ROW_BYTES_MAX
-from agent.training.secure_sums.masks import Stream, key_stream, masked, numbers_of, row_of
-from agent.training.secure_sums.worker_messages import Mask
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.secure_sums.envelopes import ROW_BYTES_MAX
+from agent.logic.training.secure_sums.masks import Stream, key_stream, masked, numbers_of, row_of
+from agent.logic.training.secure_sums.worker_messages import Mask
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.outer_optimizer import STATISTICS, places_of
 from agent.workers.aggregation.parameter_files import Parameters, Stored, max_magnitude, name_at, not_finite
 

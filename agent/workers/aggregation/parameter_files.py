@@ -23,7 +23,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.foundation.errors import Malformed
-from agent.training.parameter_header import ALIGNMENT, CONTROL, HEADER_BYTES_MAX, LABEL, header_of
+from agent.logic.training.parameter_header import ALIGNMENT, CONTROL, HEADER_BYTES_MAX, LABEL, header_of
 
 Floats: TypeAlias = NDArray[np.float32]
 

@@ -3,15 +3,15 @@
 import os
 from collections.abc import Callable
 
-from agent.bundles.error_summary import summary_of
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import AtollError
-from agent.training.trainer_messages import RequestFailed
+from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.trainer_messages import RequestFailed
 from agent.wire.messagepack_codec import Tagged
 from agent.workers.sandbox.library_aborts import report_aborts_with
 
 REASON_CHARS_MAX = 1000
-"""As ``agent.training.trainer_messages.Text``."""
+"""As ``agent.logic.training.trainer_messages.Text``."""
 
 
 def serve_requests(

@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.code_failure_location import CodeFault
-from agent.bundles.fitted_files import take_named_files
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.code_failure_location import CodeFault
+from agent.logic.bundles.fitted_files import take_named_files
 from agent.workers.bundles.torchvision_import import allow_missing_operators
 
 MODULE = "own_code"

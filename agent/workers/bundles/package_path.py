@@ -4,8 +4,8 @@ import ctypes
 import sys
 from pathlib import Path
 
-from agent.bundles.fixed_packages import FIXED
 from agent.drivers.system.file_descriptors import lock_folder
+from agent.logic.bundles.fixed_packages import FIXED
 
 INSTALLED = ("site-packages", "dist-packages")
 OPENMP = Path(sys.base_prefix, "lib", "libgomp.so.1")

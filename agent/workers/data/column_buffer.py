@@ -11,8 +11,8 @@ import msgpack
 import numpy as np
 from numpy.typing import NDArray
 
-from agent.bundles.cell_values import END, EXACT_MAX, MISSING
-from agent.bundles.notation import NO_FILE
+from agent.logic.bundles.cell_values import END, EXACT_MAX, MISSING
+from agent.logic.bundles.notation import NO_FILE
 
 Cell = str | float | None
 Part = str | NDArray[np.float64]

@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from agent.bundles.cell_values import END
+from agent.logic.bundles.cell_values import END
 from agent.workers.data.column_buffer import Part
 
 GAP_MIN, GAP_SHARE_MIN = 0.009, 1e-4

@@ -17,8 +17,8 @@ import torch
 from torch.utils.data import Dataset
 
 from agent.foundation.errors import ConfigError
-from agent.training.code_report_filter import COLUMN_UNCLEAR
-from agent.training.data_format_detection import BOXES, IMAGE, LABEL, LABELS, PATH
+from agent.logic.training.code_report_filter import COLUMN_UNCLEAR
+from agent.logic.training.data_format_detection import BOXES, IMAGE, LABEL, LABELS, PATH
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.images.lazy_images import Column, LazyImages
 

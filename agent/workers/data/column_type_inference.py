@@ -2,7 +2,7 @@
 
 A column has the one reading that fits all its cells: ``1.234`` beside ``0.5`` is a decimal number, and beside
 ``1.234,5`` it is above a thousand. If several readings fit and give different numbers, the data set's settings
-or the other columns decide (``agent.bundles.notation``). If they do not settle it, the column is
+or the other columns decide (``agent.logic.bundles.notation``). If they do not settle it, the column is
 unclear. It is also unclear if few of its cells differ from the others, such as a word among numbers.
 
 For jobs with epsilon, such cells count as missing instead, because an error would reveal that such a cell exists.
@@ -22,8 +22,8 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from agent.bundles.cell_values import END, EXACT_MAX, MISSING, composed, plain
-from agent.bundles.column_kinds import (
+from agent.logic.bundles.cell_values import END, EXACT_MAX, MISSING, composed, plain
+from agent.logic.bundles.column_kinds import (
     CLASSES,
     CODES,
     DATES,
@@ -39,8 +39,8 @@ from agent.bundles.column_kinds import (
     TIMES,
     column_name,
 )
-from agent.bundles.delimited_layout import UNNAMED
-from agent.bundles.notation import (
+from agent.logic.bundles.delimited_layout import UNNAMED
+from agent.logic.bundles.notation import (
     DATE_RIVALS,
     NUMBER_RIVALS,
     Notation,
@@ -49,7 +49,7 @@ from agent.bundles.notation import (
     describe_reading,
     select_readings,
 )
-from agent.bundles.number_and_date_parsing import (
+from agent.logic.bundles.number_and_date_parsing import (
     COMMA,
     DATE_READINGS,
     INTEGERS,
@@ -60,7 +60,7 @@ from agent.bundles.number_and_date_parsing import (
     Reading,
     find_readings,
 )
-from agent.bundles.total_rows import ends_with_bare_total, ends_with_named_total, is_name_of_total
+from agent.logic.bundles.total_rows import ends_with_bare_total, ends_with_named_total, is_name_of_total
 from agent.workers.data.column_buffer import Cells, Part, format_number
 from agent.workers.data.column_caveats import are_merged, differ_in_zeros, may_be_serial_dates
 from agent.workers.data.column_table import ColumnUnclear
@@ -87,7 +87,7 @@ class Typed:
 
     values: Column | ColumnUnclear
     kind: str = TEXT
-    """See ``agent.bundles.column_kinds``, also for ``caveat``."""
+    """See ``agent.logic.bundles.column_kinds``, also for ``caveat``."""
     caveat: str = ""
     ranks: torch.Tensor | None = None
     """Of the column that orders the rows: the place of each cell among the exact values, which ``values`` may merge."""

@@ -7,10 +7,17 @@ from hashlib import sha256
 
 import torch
 
-from agent.bundles.cell_values import OTHERS
-from agent.bundles.code_bundle import CodeBundle, words
-from agent.bundles.column_kinds import DAMAGED_FILES, ROWS_CHANGED, GpuState, caveat_warnings, column_name, gpu_warning
-from agent.training.trainer_messages import COLUMNS_KNOWN_MAX, LocalData, UseReply
+from agent.logic.bundles.cell_values import OTHERS
+from agent.logic.bundles.code_bundle import CodeBundle, words
+from agent.logic.bundles.column_kinds import (
+    DAMAGED_FILES,
+    ROWS_CHANGED,
+    GpuState,
+    caveat_warnings,
+    column_name,
+    gpu_warning,
+)
+from agent.logic.training.trainer_messages import COLUMNS_KNOWN_MAX, LocalData, UseReply
 from agent.wire.data_report import NAME_CHARS_MAX, ColumnInfo
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.job_rows import read_rows, write_rows

@@ -6,7 +6,8 @@ from itertools import islice
 from pathlib import Path
 from typing import TextIO
 
-from agent.bundles.delimited_layout import (
+from agent.foundation.text_file_encoding import CODE_PAGE
+from agent.logic.bundles.delimited_layout import (
     Layout,
     find_layout,
     fit_row,
@@ -15,7 +16,6 @@ from agent.bundles.delimited_layout import (
     repeats_names,
     take_first_lines,
 )
-from agent.foundation.text_file_encoding import CODE_PAGE
 from agent.workers.data.column_buffer import Cells
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.text_encoding_detection import encoding_of_file, open_text

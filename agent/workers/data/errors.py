@@ -1,7 +1,7 @@
 """Errors that the readers of several formats raise; other sites hear only their ``summary``."""
 
 from agent.foundation.errors import ConfigError
-from agent.training.code_report_filter import TOO_FEW_ROWS
+from agent.logic.training.code_report_filter import TOO_FEW_ROWS
 
 
 class DatasetUnreadable(ConfigError):

@@ -9,7 +9,7 @@ from random import Random
 
 import torch
 
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.errors import HoldoutEmpty
 
 ROWS_MIN = 2

@@ -17,9 +17,9 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-from agent.bundles.column_kinds import FEWER_ROWS, MORE_ROWS, OTHER_ROWS
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.column_kinds import FEWER_ROWS, MORE_ROWS, OTHER_ROWS
+from agent.logic.training.trainer_messages import LocalData
 
 Rows = tuple[torch.Tensor, torch.Tensor]
 """The numbers of the rows to train on, and of those held out."""

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import torch
 
-from agent.bundles.column_kinds import EMPTY
+from agent.logic.bundles.column_kinds import EMPTY
 from agent.workers.data.column_table import ColumnUnclear
 from agent.workers.data.column_type_inference import Typed
 

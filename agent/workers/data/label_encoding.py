@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from agent.bundles.cell_values import MISSING, OTHERS, ClassNumbers
-from agent.bundles.code_bundle import declaration
 from agent.foundation.errors import ConfigError
+from agent.logic.bundles.cell_values import MISSING, OTHERS, ClassNumbers
+from agent.logic.bundles.code_bundle import declaration
 
 CLASSES_SHOWN = 20
 

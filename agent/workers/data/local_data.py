@@ -13,14 +13,21 @@ from types import MappingProxyType
 import numpy as np
 import torch
 
-from agent.bundles.cell_values import MISSING, plain
-from agent.bundles.column_kinds import TEXT, column_name
-from agent.bundles.number_and_date_parsing import is_value
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import ConfigError
-from agent.training.data_format_detection import WITH_BOXES, Format, files_in, format_of, format_of_files, images_among
-from agent.training.folder_layouts import TEST, TRAIN, VAL
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.cell_values import MISSING, plain
+from agent.logic.bundles.column_kinds import TEXT, column_name
+from agent.logic.bundles.number_and_date_parsing import is_value
+from agent.logic.training.data_format_detection import (
+    WITH_BOXES,
+    Format,
+    files_in,
+    format_of,
+    format_of_files,
+    images_among,
+)
+from agent.logic.training.folder_layouts import TEST, TRAIN, VAL
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
 from agent.wire.internal.learning_messages import PICTURES_PERSONS
 from agent.workers.data.column_buffer import Cells

@@ -5,8 +5,8 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate
 
-from agent.training.code_report_filter import BELOW_MINIMUM
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import BELOW_MINIMUM
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.data_minimum import Minimum
 from agent.workers.data.column_table import ColumnTable
 

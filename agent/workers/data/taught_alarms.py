@@ -11,9 +11,9 @@ from typing import Any, Final
 import orjson
 import torch
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.column_kinds import EMPTY, TEXT, column_name
 from agent.foundation.errors import AtollError
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.column_kinds import EMPTY, TEXT, column_name
 from agent.wire.internal.learning_messages import TaughtAlarm
 from agent.workers.data.column_table import ColumnTable, Stored, rows_of
 from agent.workers.data.column_type_inference import columns_of

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TextIO
 
 from agent.foundation.text_file_encoding import CODE_PAGE, HEAD_BYTES, encoding_of
-from agent.training.data_format_detection import GZIP_MAGIC
+from agent.logic.training.data_format_detection import GZIP_MAGIC
 
 READ_BYTES = 1 << 20
 

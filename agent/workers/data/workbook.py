@@ -11,7 +11,7 @@ from pathlib import Path
 
 from python_calamine import CalamineSheet, CalamineWorkbook, SheetTypeEnum, SheetVisibleEnum
 
-from agent.bundles.delimited_layout import LINES_LOOKED_AT, layout_of
+from agent.logic.bundles.delimited_layout import LINES_LOOKED_AT, layout_of
 from agent.workers.data.column_buffer import Cell, Cells
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.sandbox.library_aborts import abort_reported_as

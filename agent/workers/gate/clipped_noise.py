@@ -10,8 +10,8 @@ import math
 import numpy as np
 
 from agent.foundation.errors import Malformed
-from agent.training.budget.noise_shares import STEPS_MIN, site_deviation
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.budget.noise_shares import STEPS_MIN, site_deviation
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import Parameters, Stored, max_magnitude
 from agent.workers.system_noise import add_noise

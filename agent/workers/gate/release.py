@@ -7,8 +7,8 @@ values that were copied before they were checked.
 import numpy as np
 
 from agent.foundation.errors import Malformed
-from agent.training.gate_messages import ReleaseUpdate
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.gate_messages import ReleaseUpdate
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.masking import check_range
 from agent.workers.aggregation.parameter_files import (

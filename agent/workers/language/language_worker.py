@@ -21,9 +21,9 @@ import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
-from agent.serving.language.model_interface import REQUEST, language_signature
-from agent.serving.language.token_cost import ANSWER_TOKEN_COST, ANSWER_TOKENS, PROMPT_TOKENS
-from agent.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.language.model_interface import REQUEST, language_signature
+from agent.logic.serving.language.token_cost import ANSWER_TOKEN_COST, ANSWER_TOKENS, PROMPT_TOKENS
+from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
 from agent.wire.worker_settings import NO_DEVICE, DeviceSettings, LanguageSettings

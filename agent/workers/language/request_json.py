@@ -11,12 +11,12 @@ import numpy as np
 import orjson
 
 from agent.foundation.errors import AtollError, UsageError
-from agent.serving.json_size_limits import check_json_nesting, check_json_size
-from agent.serving.json_with_nan import read_json
-from agent.serving.language.model_interface import AFTER_REQUEST, BEFORE_REQUEST, REQUEST
-from agent.serving.model_signature import Signature
-from agent.serving.request import InferRequest, RequestParser
-from agent.serving.shared_memory_doorbell import NOT_RUN
+from agent.logic.serving.json_size_limits import check_json_nesting, check_json_size
+from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.language.model_interface import AFTER_REQUEST, BEFORE_REQUEST, REQUEST
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.request import InferRequest, RequestParser
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN
 from agent.workers.runtime.exceptions import RunFailed
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import Array, array_of

@@ -16,12 +16,12 @@ from typing import Final
 import orjson
 from aiohttp import web
 
-from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import answer
 from agent.drivers.database.sample_store import Sample
 from agent.foundation.errors import Busy
-from agent.learning.labels import label_of
-from agent.learning.probes import (
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.learning.labels import label_of
+from agent.logic.learning.probes import (
     HEALTHY_MAX,
     HEALTHY_MIN,
     UNUSUAL,

@@ -16,14 +16,14 @@ from typing import Any, Final
 
 import orjson
 
-from agent.bundles.column_kinds import column_name
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.sample_store import BACKUPS, ERA, RESTORED, TERMS, WAITING, Draft, Keys, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.training.labelled_residency import add_marks, write_marks
 from agent.foundation.errors import UsageError
-from agent.learning.feedback_bias import FeedbackCounts
-from agent.learning.labels import (
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.learning.feedback_bias import FeedbackCounts
+from agent.logic.learning.labels import (
     Label,
     LabelRules,
     Task,
@@ -33,12 +33,12 @@ from agent.learning.labels import (
     label_of,
     task_of,
 )
-from agent.learning.sampling import DAY_S, Reason, Sampler
-from agent.learning.silence import outcome_of
-from agent.serving.model_signature import Signature
-from agent.serving.named.model_names import Prediction, names_of
-from agent.serving.onnx.class_labels import labels_in
-from agent.streams.windows import DeviceTable
+from agent.logic.learning.sampling import DAY_S, Reason, Sampler
+from agent.logic.learning.silence import outcome_of
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.named.model_names import Prediction, names_of
+from agent.logic.serving.onnx.class_labels import labels_in
+from agent.logic.streams.windows import DeviceTable
 from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, stays_within

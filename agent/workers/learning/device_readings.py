@@ -6,14 +6,14 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.drivers.database.sample_store import Sample
 from agent.foundation.errors import Busy, UsageError
-from agent.streams.device_alarms import class_in
-from agent.streams.device_history import CURVES_MAX, KeptReading
-from agent.streams.sensor_values import number_of
-from agent.streams.window_requests import key_for
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.streams.device_alarms import class_in
+from agent.logic.streams.device_history import CURVES_MAX, KeptReading
+from agent.logic.streams.sensor_values import number_of
+from agent.logic.streams.window_requests import key_for
 from agent.wire.internal.learning_routes import DEVICE_PATH
 from agent.workers.learning.collector import Collector
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 from aiohttp import web
 
-from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.drivers.database.erasure_journal import Journal
 from agent.drivers.database.sample_store import BACKUPS, REPEATED, datasets_in
 from agent.drivers.system.clock import wall_s
+from agent.logic.bundles.column_kinds import column_name
 from agent.wire.erasure_messages import SearchTerms
 from agent.wire.internal.learning_messages import LearningSettings
 from agent.wire.internal.learning_routes import ERASE_PATH, EXPIRE_PATH, REPEAT_PATH

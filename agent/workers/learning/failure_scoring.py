@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from agent.drivers.database.sample_store import Sample
 from agent.drivers.system.clock import wall_s
-from agent.learning.disputes import OUTCOMES, gain
-from agent.learning.evidence import Case
-from agent.learning.failure_decision import (
+from agent.logic.learning.disputes import OUTCOMES, gain
+from agent.logic.learning.evidence import Case
+from agent.logic.learning.failure_decision import (
     CANDIDATE,
     SERVED,
     TOO_FEW,
@@ -19,9 +19,9 @@ from agent.learning.failure_decision import (
     gain_in,
     inherit,
 )
-from agent.learning.failures import Episode, Reading, score
-from agent.learning.past_cases import ScoredCase, count_past, renew
-from agent.learning.sampling import DAY_S
+from agent.logic.learning.failures import Episode, Reading, score
+from agent.logic.learning.past_cases import ScoredCase, count_past, renew
+from agent.logic.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import Candidate, CaseCounts
 from agent.workers.learning.collector import Collector
 

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 from agent.drivers.database.sample_store import Draft, Sample
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, NotFound, UsageError
-from agent.learning.labels import Label
+from agent.logic.learning.labels import Label
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.observations import Observation
 from agent.workers.learning.waiting import RecentRequests

@@ -11,13 +11,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from agent.bundles.cell_values import ClassNumbers
-from agent.bundles.column_kinds import column_name
 from agent.drivers.database.erasure_journal import Entry, Journal, hash_cell, hash_text, make_addition, read_journal
 from agent.drivers.database.sample_store import REPEATED, Sample
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Corruption, UsageError
-from agent.learning.persons import compared_key, loose_forms
+from agent.logic.bundles.cell_values import ClassNumbers
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.learning.persons import compared_key, loose_forms
 from agent.wire.messagepack_codec import pack
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.observations import Observation

@@ -10,7 +10,7 @@ from heapq import nlargest
 from typing import Final
 
 from agent.drivers.database.sample_store import Sample
-from agent.learning.probes import (
+from agent.logic.learning.probes import (
     HEALTHY_MAX,
     HEALTHY_MIN,
     UNUSUAL,

@@ -14,9 +14,9 @@ from typing import Final
 
 import orjson
 
-from agent.bundles.column_kinds import column_name
 from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.drivers.system.state_files import replace_file
+from agent.logic.bundles.column_kinds import column_name
 from agent.wire.internal.learning_messages import LABELLED, PICTURES_PERSONS
 
 ANNOTATIONS: Final = "annotations.json"

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from agent.drivers.database.sample_store import RESERVE
 from agent.foundation.errors import UsageError
-from agent.learning.drift import Drift
-from agent.learning.returns import explain_return, note_cause
+from agent.logic.learning.drift import Drift
+from agent.logic.learning.returns import explain_return, note_cause
 from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.account_keeper import AccountKeeper

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 import orjson
 
 from agent.foundation.errors import AtollError
-from agent.learning.probes import FIRST_STEPS, PROBES_PER_STEP, Cells, Flip, Shift, Symptom, UsualReading, pair_up
+from agent.logic.learning.probes import FIRST_STEPS, PROBES_PER_STEP, Cells, Flip, Shift, Symptom, UsualReading, pair_up
 from agent.workers.learning.replay import NOT_NOW
 
 SYMPTOMS_MAX: Final = 1000

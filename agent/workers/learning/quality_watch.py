@@ -12,11 +12,11 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from agent.drivers.database.sample_store import Sample
-from agent.learning.changes import pooled
-from agent.learning.labels import label_of
-from agent.learning.metrics import METRICS, Totals, metric_for, recalls
-from agent.learning.mistyped import find_mistyped
-from agent.learning.quality_alerts import (
+from agent.logic.learning.changes import pooled
+from agent.logic.learning.labels import label_of
+from agent.logic.learning.metrics import METRICS, Totals, metric_for, recalls
+from agent.logic.learning.mistyped import find_mistyped
+from agent.logic.learning.quality_alerts import (
     WEEK,
     Alert,
     falls,
@@ -27,7 +27,7 @@ from agent.learning.quality_alerts import (
     shares,
     shown_value,
 )
-from agent.learning.sampling import DAY_S
+from agent.logic.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import Watched
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.observations import Observation

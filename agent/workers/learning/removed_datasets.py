@@ -8,7 +8,7 @@ from typing import Final
 
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.sample_store import TERMS, WAITING, SampleStore
-from agent.learning.sampling import DAY_S
+from agent.logic.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import CollectionTerms, LearningSettings
 from agent.workers.learning.collector import Collector
 

@@ -6,7 +6,7 @@ The next candidate has trained on all other labels, so only these let evidence a
 from typing import Final
 
 from agent.drivers.database.sample_store import RESERVE
-from agent.learning.sampling import DAY_S
+from agent.logic.learning.sampling import DAY_S
 from agent.workers.learning.collector import Collector
 
 SHARE_STEP: Final = 1 / 8

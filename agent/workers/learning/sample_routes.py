@@ -9,15 +9,15 @@ from typing import Any, Final, get_args
 
 from aiohttp import web
 
-from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.drivers.database.sample_store import Sample
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, NotFound, UsageError
-from agent.learning.labels import Label, Labeller
-from agent.learning.sampling import DAY_S
-from agent.streams.answers import scaled
-from agent.streams.previews import LARGE, SMALL, preview
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.learning.labels import Label, Labeller
+from agent.logic.learning.sampling import DAY_S
+from agent.logic.streams.answers import scaled
+from agent.logic.streams.previews import LARGE, SMALL, preview
 from agent.wire.internal.learning_routes import SampleRoute
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import checked_feedback, copies_of, store_feedback

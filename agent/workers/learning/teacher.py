@@ -3,8 +3,8 @@
 from agent.drivers.database.sample_store import Sample
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, UsageError
-from agent.learning.labels import clipped, label_of, task_of
-from agent.streams.answers import Result
+from agent.logic.learning.labels import clipped, label_of, task_of
+from agent.logic.streams.answers import Result
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels
 

@@ -18,8 +18,8 @@ import orjson
 from agent.drivers.database.sample_store import WAITING, Draft, Sample, SampleStore
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
-from agent.learning.labels import Label
-from agent.learning.sampling import DAY_S
+from agent.logic.learning.labels import Label
+from agent.logic.learning.sampling import DAY_S
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.former_limits import FORMER_LIMITS, FormerLimits
 from agent.workers.learning.logged_periods import LoggedLabels

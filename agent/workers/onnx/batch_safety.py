@@ -9,9 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from agent.serving.datatypes import Datatype
-from agent.serving.onnx.row_independence import why_rows_depend
-from agent.serving.request import InferRequest
+from agent.logic.serving.datatypes import Datatype
+from agent.logic.serving.onnx.row_independence import why_rows_depend
+from agent.logic.serving.request import InferRequest
 from agent.workers.runtime.session import ModelSession, zero_inputs
 from agent.workers.runtime.tensors import Array, numpy_type
 

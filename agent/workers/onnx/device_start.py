@@ -14,7 +14,7 @@ import numpy as np
 import onnxruntime as ort
 
 from agent.foundation.memory_shortage import shortage_of
-from agent.serving.onnx.protobuf_wire_format import delimited
+from agent.logic.serving.onnx.protobuf_wire_format import delimited
 from agent.wire.worker_settings import DeviceSettings
 from agent.workers.onnx import providers
 from agent.workers.runtime.control_channel import ControlChannel

@@ -17,8 +17,8 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError, Malformed
-from agent.hardware.sysfs_facts import usable_memory_bytes
-from agent.serving.batch_selection import BatchSettings
+from agent.logic.hardware.sysfs_facts import usable_memory_bytes
+from agent.logic.serving.batch_selection import BatchSettings
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel
 from agent.wire.worker_settings import SESSIONS_PART, DeviceSettings, OnnxSettings
 from agent.workers.onnx.device_start import begin_gpu_duties, confine_with_devices

@@ -21,9 +21,9 @@ from pathlib import Path
 
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, Malformed
-from agent.hardware.sysfs_facts import memory_cgroup
-from agent.serving.batch_selection import ROWS_MAX, BatchSizes
-from agent.serving.onnx.map_and_sequence_rewriting import with_tensors_only
+from agent.logic.hardware.sysfs_facts import memory_cgroup
+from agent.logic.serving.batch_selection import ROWS_MAX, BatchSizes
+from agent.logic.serving.onnx.map_and_sequence_rewriting import with_tensors_only
 from agent.wire.membership_records import Device
 from agent.workers.onnx.batch_safety import is_trusted, why_not_batched
 from agent.workers.onnx.scheduler import Runner, ScheduledModel

@@ -21,8 +21,8 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from agent.serving.batch_selection import BatchSettings, share
-from agent.serving.fair_queue import FairQueue, QueueTurn
+from agent.logic.serving.batch_selection import BatchSettings, share
+from agent.logic.serving.fair_queue import FairQueue, QueueTurn
 from agent.workers.runtime.request_state import GatewayConnection, Work
 
 JUMP_US_MAX = 10_000

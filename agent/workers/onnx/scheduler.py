@@ -39,13 +39,13 @@ from agent.drivers.processes.shared_memory import SharedSlots
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, UsageError
-from agent.serving.admission import flow_requests_max
-from agent.serving.batch_selection import BatchSettings, BatchSizes, groups
-from agent.serving.error_responses import MemoryShortage
-from agent.serving.onnx.parallel_run_choice import ParallelChoice
-from agent.serving.onnx.ultralytics_signature import ANSWER
-from agent.serving.request import InferRequest, RequestParser
-from agent.serving.shared_memory_doorbell import JOINED_MAX, NOT_RUN, RunStats, join_rings
+from agent.logic.serving.admission import flow_requests_max
+from agent.logic.serving.batch_selection import BatchSettings, BatchSizes, groups
+from agent.logic.serving.error_responses import MemoryShortage
+from agent.logic.serving.onnx.parallel_run_choice import ParallelChoice
+from agent.logic.serving.onnx.ultralytics_signature import ANSWER
+from agent.logic.serving.request import InferRequest, RequestParser
+from agent.logic.serving.shared_memory_doorbell import JOINED_MAX, NOT_RUN, RunStats, join_rings
 from agent.workers.onnx.batch_safety import run_together
 from agent.workers.onnx.request_queue import GpuInbox, WorkQueue
 from agent.workers.runtime.exceptions import RunFailed, Terminated

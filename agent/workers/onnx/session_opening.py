@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from agent.foundation.errors import AtollError
-from agent.serving.onnx.operator_fusion import with_fused_operators
+from agent.logic.serving.onnx.operator_fusion import with_fused_operators
 from agent.workers.onnx.providers import open_session
 from agent.workers.onnx.rounding_check import agrees
 from agent.workers.runtime.engine_cache import engine_options

@@ -16,10 +16,10 @@ import orjson
 from PIL import Image
 
 from agent.foundation.errors import UsageError
-from agent.serving.model_signature import FREE, TensorSpec
-from agent.serving.onnx.class_labels import labels_in
-from agent.serving.onnx.ultralytics_signature import PICTURE, THRESHOLD
-from agent.serving.request import InferRequest
+from agent.logic.serving.model_signature import FREE, TensorSpec
+from agent.logic.serving.onnx.class_labels import labels_in
+from agent.logic.serving.onnx.ultralytics_signature import PICTURE, THRESHOLD
+from agent.logic.serving.request import InferRequest
 from agent.workers.pictures import PIXELS_MAX, plain
 from agent.workers.runtime.code_values import read_value
 from agent.workers.runtime.tensors import Array, numpy_type, only_element

@@ -11,8 +11,8 @@ import numpy as np
 
 from agent.drivers.system.extras import package_advice
 from agent.foundation.errors import UsageError
-from agent.serving.pipeline_tasks import TASKS, VARIANTS
-from agent.serving.python_function_signature import at_index
+from agent.logic.serving.pipeline_tasks import TASKS, VARIANTS
+from agent.logic.serving.python_function_signature import at_index
 from agent.workers.runtime.code_values import Content, read_value
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.session import ModelSession, run_options

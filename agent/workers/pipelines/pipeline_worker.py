@@ -14,7 +14,7 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "TOKENIZERS_
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
-from agent.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
 from agent.wire.worker_settings import LanguageSettings

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, get_args
 
 from agent.foundation.errors import AtollError, UsageError
-from agent.serving.python_function_signature import LISTS, list_length, read_signature, with_lists
-from agent.serving.request import InferRequest, RequestParser
+from agent.logic.serving.python_function_signature import LISTS, list_length, read_signature, with_lists
+from agent.logic.serving.request import InferRequest, RequestParser
 from agent.workers.pipelines.pipeline import Pipeline, for_each
 from agent.workers.python_models.function_model import FunctionModel
 from agent.workers.runtime.code_values import check_image

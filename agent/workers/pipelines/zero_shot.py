@@ -11,7 +11,7 @@ from typing import Any, Final
 import numpy as np
 
 from agent.foundation.errors import UsageError
-from agent.serving.pipeline_tasks import ENTAILMENT
+from agent.logic.serving.pipeline_tasks import ENTAILMENT
 from agent.workers.pipelines.pipeline import softmax
 from agent.workers.pipelines.text_batches import Feeds, Outputs
 from agent.workers.pipelines.texts import Prepared, TextPipeline

@@ -15,8 +15,8 @@ from typing import Any
 
 from agent.drivers.system.extras import package_advice
 from agent.foundation.errors import UsageError
-from agent.serving.error_responses import DeadlineExceeded, error_of
-from agent.serving.python_function_signature import FUNCTION, MODELS, CodeSignature, read_signature
+from agent.logic.serving.error_responses import DeadlineExceeded, error_of
+from agent.logic.serving.python_function_signature import FUNCTION, MODELS, CodeSignature, read_signature
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.python_models.cancellation import Interruption, RequestCancelled, RequestOver
 from agent.workers.python_models.function_model import WHY_CHARS_MAX, CodeFailed, FunctionModel

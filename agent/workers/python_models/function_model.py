@@ -14,9 +14,9 @@ from typing import Any
 import numpy as np
 
 from agent.foundation.errors import UsageError
-from agent.serving.model_signature import Signature
-from agent.serving.python_function_signature import CodeSignature
-from agent.serving.request import InferRequest, InputTensor, WantedOutput
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.python_function_signature import CodeSignature
+from agent.logic.serving.request import InferRequest, InputTensor, WantedOutput
 from agent.workers.runtime.code_values import NotAsDeclared, in_json, read_value, write_tensor, write_value
 from agent.workers.runtime.exceptions import RunFailed
 from agent.workers.runtime.tensors import Array, array_of, only_element

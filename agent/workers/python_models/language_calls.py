@@ -7,9 +7,9 @@ from typing import Any
 import orjson
 
 from agent.drivers.system.clock import wall_s
-from agent.serving.language.model_interface import REQUEST, RESPONSE
-from agent.serving.language.openai_response_bodies import TextResponse
-from agent.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language.model_interface import REQUEST, RESPONSE
+from agent.logic.serving.language.openai_response_bodies import TextResponse
+from agent.logic.serving.language.tasks import EMBED, RERANK
 
 
 class LanguageCall:

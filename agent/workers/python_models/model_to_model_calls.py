@@ -21,13 +21,13 @@ import orjson
 
 from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
 from agent.foundation.errors import Malformed
-from agent.serving.datatypes import DATATYPES
-from agent.serving.error_responses import error_message
-from agent.serving.language.model_interface import REQUEST, RESPONSE
-from agent.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature, TensorSpec, signature_of_metadata
-from agent.serving.python_function_signature import Kinds, kinds_of
-from agent.serving.request import InputTensor
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.error_responses import error_message
+from agent.logic.serving.language.model_interface import REQUEST, RESPONSE
+from agent.logic.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature, TensorSpec, signature_of_metadata
+from agent.logic.serving.python_function_signature import Kinds, kinds_of
+from agent.logic.serving.request import InputTensor
+from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 from agent.workers.python_models.cancellation import CHECK_EVERY_S
 from agent.workers.python_models.language_calls import LanguageCall
 from agent.workers.runtime.code_values import NotAsDeclared, numbers_of_bfloat16, read_value, write_tensor, write_value

@@ -21,12 +21,12 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
-from agent.bundles.fitted_files import unpack_fitted
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.library_threads import BLAS_VARIABLES, POOL_VARIABLES, with_stacks
 from agent.drivers.system.memory_tuning import keep_free
 from agent.foundation.errors import AtollError, Busy
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
+from agent.logic.bundles.fitted_files import unpack_fitted
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
 from agent.wire.worker_settings import CodeSettings
 from agent.workers.bundles.bundle_module import BundleModule

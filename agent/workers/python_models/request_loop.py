@@ -11,8 +11,8 @@ from typing import Any
 
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError
-from agent.serving.error_responses import MemoryShortage
-from agent.serving.request import InferRequest, RequestParser
+from agent.logic.serving.error_responses import MemoryShortage
+from agent.logic.serving.request import InferRequest, RequestParser
 from agent.workers.python_models.cancellation import Interruption
 from agent.workers.python_models.code_model import CodeModel
 from agent.workers.runtime.exceptions import RunFailed, Terminated

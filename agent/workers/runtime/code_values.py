@@ -1,7 +1,7 @@
 """Converts between what a model's code takes and returns and the elements of BYTES tensors, by kind.
 
-``agent.serving.python_function_signature`` describes the kinds. In JSON bodies, which have no place for bytes, files
-are base64 text. Pillow is imported when a value needs it.
+``agent.logic.serving.python_function_signature`` describes the kinds. In JSON bodies, which have no place for bytes,
+files are base64 text. Pillow is imported when a value needs it.
 """
 
 import base64
@@ -14,10 +14,10 @@ import numpy as np
 import orjson
 
 from agent.foundation.errors import UsageError
-from agent.serving.input_file_type_detection import IMAGE, recognize
-from agent.serving.json_with_nan import read_json
-from agent.serving.model_signature import FREE, TensorSpec
-from agent.serving.python_function_signature import Kind
+from agent.logic.serving.input_file_type_detection import IMAGE, recognize
+from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.model_signature import FREE, TensorSpec
+from agent.logic.serving.python_function_signature import Kind
 from agent.workers.runtime.tensors import Array, numpy_type
 
 Content: TypeAlias = bytes | memoryview

@@ -13,11 +13,11 @@ from typing import Any, Protocol
 import numpy as np
 
 from agent.foundation.errors import Busy, UsageError
-from agent.serving.error_responses import DeadlineExceeded
-from agent.serving.json_with_nan import read_json
-from agent.serving.model_signature import Signature
-from agent.serving.python_function_signature import kinds_of
-from agent.serving.request import parse_request
+from agent.logic.serving.error_responses import DeadlineExceeded
+from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.python_function_signature import kinds_of
+from agent.logic.serving.request import parse_request
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.tensors import Array, array_of
 

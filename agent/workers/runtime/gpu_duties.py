@@ -18,7 +18,7 @@ from typing import Final, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
 from agent.foundation.memory_shortage import Shortage, shortage_of
-from agent.serving.error_responses import MemoryShortage
+from agent.logic.serving.error_responses import MemoryShortage
 from agent.wire.worker_messages import EXIT_GPU_FAULT, MEMORY_RETURN_S, DriverStep, GpuReading
 from agent.workers.runtime.control_channel import ControlChannel, start_thread
 from agent.workers.sandbox.library_errors import describe_error

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from agent.foundation.errors import Malformed
-from agent.serving.onnx.joined_files import is_joined, split
+from agent.logic.serving.onnx.joined_files import is_joined, split
 from agent.wire.worker_messages import LoadModel
 
 MODEL_BYTES_MAX = 2 << 30

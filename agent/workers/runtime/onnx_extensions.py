@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from agent.drivers.system.extras import site_advice
-from agent.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields
+from agent.logic.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields
 from agent.workers.runtime.exceptions import LoadRefused
 
 _DOMAINS: Final = (b"ai.onnx.contrib", b"com.microsoft.extensions")

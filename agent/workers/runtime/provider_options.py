@@ -6,7 +6,7 @@ Source: ONNX Runtime, "CUDA Execution Provider" and "TensorRT Execution Provider
 from collections.abc import Sequence
 from dataclasses import replace
 
-from agent.serving.model_signature import FREE, TensorSpec
+from agent.logic.serving.model_signature import FREE, TensorSpec
 from agent.wire.worker_settings import EVERY_MODEL, TENSORRT_SHAPES
 from agent.workers.runtime.exceptions import LoadRefused
 

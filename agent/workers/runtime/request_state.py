@@ -12,9 +12,9 @@ from typing import Any, Self
 
 from agent.drivers.processes.shared_memory import SharedSlots
 from agent.foundation.errors import AtollError, Malformed
-from agent.serving.error_responses import DeadlineExceeded, MemoryShortage, error_body, status_of
-from agent.serving.request import InferRequest, RequestParser
-from agent.serving.shared_memory_doorbell import (
+from agent.logic.serving.error_responses import DeadlineExceeded, MemoryShortage, error_body, status_of
+from agent.logic.serving.request import InferRequest, RequestParser
+from agent.logic.serving.shared_memory_doorbell import (
     NOT_RUN,
     PACKET_BYTES_MAX,
     AnswerRing,

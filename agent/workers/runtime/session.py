@@ -21,13 +21,13 @@ import onnxruntime as ort
 
 from agent.foundation.errors import Malformed, Refused, UsageError
 from agent.foundation.memory_shortage import shortage_of
-from agent.serving.datatypes import datatype_of_onnx
-from agent.serving.model_signature import FREE, Signature, TensorSpec
-from agent.serving.named.model_names import NOTE, fits
-from agent.serving.onnx.class_labels import labels_in
-from agent.serving.onnx.external_data import weights_file
-from agent.serving.onnx.non_onnx_file_detection import advice, wrong_file_type
-from agent.serving.request import InferRequest, WantedOutput
+from agent.logic.serving.datatypes import datatype_of_onnx
+from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
+from agent.logic.serving.named.model_names import NOTE, fits
+from agent.logic.serving.onnx.class_labels import labels_in
+from agent.logic.serving.onnx.external_data import weights_file
+from agent.logic.serving.onnx.non_onnx_file_detection import advice, wrong_file_type
+from agent.logic.serving.request import InferRequest, WantedOutput
 from agent.wire.membership_records import Device
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed, Terminated
 from agent.workers.runtime.gpu_duties import DUTIES, lack_of_memory

@@ -15,12 +15,12 @@ import orjson
 
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.read_only_dataclass import read_only
-from agent.serving.datatypes import Datatype
-from agent.serving.json_tensor_validation import flat_values
-from agent.serving.json_with_nan import read_exactly
-from agent.serving.model_signature import FREE, Signature, TensorSpec
-from agent.serving.request import InferRequest, InputTensor, WantedOutput
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.datatypes import Datatype
+from agent.logic.serving.json_tensor_validation import flat_values
+from agent.logic.serving.json_with_nan import read_exactly
+from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
+from agent.logic.serving.request import InferRequest, InputTensor, WantedOutput
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.workers.runtime.request_state import Work
 
 Array = npt.NDArray[Any]

@@ -12,8 +12,8 @@ from typing import Any, Final
 import numpy as np
 import onnxruntime as ort
 
-from agent.serving.onnx.editable_model import EditableModel, message, new_node, splice
-from agent.serving.onnx.protobuf_wire_format import DecodeError
+from agent.logic.serving.onnx.editable_model import EditableModel, message, new_node, splice
+from agent.logic.serving.onnx.protobuf_wire_format import DecodeError
 
 UINT8, INT8, INT32 = 2, 3, 6
 """``TensorProto.DataType``."""

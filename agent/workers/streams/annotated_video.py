@@ -9,8 +9,8 @@ import av
 import numpy as np
 from PIL import Image, ImageDraw, ImageFont
 
-from agent.streams.answers import SCORE_MIN, Result, scaled
-from agent.streams.events import EventMachine, Tracks
+from agent.logic.streams.answers import SCORE_MIN, Result, scaled
+from agent.logic.streams.events import EventMachine, Tracks
 from agent.workers.streams.sources.source import Frame
 from agent.workers.streams.sources.trial import with_shapes
 

@@ -10,10 +10,10 @@ import orjson
 from agent.config.sections.streams import SourcePart
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import StoreFault
-from agent.streams.device_alarms import AlarmRule
-from agent.streams.device_history import CURVES_MAX
-from agent.streams.device_watch import DeviceWatch
-from agent.streams.liveness import NAME_CHARS_MAX
+from agent.logic.streams.device_alarms import AlarmRule
+from agent.logic.streams.device_history import CURVES_MAX
+from agent.logic.streams.device_watch import DeviceWatch
+from agent.logic.streams.liveness import NAME_CHARS_MAX
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import DeviceCounts
 from agent.workers.streams.sinks.delivery import Delivery

@@ -10,10 +10,10 @@ from contextlib import suppress
 import numpy as np
 
 from agent.foundation.errors import UsageError
-from agent.serving.model_signature import signature_of_metadata
-from agent.streams.model_fit import check_fit
-from agent.streams.model_requests import frame_request
-from agent.streams.window_requests import bindings
+from agent.logic.serving.model_signature import signature_of_metadata
+from agent.logic.streams.model_fit import check_fit
+from agent.logic.streams.model_requests import frame_request
+from agent.logic.streams.window_requests import bindings
 from agent.wire.documents.stream import Stream
 
 

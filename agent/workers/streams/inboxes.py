@@ -16,11 +16,11 @@ from agent.drivers.database.inbox_store import InboxStore
 from agent.drivers.network.mqtt_client import MqttSession
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, StoreFault
-from agent.streams.inbox import AGE_S_MAX, Inbox, Key
-from agent.streams.liveness import Devices
-from agent.streams.sensor_values import read_message
-from agent.streams.sink_addresses import topic_of
-from agent.streams.source_spec import SourceSpec
+from agent.logic.streams.inbox import AGE_S_MAX, Inbox, Key
+from agent.logic.streams.liveness import Devices
+from agent.logic.streams.sensor_values import read_message
+from agent.logic.streams.sink_addresses import topic_of
+from agent.logic.streams.source_spec import SourceSpec
 from agent.workers.streams.sources.intake import Intake, broker_of, login_of
 from agent.workers.streams.stopped_streams import StoppedStreams
 

@@ -14,8 +14,8 @@ import orjson
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.state_files import read_state_file, replace_file
 from agent.foundation.errors import Corruption, StoreFault
-from agent.streams.liveness import Devices
-from agent.streams.source_spec import SourceSpec
+from agent.logic.streams.liveness import Devices
+from agent.logic.streams.source_spec import SourceSpec
 
 SAVE_EVERY_S: Final = 10.0
 """Devices that come and go must not wear out an SD card. Meanwhile, their source's inbox keeps the new ones."""

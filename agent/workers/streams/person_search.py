@@ -5,9 +5,16 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from agent.bundles.cell_values import plain
-from agent.bundles.column_kinds import column_name
-from agent.learning.persons import JOINED_CHARS_MIN, compared_key, key_parts, loose_forms, without_accents, written_key
+from agent.logic.bundles.cell_values import plain
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.learning.persons import (
+    JOINED_CHARS_MIN,
+    compared_key,
+    key_parts,
+    loose_forms,
+    without_accents,
+    written_key,
+)
 
 _SEARCHED: Final = ("topic", "device", "file", "answer", "previous", "class")
 """The parts of an event that come from its input."""

@@ -15,10 +15,10 @@ from agent.config.settings import SiteSettings
 from agent.daemon.streams.snapshot_files import is_kept, snapshot_path, write_snapshot
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
-from agent.streams.answers import SCORE_MIN, Result, scaled
-from agent.streams.events import Event
-from agent.streams.liveness import NAME_CHARS_MAX
-from agent.streams.previews import SMALL, PreviewSize, preview
+from agent.logic.streams.answers import SCORE_MIN, Result, scaled
+from agent.logic.streams.events import Event
+from agent.logic.streams.liveness import NAME_CHARS_MAX
+from agent.logic.streams.previews import SMALL, PreviewSize, preview
 from agent.wire.documents.stream import Stream
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sources.source import Frame

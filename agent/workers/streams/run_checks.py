@@ -10,13 +10,13 @@ import orjson
 from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s
-from agent.serving.model_signature import Signature
-from agent.streams.answers import Result
-from agent.streams.counting_rate import BLIND_S, CountingRate
-from agent.streams.events import EventMachine, Tracks
-from agent.streams.losses import EXPECTED
-from agent.streams.model_fit import CLASSES_SHOWN, SeenClasses, check_fit, listed_classes
-from agent.streams.source_spec import LOOK_EVERY_S
+from agent.logic.serving.model_signature import Signature
+from agent.logic.streams.answers import Result
+from agent.logic.streams.counting_rate import BLIND_S, CountingRate
+from agent.logic.streams.events import EventMachine, Tracks
+from agent.logic.streams.losses import EXPECTED
+from agent.logic.streams.model_fit import CLASSES_SHOWN, SeenClasses, check_fit, listed_classes
+from agent.logic.streams.source_spec import LOOK_EVERY_S
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import RunStatus, StreamProblem
 from agent.workers.streams.sources.source import Frame, Reading, Source

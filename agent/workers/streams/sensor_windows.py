@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from agent.foundation.errors import UsageError
-from agent.serving.model_signature import Signature
-from agent.streams.sensor_gaps import LEFT_OUT_MAX, GapFiller, LeftOut
-from agent.streams.source_spec import SourceSpec
-from agent.streams.windows import DeviceTable, Windows
+from agent.logic.serving.model_signature import Signature
+from agent.logic.streams.sensor_gaps import LEFT_OUT_MAX, GapFiller, LeftOut
+from agent.logic.streams.source_spec import SourceSpec
+from agent.logic.streams.windows import DeviceTable, Windows
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import StreamProblem
 from agent.workers.streams.sinks.delivery import LOSS_SHOWN_S

@@ -13,28 +13,28 @@ from functools import partial
 from statistics import median
 from typing import Any, Final
 
-from agent.bundles.column_kinds import column_name
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError, NotFound, Refused
-from agent.learning.persons import written_key
-from agent.serving.fair_queue import APPLICATION_CHARS_MAX
-from agent.serving.model_signature import Signature
-from agent.streams.answers import Result
-from agent.streams.device_watch import DeviceWatch
-from agent.streams.events import Changes, Event, EventMachine, Tracks, event_machine
-from agent.streams.late_answers import QUIET_S
-from agent.streams.liveness import NAME_CHARS_MAX, Devices
-from agent.streams.model_fit import Misfit
-from agent.streams.model_requests import ModelRequest, frame_request
-from agent.streams.picture_size import Fit
-from agent.streams.repeated_stays import RepeatedStays
-from agent.streams.seams import Look, Seams
-from agent.streams.source_spec import LOOK_EVERY_S, SourceSpec, finished_files_name
-from agent.streams.window_requests import window_request
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.learning.persons import written_key
+from agent.logic.serving.fair_queue import APPLICATION_CHARS_MAX
+from agent.logic.serving.model_signature import Signature
+from agent.logic.streams.answers import Result
+from agent.logic.streams.device_watch import DeviceWatch
+from agent.logic.streams.events import Changes, Event, EventMachine, Tracks, event_machine
+from agent.logic.streams.late_answers import QUIET_S
+from agent.logic.streams.liveness import NAME_CHARS_MAX, Devices
+from agent.logic.streams.model_fit import Misfit
+from agent.logic.streams.model_requests import ModelRequest, frame_request
+from agent.logic.streams.picture_size import Fit
+from agent.logic.streams.repeated_stays import RepeatedStays
+from agent.logic.streams.seams import Look, Seams
+from agent.logic.streams.source_spec import LOOK_EVERY_S, SourceSpec, finished_files_name
+from agent.logic.streams.window_requests import window_request
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem

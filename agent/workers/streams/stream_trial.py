@@ -15,10 +15,10 @@ from agent.drivers.processes.blocking_channel import exit_with_parent
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, UsageError
-from agent.streams.events import event_machine
-from agent.streams.model_fit import check_fit
-from agent.streams.model_requests import frame_request
-from agent.streams.source_spec import Framing, SourceSpec
+from agent.logic.streams.events import event_machine
+from agent.logic.streams.model_fit import check_fit
+from agent.logic.streams.model_requests import frame_request
+from agent.logic.streams.source_spec import Framing, SourceSpec
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.workers.streams.sources.opening import open_source

@@ -19,7 +19,6 @@ import orjson
 import uvloop
 from aiohttp import web
 
-from agent.audit.hash_chain import Decision
 from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
 from agent.drivers.network.private_socket import listen_privately
@@ -30,8 +29,9 @@ from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.errors import StoreFault, Unreachable
 from agent.foundation.toml_reading import keys_of, read_table
-from agent.serving.error_responses import OK, error_of, status_of
-from agent.streams.previews import LARGE, SMALL
+from agent.logic.audit.hash_chain import Decision
+from agent.logic.serving.error_responses import OK, error_of, status_of
+from agent.logic.streams.previews import LARGE, SMALL
 from agent.wire.internal.stream_messages import (
     FROM_STREAM_WORKER,
     MESSAGE_BYTES_MAX,

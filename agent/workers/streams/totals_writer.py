@@ -14,10 +14,10 @@ from typing import Final, TypeVar
 
 from agent.drivers.database.totals_store import Batch, DamagedTotals, TotalsStore
 from agent.foundation.errors import StoreFault
-from agent.streams.events import Event, Tracks
-from agent.streams.file_times import SEAM_S
-from agent.streams.seams import Correction
-from agent.streams.totals import KEPT_DAYS, Recording, Tally
+from agent.logic.streams.events import Event, Tracks
+from agent.logic.streams.file_times import SEAM_S
+from agent.logic.streams.seams import Correction
+from agent.logic.streams.totals import KEPT_DAYS, Recording, Tally
 from agent.wire.internal.stream_messages import StreamProblem
 from agent.workers.streams.sources.source import Frame
 

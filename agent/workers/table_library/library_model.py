@@ -5,9 +5,9 @@ from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from typing import Any
 
-from agent.bundles.fitted_files import LAYOUT, SAVED_MODEL
 from agent.foundation.errors import UsageError
-from agent.serving.python_function_signature import CodeSignature, kinds_of
+from agent.logic.bundles.fitted_files import LAYOUT, SAVED_MODEL
+from agent.logic.serving.python_function_signature import CodeSignature, kinds_of
 from agent.workers.python_models.code_model import CodeModel
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.tables.layout import Layout

@@ -5,8 +5,8 @@ from typing import Any, Final
 
 import numpy as np
 
-from agent.bundles.cell_values import ClassNumbers
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.cell_values import ClassNumbers
 from agent.workers.tables.columns import class_name
 from agent.workers.tables.predictor import Answers, Predictor
 

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 import orjson
 
-from agent.bundles.column_kinds import column_name
-from agent.serving.named.model_names import BOOLEAN, INTEGER, NUMBER, Column, Entry, ModelNames, Prediction, Term
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.named.model_names import BOOLEAN, INTEGER, NUMBER, Column, Entry, ModelNames, Prediction, Term
 from agent.workers.tables.columns import class_name
 from agent.workers.tables.naming import rename
 from agent.workers.tables.predictor import Answers, Predictor

@@ -9,8 +9,8 @@ import numpy as np
 import pandas as pd
 from scipy.special import logit
 
-from agent.bundles.cell_values import OTHERS
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.cell_values import OTHERS
 from agent.workers.tables.booster_categories import find_lightgbm_categories, find_xgboost_categories
 from agent.workers.tables.columns import TableColumn, named_categories
 from agent.workers.tables.ensemble import Node, Split, Tree, before_rounding, both_classes, sum_of_trees

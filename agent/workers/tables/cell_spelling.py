@@ -5,9 +5,9 @@ from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any, Final
 
-from agent.bundles.notation import Notation
-from agent.serving.named.spelling import TIME_FORMATS, WITH_ZONE, WITHOUT_ZONE, Spelling
-from agent.serving.named.written_cells import MISSING_IN_PANDAS
+from agent.logic.bundles.notation import Notation
+from agent.logic.serving.named.spelling import TIME_FORMATS, WITH_ZONE, WITHOUT_ZONE, Spelling
+from agent.logic.serving.named.written_cells import MISSING_IN_PANDAS
 
 GROUPED_MIN: Final = 1000
 """The least number that may be written with a mark between thousands."""

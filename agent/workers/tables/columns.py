@@ -8,12 +8,12 @@ from typing import Any, Final
 import numpy as np
 import pandas as pd
 
-from agent.bundles.cell_values import OTHERS, composed
-from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import CLASS, NUMBER, TEXT, Column, Term
-from agent.serving.named.rows import Row
-from agent.serving.named.text_steps import prepared_text
+from agent.logic.bundles.cell_values import OTHERS, composed
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.named.model_names import CLASS, NUMBER, TEXT, Column, Term
+from agent.logic.serving.named.rows import Row
+from agent.logic.serving.named.text_steps import prepared_text
 
 INPUT: Final = "features"
 TEXT_INPUT: Final = "prepared_text_{}"

@@ -8,8 +8,8 @@ import numpy as np
 import pandas as pd
 
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import ModelNames
-from agent.serving.named.rows import Row, RowReader
+from agent.logic.serving.named.model_names import ModelNames
+from agent.logic.serving.named.rows import Row, RowReader
 from agent.workers.tables.columns import TableColumn, build_input, frame_of
 from agent.workers.tables.graph import Scores, session_of
 

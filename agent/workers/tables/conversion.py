@@ -9,10 +9,20 @@ from typing import Any
 import numpy as np
 from onnx import TensorProto, helper
 
-from agent.bundles.column_kinds import column_name, listed_columns
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import NOTE, NUMBER, Column, Entry, ModelNames, Prediction, Term, fits, packed
-from agent.serving.named.rows import Row
+from agent.logic.bundles.column_kinds import column_name, listed_columns
+from agent.logic.serving.named.model_names import (
+    NOTE,
+    NUMBER,
+    Column,
+    Entry,
+    ModelNames,
+    Prediction,
+    Term,
+    fits,
+    packed,
+)
+from agent.logic.serving.named.rows import Row
 from agent.workers.tables.answer_form import write_labels
 from agent.workers.tables.columns import INPUT, TableColumn, class_name, frame_of
 from agent.workers.tables.comparison import Original, compare, outputs_of

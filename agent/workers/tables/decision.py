@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
-from agent.bundles.column_kinds import listed_columns
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import DATE, NUMBER, fits, packed
-from agent.serving.named.rows import RowReader
+from agent.logic.bundles.column_kinds import listed_columns
+from agent.logic.serving.named.model_names import DATE, NUMBER, fits, packed
+from agent.logic.serving.named.rows import RowReader
 from agent.workers.tables.agreement import TOLERANCES, describe_difference
 from agent.workers.tables.booster_categories import read_feature_ranges
 from agent.workers.tables.layout import CATEGORY, CODES, SPARSE, UNREAD, Layout

@@ -9,10 +9,10 @@ import onnx
 import onnxruntime
 from onnx import TensorProto, compose, helper, numpy_helper
 
-from agent.bundles.cell_values import OTHERS
-from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import Term
+from agent.logic.bundles.cell_values import OTHERS
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.named.model_names import Term
 from agent.workers.tables.columns import INPUT, TEXT_INPUT, TableColumn, codes_of
 
 ML = "ai.onnx.ml"

@@ -9,12 +9,12 @@ from typing import Any, Final
 import numpy as np
 import pandas as pd
 
-from agent.bundles.cell_values import OTHERS
-from agent.bundles.column_kinds import listed_columns
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import CLASS, DATE, NUMBER, TEXT, fits, packed
-from agent.serving.named.rows import RowReader
-from agent.serving.named.spelling import Spelling
+from agent.logic.bundles.cell_values import OTHERS
+from agent.logic.bundles.column_kinds import listed_columns
+from agent.logic.serving.named.model_names import CLASS, DATE, NUMBER, TEXT, fits, packed
+from agent.logic.serving.named.rows import RowReader
+from agent.logic.serving.named.spelling import Spelling
 from agent.workers.tables.cell_spelling import are_words, describe_numbers, describe_texts, describe_times
 from agent.workers.tables.column_uses import ColumnUse, name_gap, trace_columns
 from agent.workers.tables.columns import MISSING_CODE, TableColumn, build_input, class_name

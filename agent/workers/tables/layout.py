@@ -10,11 +10,11 @@ import numpy as np
 import pandas as pd
 from scipy.sparse import csr_matrix
 
-from agent.bundles.cell_values import OTHERS
-from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, TEXT, Column, ModelNames, Term
-from agent.serving.named.spelling import UNKNOWN_SPELLING, Spelling, read_spelling
+from agent.logic.bundles.cell_values import OTHERS
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.named.model_names import CLASS, DATE, INTEGER, NUMBER, TEXT, Column, ModelNames, Term
+from agent.logic.serving.named.spelling import UNKNOWN_SPELLING, Spelling, read_spelling
 from agent.workers.tables.answer_form import AnswerForm
 from agent.workers.tables.columns import INPUT, MISSING_CODE, TEXT_INPUT, are_numbers, codes_of, named_categories
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import numpy as np
 
-from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import NUMBER
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.named.model_names import NUMBER
 from agent.workers.tables.agreement import TOLERANCES, check_class_order, compare_with_user, describe_difference
 from agent.workers.tables.answer_form import choose_form
 from agent.workers.tables.input_search import (

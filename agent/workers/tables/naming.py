@@ -5,8 +5,8 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from agent.bundles.column_kinds import column_name, listed_columns
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.column_kinds import column_name, listed_columns
 from agent.workers.tables.columns import TableColumn
 from agent.workers.tables.model_parts import is_kind, library_of, reads_texts, steps_of
 

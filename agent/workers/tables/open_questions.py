@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from agent.bundles.fitted_files import ANSWERS_UNCHECKED
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.fitted_files import ANSWERS_UNCHECKED
 from agent.workers.tables.agreement import describe_difference
 from agent.workers.tables.library_check import CheckedModel, name_format, try_other_options
 from agent.workers.tables.model_parts import has_trees, library_of, walk_parts

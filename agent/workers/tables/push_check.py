@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
 
-from agent.bundles.code_bundle import parse_bundle
-from agent.bundles.fitted_files import LAYOUT
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import parse_bundle
+from agent.logic.bundles.fitted_files import LAYOUT
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.bundles.package_path import add_packages
 from agent.workers.tables.options import TableOptions

@@ -8,12 +8,12 @@ import numpy as np
 import pandas as pd
 from scipy.sparse import load_npz
 
-from agent.bundles.column_values import AmbiguousCell, ValueReader
-from agent.bundles.text_table import choose_layout, read_table
 from agent.foundation.errors import UsageError
 from agent.foundation.magic_numbers import ZIP
 from agent.foundation.text_file_encoding import decode_spreadsheet
 from agent.foundation.zip_errors import ZIP_ERRORS
+from agent.logic.bundles.column_values import AmbiguousCell, ValueReader
+from agent.logic.bundles.text_table import choose_layout, read_table
 from agent.workers.tables.samples import Sample, take_sample
 
 FILE_BYTES_MAX: Final = 256 << 20

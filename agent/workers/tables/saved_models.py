@@ -7,9 +7,9 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any, Final
 
-from agent.bundles.code_bundle import REQUIREMENTS
-from agent.bundles.fitted_files import TRUSTED_TYPES_FILE
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import REQUIREMENTS
+from agent.logic.bundles.fitted_files import TRUSTED_TYPES_FILE
 from agent.workers.bundles.bundle_module import MODULE, BundleModule
 from agent.workers.tables.skops_import import import_skops
 

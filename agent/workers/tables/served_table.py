@@ -6,9 +6,9 @@ from typing import Any, Final
 
 import numpy as np
 
-from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import FREE, TABLE_LIBRARY, Signature, TensorSpec
-from agent.serving.named.model_names import NOTE, ModelNames, fits, packed
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_signature import FREE, TABLE_LIBRARY, Signature, TensorSpec
+from agent.logic.serving.named.model_names import NOTE, ModelNames, fits, packed
 from agent.workers.tables.answer_form import write_labels
 from agent.workers.tables.columns import INPUT
 from agent.workers.tables.layout import Layout

@@ -20,7 +20,7 @@ from transformers.modeling_utils import str_to_torch_dtype
 from transformers.pipelines import check_task
 
 from agent.foundation.errors import UsageError
-from agent.serving.hugging_face.torch_tasks import SETTINGS_FILE, TORCH_TASKS
+from agent.logic.serving.hugging_face.torch_tasks import SETTINGS_FILE, TORCH_TASKS
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.torch_pipelines.torch_pipeline import TorchPipeline
 

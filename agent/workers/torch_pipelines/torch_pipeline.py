@@ -17,8 +17,8 @@ from transformers.pipelines.base import PipelineException
 
 from agent.foundation.errors import UsageError
 from agent.foundation.memory_shortage import shortage_of
-from agent.serving.error_responses import MemoryShortage
-from agent.serving.hugging_face.torch_tasks import TORCH_TASKS
+from agent.logic.serving.error_responses import MemoryShortage
+from agent.logic.serving.hugging_face.torch_tasks import TORCH_TASKS
 from agent.workers.pipelines.pipeline import SETTINGS, Pipeline
 from agent.workers.runtime.gpu_duties import DUTIES, lack_of_memory
 from agent.workers.sandbox.library_errors import describe_error

@@ -17,7 +17,7 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError
-from agent.serving.hugging_face.torch_tasks import SETTINGS_BYTES_MAX
+from agent.logic.serving.hugging_face.torch_tasks import SETTINGS_BYTES_MAX
 from agent.wire.worker_messages import LoadModel, ModelLoaded
 from agent.wire.worker_settings import LanguageSettings
 from agent.workers.onnx.providers import check_required

@@ -6,8 +6,8 @@ from contextlib import suppress
 import torch
 from torch import Tensor, nn
 
-from agent.training.code_report_filter import BAD_ROW
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import BAD_ROW
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.default_loop import evaluate
 from agent.workers.training.job_code import JobCode

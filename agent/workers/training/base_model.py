@@ -15,11 +15,11 @@ from typing import Final
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.base_folder import VOCABULARY_TENSOR
 from agent.foundation.errors import Malformed
-from agent.training.code_report_filter import BASE_DIFFERS
-from agent.training.safetensors_header import StoredTensor, parse_tensor_file
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.bundles.base_folder import VOCABULARY_TENSOR
+from agent.logic.training.code_report_filter import BASE_DIFFERS
+from agent.logic.training.safetensors_header import StoredTensor, parse_tensor_file
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.state_dicts import is_shared
 
 TYPES: Final = {

@@ -17,10 +17,10 @@ from safetensors import SafetensorError, safe_open
 from safetensors.torch import save_file
 from torch import Tensor, nn
 
-from agent.bundles.code_bundle import CHECKPOINT
 from agent.drivers.system.state_files import move_into_place
 from agent.foundation.errors import Unreachable
-from agent.training.launched_ranks import is_lost_peer
+from agent.logic.bundles.code_bundle import CHECKPOINT
+from agent.logic.training.launched_ranks import is_lost_peer
 from agent.workers.training.seeding import random_state, restore_random_state
 from agent.workers.training.state_dicts import frozen_names
 

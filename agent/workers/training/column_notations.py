@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from agent.bundles.notation import Notation
-from agent.serving.named.model_names import DATE, INTEGER, NUMBER, ModelNames, fits
+from agent.logic.bundles.notation import Notation
+from agent.logic.serving.named.model_names import DATE, INTEGER, NUMBER, ModelNames, fits
 from agent.wire.data_report import ColumnInfo
 
 

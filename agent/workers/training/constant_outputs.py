@@ -9,7 +9,7 @@ from typing import Final
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.answer_checks import CONSTANT, FAINT
+from agent.logic.bundles.answer_checks import CONSTANT, FAINT
 from agent.workers.training.answers.comparison import quietly
 from agent.workers.training.export import Inputs, call
 from agent.workers.training.model_outputs import named_tensors

@@ -18,8 +18,8 @@ import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
-from agent.training.code_report_filter import DIVERGED, MISSING_VALUES, NOT_PAIRS
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import DIVERGED, MISSING_VALUES, NOT_PAIRS
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.data.images.image_dataset import ImageDataset
 from agent.workers.data.samples import collated, is_dataset

@@ -20,10 +20,10 @@ from typing import Any, NamedTuple, TypeAlias
 import torch
 from torch import Tensor, nn
 
-from agent.serving.inheritance.tensors import INHERITED_NOTE
-from agent.serving.onnx.metadata_props import read_notes
-from agent.training.code_report_filter import NOT_EQUAL, NOT_EXPORTED
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.serving.inheritance.tensors import INHERITED_NOTE
+from agent.logic.serving.onnx.metadata_props import read_notes
+from agent.logic.training.code_report_filter import NOT_EQUAL, NOT_EXPORTED
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.training.batch_conditions import find_untraced_sizes
 from agent.workers.training.code_ranges import CheckedCodes

@@ -13,8 +13,8 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from agent.training.code_report_filter import NOT_RUN
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import NOT_RUN
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.training.export import ERROR_MAX, Inputs, OnnxModel, as_float32, call
 from agent.workers.training.model_outputs import named_tensors

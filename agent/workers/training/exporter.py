@@ -10,12 +10,12 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.answer_checks import FAINT, NAMES, OUTPUTS, PREDICT, TENSORS
-from agent.bundles.code_bundle import CodeBundle
-from agent.serving.inheritance.contract import read_contract
-from agent.serving.named.model_names import ModelNames
-from agent.training.code_report_filter import NO_EXAMPLE, NOT_SERVED
-from agent.training.trainer_messages import AttemptFailed, Written
+from agent.logic.bundles.answer_checks import FAINT, NAMES, OUTPUTS, PREDICT, TENSORS
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.serving.inheritance.contract import read_contract
+from agent.logic.serving.named.model_names import ModelNames
+from agent.logic.training.code_report_filter import NO_EXAMPLE, NOT_SERVED
+from agent.logic.training.trainer_messages import AttemptFailed, Written
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.samples import first_inputs
 from agent.workers.training.answers.comparison import quietly

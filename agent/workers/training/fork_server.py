@@ -27,8 +27,8 @@ from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.memory_tuning import importing
 from agent.foundation.errors import UsageError
-from agent.training.code_report_filter import NO_PYTORCH
-from agent.training.trainer_messages import (
+from agent.logic.training.code_report_filter import NO_PYTORCH
+from agent.logic.training.trainer_messages import (
     FROM_FORK_SERVER,
     TO_FORK_SERVER,
     AttemptFailed,

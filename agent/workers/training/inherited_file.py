@@ -13,14 +13,14 @@ import orjson
 from onnx import TensorProto, compose, helper, numpy_helper
 
 from agent.foundation.errors import UsageError
-from agent.serving.datatypes import DATATYPES
-from agent.serving.inheritance.contract import CLASS, CLASS_INDEX, LOGITS, NUMBER, SHARE, Contract, Tensor
-from agent.serving.inheritance.rows import inherited_names
-from agent.serving.inheritance.tensors import INHERITED_NOTE, Source, sources_of
-from agent.serving.model_signature import FREE
-from agent.serving.named.answers import whole_number
-from agent.serving.named.model_names import NOTE, ModelNames, Term
-from agent.serving.onnx.metadata_props import encoded_notes
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.inheritance.contract import CLASS, CLASS_INDEX, LOGITS, NUMBER, SHARE, Contract, Tensor
+from agent.logic.serving.inheritance.rows import inherited_names
+from agent.logic.serving.inheritance.tensors import INHERITED_NOTE, Source, sources_of
+from agent.logic.serving.model_signature import FREE
+from agent.logic.serving.named.answers import whole_number
+from agent.logic.serving.named.model_names import NOTE, ModelNames, Term
+from agent.logic.serving.onnx.metadata_props import encoded_notes
 from agent.wire.data_report import ColumnInfo
 from agent.workers.training.column_notations import add_notations
 

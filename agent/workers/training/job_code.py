@@ -19,10 +19,10 @@ from typing import Any
 
 from torch import nn
 
-from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, Words, keyword_arguments
 from agent.foundation.errors import AtollError
-from agent.training.code_report_filter import NEEDS_DATA, NO_ANSWERS, NO_MODEL
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, Words, keyword_arguments
+from agent.logic.training.code_report_filter import NEEDS_DATA, NO_ANSWERS, NO_MODEL
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.bundles.bundle_module import BundleModule, forget_modules
 from agent.workers.bundles.torchvision_import import NO_OPERATORS, OPERATOR_CHECKS
 from agent.workers.data.column_table import ColumnTable

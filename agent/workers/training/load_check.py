@@ -10,8 +10,8 @@ from pathlib import Path
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.code_bundle import CodeBundle, words
-from agent.training.trainer_messages import LoadCheckReply
+from agent.logic.bundles.code_bundle import CodeBundle, words
+from agent.logic.training.trainer_messages import LoadCheckReply
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.row_independence import are_inputs_dependent, check_rows
 from agent.workers.training.job_code import JobCode, imported_anew

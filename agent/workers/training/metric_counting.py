@@ -1,4 +1,4 @@
-"""Counts what the built-in metrics are computed from (``agent.training.built_in_metrics``), on one site's hold-out."""
+"""Counts what ``agent.logic.training.built_in_metrics`` are computed from, on one site's hold-out."""
 
 import math
 from collections import Counter
@@ -7,10 +7,10 @@ from collections.abc import Iterable
 import torch
 from torch import Tensor
 
-from agent.bundles.code_bundle import CLASSES_MAX
-from agent.training.built_in_metrics import BIN_BITS, with_histogram
-from agent.training.code_report_filter import NO_LOSS, NOT_SCORES
-from agent.training.trainer_messages import AttemptFailed, Metrics
+from agent.logic.bundles.code_bundle import CLASSES_MAX
+from agent.logic.training.built_in_metrics import BIN_BITS, with_histogram
+from agent.logic.training.code_report_filter import NO_LOSS, NOT_SCORES
+from agent.logic.training.trainer_messages import AttemptFailed, Metrics
 from agent.wire.mesh_calls import AUC_CLASSES_MAX, MetricCounts
 
 IGNORED = -100

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.code_bundle import WORD_CHARS_MAX
-from agent.training.built_in_metrics import NAMES
-from agent.training.code_report_filter import METRICS_MAX, NO_METRICS
-from agent.training.trainer_messages import AttemptFailed, CheckReply, Metrics
+from agent.logic.bundles.code_bundle import WORD_CHARS_MAX
+from agent.logic.training.built_in_metrics import NAMES
+from agent.logic.training.code_report_filter import METRICS_MAX, NO_METRICS
+from agent.logic.training.trainer_messages import AttemptFailed, CheckReply, Metrics
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.training.metric_counting import count_classes, count_values
 

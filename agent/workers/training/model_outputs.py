@@ -5,8 +5,8 @@ from dataclasses import fields, is_dataclass
 
 from torch import Tensor
 
-from agent.training.code_report_filter import NO_PREDICTION
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import NO_PREDICTION
+from agent.logic.training.trainer_messages import AttemptFailed
 
 PREDICTIONS = ("logits", "prediction", "output", "out")
 """Names of the output that is compared with the targets; the first is Hugging Face's, the last torchvision's."""

@@ -11,11 +11,11 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import INTEGER, NOTE, NUMBER, Column, ModelNames, Term, packed
-from agent.serving.onnx.metadata_props import encoded_notes
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.named.model_names import INTEGER, NOTE, NUMBER, Column, ModelNames, Term, packed
+from agent.logic.serving.onnx.metadata_props import encoded_notes
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.export import ERROR_MAX, TRIALS, Inputs, OnnxModel, as_float32, call, mixes_rows, to_onnx
 from agent.workers.training.model_outputs import named_tensors
 

@@ -12,8 +12,8 @@ import torch
 from torch import Tensor, nn
 from torch.utils.data import DataLoader
 
-from agent.training.code_report_filter import CLASSES_NOT_MOVED
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import CLASSES_NOT_MOVED
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.answers.comparison import quietly
 from agent.workers.training.export import Inputs, call
 from agent.workers.training.exporter import Exporter

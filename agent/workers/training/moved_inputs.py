@@ -15,8 +15,8 @@ import torch
 from safetensors.torch import load, save
 from torch import Tensor, nn
 
-from agent.serving.named.model_names import Column
-from agent.training.trainer_messages import InputOrderReply
+from agent.logic.serving.named.model_names import Column
+from agent.logic.training.trainer_messages import InputOrderReply
 from agent.workers.training.export import call
 from agent.workers.training.model_outputs import prediction
 from agent.workers.training.naming.preprocessing import Preprocessing

@@ -21,7 +21,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from agent.training.parameter_header import CONTROL
+from agent.logic.training.parameter_header import CONTROL
 from agent.workers.aggregation.parameter_files import Parameters, check_finite, check_like
 from agent.workers.training.tensors_kept_between_rounds import KeptTensors
 

@@ -5,9 +5,9 @@ from collections.abc import Collection, Sequence
 import torch
 from torch import nn
 
-from agent.training.code_report_filter import START_DIFFERS
-from agent.training.safetensors_header import GUARD_TENSOR
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import START_DIFFERS
+from agent.logic.training.safetensors_header import GUARD_TENSOR
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.state_dicts import is_shared
 
 NAMES_SHOWN = 3

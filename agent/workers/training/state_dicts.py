@@ -11,8 +11,8 @@ import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _NormBase
 
-from agent.training.code_report_filter import CANNOT_TRAVEL, NOTHING_SHARED
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import CANNOT_TRAVEL, NOTHING_SHARED
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.parameter_files import Floats, Parameters, check_finite, check_like
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from torch import distributed
 from torch.distributed import device_mesh
 
-from agent.training.trainer_messages import AttemptFailed, Rank
+from agent.logic.training.trainer_messages import AttemptFailed, Rank
 from agent.workers.sandbox.host_network import close_unconnected_sockets, interface
 from agent.workers.sandbox.job_network_namespace import enter_network, make_network
 from agent.workers.sandbox.sandbox import prepare_for_threads

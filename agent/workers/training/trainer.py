@@ -24,13 +24,13 @@ import torch
 from torch import distributed, nn
 from torch.nn.parameter import is_lazy
 
-from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.drivers.system.library_threads import POOL_VARIABLES, with_stacks
 from agent.foundation.errors import Malformed, UsageError
-from agent.hardware.visible_gpus import training_gpus
-from agent.training.built_in_metrics import all_metrics
-from agent.training.code_report_filter import (
+from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
+from agent.logic.hardware.visible_gpus import training_gpus
+from agent.logic.training.built_in_metrics import all_metrics
+from agent.logic.training.code_report_filter import (
     BASE_DIFFERS,
     BUILT_WITHOUT_DATA,
     DIVERGED,
@@ -42,9 +42,9 @@ from agent.training.code_report_filter import (
     OWN_LOOP,
     ROWS_TOGETHER,
 )
-from agent.training.data_format_detection import paths_read
-from agent.training.safetensors_header import parse_tensor_file
-from agent.training.trainer_messages import (
+from agent.logic.training.data_format_detection import paths_read
+from agent.logic.training.safetensors_header import parse_tensor_file
+from agent.logic.training.trainer_messages import (
     FROM_TRAINER,
     TO_TRAINER,
     AttemptFailed,

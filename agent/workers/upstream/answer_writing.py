@@ -4,9 +4,9 @@ from typing import Any
 
 import orjson
 
-from agent.serving.model_signature import Signature
-from agent.serving.request import InferRequest
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.request import InferRequest
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.workers.language.request_json import element
 from agent.workers.runtime.request_state import Work
 from agent.workers.runtime.tensors import send_answer, write_answer

@@ -13,8 +13,8 @@ from typing import Any, Final
 import orjson
 
 from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, ModelServer
-from agent.serving.error_responses import SERVER_ERROR
-from agent.serving.request_endings import TOO_MANY_REQUESTS
+from agent.logic.serving.error_responses import SERVER_ERROR
+from agent.logic.serving.request_endings import TOO_MANY_REQUESTS
 from agent.workers.upstream.request_copies import ERROR_BYTES_MAX
 from agent.workers.upstream.stream_usage import REJECTIONS
 

@@ -10,7 +10,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from agent.drivers.network.model_server_client import ModelServer
-from agent.serving.language.server_model_names import LATEST, is_same_model
+from agent.logic.serving.language.server_model_names import LATEST, is_same_model
 
 HIDDEN: Final = "(hidden)"
 _PORT: Final = r"(?::\d{1,5})?"

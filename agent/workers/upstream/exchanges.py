@@ -8,14 +8,14 @@ from typing import Any
 
 from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection, Software
 from agent.foundation.errors import AtollError, Unreachable
-from agent.serving.error_responses import status_of
-from agent.serving.language.answer_reading import AnswerReading
-from agent.serving.language.server_errors import ServerError
-from agent.serving.language.token_cost import ANSWER_TOKEN_COST
-from agent.serving.language.token_estimates import estimate_prompt
-from agent.serving.request import InferRequest
-from agent.serving.request_endings import BAD_GATEWAY, Ending, ending_of
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.error_responses import status_of
+from agent.logic.serving.language.answer_reading import AnswerReading
+from agent.logic.serving.language.server_errors import ServerError
+from agent.logic.serving.language.token_cost import ANSWER_TOKEN_COST
+from agent.logic.serving.language.token_estimates import estimate_prompt
+from agent.logic.serving.request import InferRequest
+from agent.logic.serving.request_endings import BAD_GATEWAY, Ending, ending_of
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import Work
 from agent.workers.upstream.answer_assembly import AnswerAssembly

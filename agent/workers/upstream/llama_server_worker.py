@@ -14,8 +14,8 @@ from typing import Final
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
 from agent.foundation.memory_shortage import Shortage, find_shortage
-from agent.serving.language.model_interface import language_signature
-from agent.serving.language.tasks import GENERATE
+from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language.tasks import GENERATE
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import GPU_REQUIRED, LlamaServerSettings

@@ -15,14 +15,14 @@ import orjson
 from agent.drivers.network.http_response_reader import ResponseReader
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Unreachable, UsageError
-from agent.serving.error_responses import SERVER_ERROR, PromptTooLong, error_text
-from agent.serving.language.model_interface import BINARY, BINARY_HEADERS, SERVER_FIELDS, SERVER_RETRY_AFTER
-from agent.serving.language.server_errors import ServerError
-from agent.serving.language.tasks import EMBED, RERANK
-from agent.serving.language.translation.answer_blocks import KEEPALIVE
-from agent.serving.language.translation.routes import NATIVE
-from agent.serving.request_endings import BAD_GATEWAY, Ending, ending_of
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.error_responses import SERVER_ERROR, PromptTooLong, error_text
+from agent.logic.serving.language.model_interface import BINARY, BINARY_HEADERS, SERVER_FIELDS, SERVER_RETRY_AFTER
+from agent.logic.serving.language.server_errors import ServerError
+from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language.translation.answer_blocks import KEEPALIVE
+from agent.logic.serving.language.translation.routes import NATIVE
+from agent.logic.serving.request_endings import BAD_GATEWAY, Ending, ending_of
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import Work
 from agent.workers.upstream.answer_assembly import AnswerAssembly

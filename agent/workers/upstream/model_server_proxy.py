@@ -20,7 +20,7 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 from agent.drivers.network.model_server_client import ModelServer
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.open_files import raise_open_files
-from agent.serving.language.model_interface import SERVER_MODEL, UPSTREAM, language_signature
+from agent.logic.serving.language.model_interface import SERVER_MODEL, UPSTREAM, language_signature
 from agent.wire.limits import UPSTREAM_CHARS_MAX
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import DEFAULT_TIMEOUTS, ServerTimeouts, UpstreamSettings

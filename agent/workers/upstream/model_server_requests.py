@@ -19,20 +19,20 @@ import orjson
 from agent.drivers.network.http_response_reader import ResponseReader
 from agent.drivers.network.model_server_client import OK, LacksModel, ModelServer, Software
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
-from agent.serving.error_responses import SERVER_ERROR, UNAVAILABLE
-from agent.serving.fair_queue import NO_SALT
-from agent.serving.language.answer_reading import AnswerReading, read_count
-from agent.serving.language.model_interface import TAKES_BINARY, UPSTREAM
-from agent.serving.language.repeated_turns import has_repeated_turns, joined_turns
-from agent.serving.language.server_errors import ServerError, read_error_response
-from agent.serving.language.several_choices import SeveralChoices, may_have_several
-from agent.serving.language.tasks import EMBED
-from agent.serving.language.text_request import read_stop
-from agent.serving.language.translation.routes import COUNT, NAME_STOP, ROUTES, read_original
-from agent.serving.model_signature import Signature
-from agent.serving.request import InferRequest
-from agent.serving.request_endings import Ending, ending_of
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.error_responses import SERVER_ERROR, UNAVAILABLE
+from agent.logic.serving.fair_queue import NO_SALT
+from agent.logic.serving.language.answer_reading import AnswerReading, read_count
+from agent.logic.serving.language.model_interface import TAKES_BINARY, UPSTREAM
+from agent.logic.serving.language.repeated_turns import has_repeated_turns, joined_turns
+from agent.logic.serving.language.server_errors import ServerError, read_error_response
+from agent.logic.serving.language.several_choices import SeveralChoices, may_have_several
+from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.language.text_request import read_stop
+from agent.logic.serving.language.translation.routes import COUNT, NAME_STOP, ROUTES, read_original
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.request import InferRequest
+from agent.logic.serving.request_endings import Ending, ending_of
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.language.request_json import handle_requests
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import Terminated

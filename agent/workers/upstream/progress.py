@@ -30,8 +30,8 @@ import orjson
 
 from agent.drivers.network.model_server_client import OK
 from agent.foundation.errors import AtollError
-from agent.serving.language.answer_reading import AnswerReading, read_count
-from agent.serving.request_endings import Ending, ending_of
+from agent.logic.serving.language.answer_reading import AnswerReading, read_count
+from agent.logic.serving.request_endings import Ending, ending_of
 from agent.wire.worker_settings import ServerTimeouts
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.upstream.exchanges import Exchange

@@ -15,11 +15,11 @@ import orjson
 from agent.drivers.network.http_response_reader import ResponseReader
 from agent.drivers.network.model_server_client import OK, ServerConnection
 from agent.foundation.errors import AtollError
-from agent.serving.language.answer_reading import AnswerReading
-from agent.serving.language.server_errors import read_error_response
-from agent.serving.language.translation.routes import ROUTES
-from agent.serving.outlier_detection import HANGS
-from agent.serving.request_endings import Ending, ending_of
+from agent.logic.serving.language.answer_reading import AnswerReading
+from agent.logic.serving.language.server_errors import read_error_response
+from agent.logic.serving.language.translation.routes import ROUTES
+from agent.logic.serving.outlier_detection import HANGS
+from agent.logic.serving.request_endings import Ending, ending_of
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.upstream.hollow_answers import is_binary, is_hollow
 from agent.workers.upstream.server_pool import ServerPool, Turn

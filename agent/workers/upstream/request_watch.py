@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Final, NoReturn
 
 from agent.drivers.network.model_server_client import ModelServer, Software
-from agent.serving.language.translation.answer_blocks import KEEPALIVE
+from agent.logic.serving.language.translation.answer_blocks import KEEPALIVE
 from agent.wire.worker_settings import DEFAULT_TIMEOUTS
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.upstream.exchanges import Exchange, ServerActivity

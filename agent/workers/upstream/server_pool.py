@@ -19,10 +19,10 @@ from agent.drivers.network.model_server_client import (
 )
 from agent.drivers.system.open_files import fit_open_files
 from agent.foundation.errors import AtollError, Unreachable
-from agent.serving.outlier_detection import Attempt
-from agent.serving.request_endings import Ending
-from agent.serving.server_choice import ServerChoice
-from agent.serving.server_prefixes import find_prefixes
+from agent.logic.serving.outlier_detection import Attempt
+from agent.logic.serving.request_endings import Ending
+from agent.logic.serving.server_choice import ServerChoice
+from agent.logic.serving.server_prefixes import find_prefixes
 from agent.wire.worker_messages import ModelLoaded, ModelRefused
 from agent.wire.worker_settings import LINK_REQUESTS, UPSTREAM_REQUESTS_MAX
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, refusal, start_thread

@@ -11,8 +11,8 @@ from typing import Any, Final
 import orjson
 
 from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, OK, ModelServer
-from agent.serving.language.encoder_request import TEXTS_MAX, is_token
-from agent.serving.language.token_ids import TokenIdCheck, foreign_tokens
+from agent.logic.serving.language.encoder_request import TEXTS_MAX, is_token
+from agent.logic.serving.language.token_ids import TokenIdCheck, foreign_tokens
 
 ANSWER_BYTES_MAX: Final = 64 << 20
 """More than the text of the most ids that a request can have."""

@@ -17,7 +17,7 @@ from queue import SimpleQueue
 from typing import Final, NoReturn
 
 from agent.foundation.errors import Busy
-from agent.serving.shared_memory_doorbell import MoreRing
+from agent.logic.serving.shared_memory_doorbell import MoreRing
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.request_state import GatewayConnection, Work, open_connection
 

@@ -17,8 +17,8 @@ import orjson
 
 from agent.drivers.network.model_server_client import ModelServer
 from agent.foundation.errors import AtollError
-from agent.serving.error_responses import OK
-from agent.serving.language.answer_reading import AnswerReading
+from agent.logic.serving.error_responses import OK
+from agent.logic.serving.language.answer_reading import AnswerReading
 from agent.workers.runtime.control_channel import start_thread
 
 REJECTIONS: Final = frozenset({400, 422})

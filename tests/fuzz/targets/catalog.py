@@ -1,9 +1,9 @@
 """Files for ``atoll apply``. Whatever they yield must survive the way to another site."""
 
-from agent.catalog import toml_format
 from agent.config.layers import problems_of_document
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
+from agent.logic.catalog import toml_format
 from agent.wire.documents.kinds import BODIES
 from tests.fuzz.mutations import mutate_text
 from tests.fuzz.samples import accepted, manual_toml, recorded_documents

@@ -3,11 +3,11 @@
 import json
 
 from agent.foundation.errors import UsageError
-from agent.serving.datatypes import DATATYPES
-from agent.serving.form_data import MULTIPART, URLENCODED
-from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
-from agent.serving.plain_input_conversion import infer_request
-from agent.serving.request import parse_request
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.form_data import MULTIPART, URLENCODED
+from agent.logic.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
+from agent.logic.serving.plain_input_conversion import infer_request
+from agent.logic.serving.request import parse_request
 from agent.workers.runtime.tensors import array_of
 from tests.fuzz.mutations import mutate_text
 

@@ -7,7 +7,7 @@ import numpy as np
 from gguf import GGUFWriter
 
 from agent.foundation.errors import Malformed
-from agent.serving.language.gguf_header import read_header, task_of
+from agent.logic.serving.language.gguf_header import read_header, task_of
 from tests.fuzz.mutations import mutate_in_place
 
 REFUSALS = (Malformed,)

@@ -1,9 +1,9 @@
 """Files for ``atoll job submit``."""
 
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import ConfigError, UsageError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import parse_toml
+from agent.logic.federation.job_spec import parse_job_spec
 from tests.fuzz.harness import ROOT
 from tests.fuzz.mutations import mutate_text
 from tests.fuzz.samples import accepted, manual_toml

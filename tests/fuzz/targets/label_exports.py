@@ -5,8 +5,8 @@ import zipfile
 
 from agent.cli.learning.label_exchange import CVAT_FILE, _text
 from agent.foundation.errors import UsageError
-from agent.learning.label_exports import read_export
-from agent.learning.labels import checked_label
+from agent.logic.learning.label_exports import read_export
+from agent.logic.learning.labels import checked_label
 from tests.fuzz.mutations import mutate_in_place, mutate_text
 from tests.fuzz.samples import zipped
 

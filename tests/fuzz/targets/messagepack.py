@@ -3,8 +3,8 @@
 from contextlib import suppress
 
 from agent.foundation.errors import Malformed
-from agent.identity.trust_log_entries import ACTIONS
-from agent.training.trainer_messages import FROM_TRAINER
+from agent.logic.identity.trust_log_entries import ACTIONS
+from agent.logic.training.trainer_messages import FROM_TRAINER
 from agent.wire.documents.kinds import BODIES
 from agent.wire.membership_records import STATEMENTS
 from agent.wire.mesh_calls import CALLS, REPLIES

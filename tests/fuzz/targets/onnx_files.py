@@ -7,24 +7,24 @@ import onnx
 from google.protobuf.message import DecodeError as Unparsed
 
 from agent.foundation.errors import Malformed, Refused
-from agent.serving.onnx.attention_window import attention_window
-from agent.serving.onnx.class_labels import labels_in
-from agent.serving.onnx.external_data import weights_file
-from agent.serving.onnx.graph import Unreadable
-from agent.serving.onnx.half_attention import with_half_attention
-from agent.serving.onnx.joined_files import split
-from agent.serving.onnx.map_and_sequence_rewriting import with_tensors_only
-from agent.serving.onnx.metadata_props import encoded_notes, read_notes
-from agent.serving.onnx.non_onnx_file_detection import wrong_file_type
-from agent.serving.onnx.operator_fusion import with_fused_operators
-from agent.serving.onnx.protobuf_wire_format import DecodeError
-from agent.serving.onnx.row_independence import why_rows_depend
-from agent.serving.onnx.row_independence_of_operators import RULES
+from agent.logic.serving.onnx.attention_window import attention_window
+from agent.logic.serving.onnx.class_labels import labels_in
+from agent.logic.serving.onnx.external_data import weights_file
+from agent.logic.serving.onnx.graph import Unreadable
+from agent.logic.serving.onnx.half_attention import with_half_attention
+from agent.logic.serving.onnx.joined_files import split
+from agent.logic.serving.onnx.map_and_sequence_rewriting import with_tensors_only
+from agent.logic.serving.onnx.metadata_props import encoded_notes, read_notes
+from agent.logic.serving.onnx.non_onnx_file_detection import wrong_file_type
+from agent.logic.serving.onnx.operator_fusion import with_fused_operators
+from agent.logic.serving.onnx.protobuf_wire_format import DecodeError
+from agent.logic.serving.onnx.row_independence import why_rows_depend
+from agent.logic.serving.onnx.row_independence_of_operators import RULES
 from tests.fuzz.harness import ROOT
 from tests.fuzz.mutations import INTEGERS, mutate_text
-from tests.unit.serving.onnx import test_half_attention
-from tests.unit.serving.onnx import test_operator_fusion as fusion
-from tests.unit.serving.onnx.row_graphs import _signature
+from tests.unit.logic.serving.onnx import test_half_attention
+from tests.unit.logic.serving.onnx import test_operator_fusion as fusion
+from tests.unit.logic.serving.onnx.row_graphs import _signature
 
 REFUSALS = (Malformed, Refused, Unreadable)
 SIGNATURE = _signature(onnx.load_from_string(fusion.model(fusion.HARD_SWISH)))

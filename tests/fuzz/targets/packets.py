@@ -5,7 +5,7 @@ from dataclasses import replace
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.errors import Malformed
-from agent.identity.gossip_encryption import BODY_BYTES_MAX, Sealer
+from agent.logic.identity.gossip_encryption import BODY_BYTES_MAX, Sealer
 from agent.wire.gossip import GOSSIP
 from agent.wire.limits import PACKET_BYTES_MAX, RUMOR_BYTES_MAX
 from agent.wire.mdns_advert import Advert, read_advert

@@ -4,7 +4,7 @@ import numpy as np
 from safetensors.numpy import save
 
 from agent.foundation.errors import Malformed
-from agent.training.safetensors_header import parse_tensor_file
+from agent.logic.training.safetensors_header import parse_tensor_file
 from tests.fuzz.mutations import mutate_text
 
 REFUSALS = (Malformed,)

@@ -11,7 +11,7 @@ from functools import cache
 import openpyxl
 
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 from tests.fuzz.mutations import mutate_in_place, mutate_text
 from tests.fuzz.samples import zipped

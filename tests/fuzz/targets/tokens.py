@@ -3,9 +3,9 @@
 from base64 import urlsafe_b64encode
 
 from agent.foundation.errors import UsageError
-from agent.identity import join_tokens
-from agent.identity.enrolment import requests
-from agent.serving.token_authentication import SECRET_BYTES, ApplicationToken, TokenAuthenticator, mint
+from agent.logic.identity import join_tokens
+from agent.logic.identity.enrolment import requests
+from agent.logic.serving.token_authentication import SECRET_BYTES, ApplicationToken, TokenAuthenticator, mint
 from agent.wire.messagepack_codec import pack
 from tests.fuzz.mutations import mutate_after_first_byte
 from tests.fuzz.samples import sample

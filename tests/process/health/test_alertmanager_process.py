@@ -17,7 +17,7 @@ from daemon_cluster import ROOT, new_address, wait_for
 from agent.config.read import parse
 from agent.daemon.alerts import alerting
 from agent.drivers.database.store import Store
-from agent.site.alerts import alerts
+from agent.logic.site.alerts import alerts
 from tests.unit.daemon.alerts.test_alerting import DISK, IDS, Mesh
 
 pytestmark = pytest.mark.process

@@ -19,7 +19,7 @@ from serving_site import MAGIKA
 
 from agent.drivers.database.store import Store
 from agent.foundation.database_write_requests import Put
-from agent.identity.join_tokens import TokenRow
+from agent.logic.identity.join_tokens import TokenRow
 from agent.wire.messagepack_codec import pack, unpack
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]

@@ -20,7 +20,7 @@ from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import AdminClient
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
-from agent.identity.admin_challenges import sign_question
+from agent.logic.identity.admin_challenges import sign_question
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]

@@ -9,9 +9,9 @@ from preloaded import preloaded
 
 from agent.cli.jobs.checks_without_data import check_without_data
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import parse_toml
+from agent.logic.federation.job_spec import parse_job_spec
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 EXAMPLES = Path(__file__).parents[3] / "examples"

@@ -6,11 +6,11 @@ import tomllib
 import pytest
 from daemon_cluster import ROOT
 
-from agent.bundles.column_kinds import BOX_CLASSES, BOXES, COLOUR
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
-from agent.federation.job_spec import parse_job_spec
+from agent.logic.bundles.column_kinds import BOX_CLASSES, BOXES, COLOUR
+from agent.logic.federation.job_spec import parse_job_spec
 from agent.wire.data_report import ColumnInfo
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]

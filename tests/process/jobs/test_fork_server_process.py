@@ -17,7 +17,7 @@ from test_training_process import JOB, bars, local
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.processes import TrainerProcess, Trainers
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed
 
 pytestmark = pytest.mark.process
 OTHER = replace(JOB, id=JobId("bars-00000002"))

@@ -31,7 +31,7 @@ from released_sites import released_program
 from safetensors.torch import load_file, save_file
 from sklearn.metrics import accuracy_score, log_loss
 
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]

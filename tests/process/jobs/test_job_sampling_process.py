@@ -17,8 +17,8 @@ from daemon_cluster import (
 )
 from released_sites import released_program
 
-from agent.federation.rounds.sampling import sampling_order
 from agent.foundation.ids import SiteId
+from agent.logic.federation.rounds.sampling import sampling_order
 from agent.wire.catalog_documents import Job
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 IN_GROUPS = """
 import sys
 from agent.cli.main import main
-from agent.federation.rounds import sharded_averaging, update_collection
+from agent.logic.federation.rounds import sharded_averaging, update_collection
 sharded_averaging.UPDATES_AT_ONE_SITE = update_collection.UPDATES_AT_ONE_SITE = 3
 sys.exit(main(sys.argv[1:]))
 """

@@ -13,15 +13,15 @@ import pytest
 import pytest_asyncio
 from test_training_process import JOB
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
-from agent.bundles.error_summary import summary_of
 from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.training.code_resource_monitor import CodeLimits
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import JobId
-from agent.training.code_report_filter import EXCEEDED, NO_METRICS
-from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.code_report_filter import EXCEEDED, NO_METRICS
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300), pytest.mark.asyncio(loop_scope="module")]
 
@@ -47,7 +47,7 @@ def channel():
     return next(one for one in gc.get_objects() if isinstance(one, BlockingChannel) and one.fileno() >= 0)
 
 def send(message):
-    from agent.training.trainer_messages import FROM_TRAINER
+    from agent.logic.training.trainer_messages import FROM_TRAINER
     channel().send(FROM_TRAINER.pack(message))
 
 def evaluate(model, data):
@@ -201,7 +201,7 @@ CASES = {
     ),
     "sends an answer itself": Case(
         """
-        from agent.training.trainer_messages import TrainReply
+        from agent.logic.training.trainer_messages import TrainReply
         send(TrainReply(((row, 1.0),), 1.0))
         time.sleep(20)
         """,
@@ -210,7 +210,7 @@ CASES = {
     ),
     "sends an error itself": Case(
         """
-        from agent.training.trainer_messages import RequestFailed
+        from agent.logic.training.trainer_messages import RequestFailed
         send(RequestFailed(row, row))
         time.sleep(20)
         """,
@@ -220,7 +220,7 @@ CASES = {
     "sends noise": Case("os.write(channel().fileno(), b'\\xff' * 64)", "was ended", "the job's code failed"),
     "reports progress without end": Case(
         """
-        from agent.training.trainer_messages import TrainProgress
+        from agent.logic.training.trainer_messages import TrainProgress
         while True:
             send(TrainProgress(0.5, 1))
         """,

@@ -32,7 +32,7 @@ def evaluate(model, data):
 SMALL_GROUPS = """
 import sys
 from agent.cli.main import main
-from agent.federation.rounds import sharded_averaging, update_collection
+from agent.logic.federation.rounds import sharded_averaging, update_collection
 sharded_averaging.UPDATES_AT_ONE_SITE = update_collection.UPDATES_AT_ONE_SITE = 2
 sys.exit(main(sys.argv[1:]))
 """

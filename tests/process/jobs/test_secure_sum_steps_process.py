@@ -12,11 +12,11 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.sum_secrets import KEY_IS_GONE, UNUSED_MAX
-from agent.federation.rounds.sum_contribution import terms_of
-from agent.federation.state import events
-from agent.training.secure_sums.envelopes import Envelope
-from agent.training.secure_sums.figures import RoundKey
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.federation.rounds.sum_contribution import terms_of
+from agent.logic.federation.state import events
+from agent.logic.training.secure_sums.envelopes import Envelope
+from agent.logic.training.secure_sums.figures import RoundKey
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import pack, unpack

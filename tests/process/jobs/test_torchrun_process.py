@@ -6,12 +6,12 @@ from dataclasses import replace
 import pytest
 import pytest_asyncio
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.drivers.training.code_resource_monitor import LIMITS
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import parse
 

@@ -19,7 +19,7 @@ from agent.drivers.training import processes as trainers_module
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.processes import TrainerProcess, Trainers
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import AttemptFailed, LocalData, TrainingTooLong
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData, TrainingTooLong
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import Parameters, parse, write
 from agent.workers.sandbox.sandbox import landlock_abi

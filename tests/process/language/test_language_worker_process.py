@@ -20,8 +20,8 @@ from agent.cli.models.encoder_conversion import converted_encoder, golden_of
 from agent.cli.models.language_conversion import GOLDEN, converted
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
-from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
+from agent.logic.serving.fair_queue import Priority, QueueTurn
+from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
 from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,

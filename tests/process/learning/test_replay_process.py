@@ -11,7 +11,7 @@ from sklearn.linear_model import LogisticRegression
 from streams.stream_sites import push_code, table, wait_for_reason
 
 from agent.foundation.errors import UsageError
-from agent.learning.contract import difference
+from agent.logic.learning.contract import difference
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.local_models import LocalModels
 from tests.unit.drivers.small_model_server import SmallModelServer

@@ -19,7 +19,7 @@ from page_client import signed_in
 from PIL import Image
 from streams.stream_sites import PEOPLE, apply_stream, has_stream_worker, push_code, stop_stream, table, wait_for_reason
 
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 from tests.cameras import clip
 

@@ -20,8 +20,8 @@ from page_checks import AXE, check_layout, shows
 from streams.stream_sites import push_code, table
 
 from agent.drivers.database.sample_store import SampleStore
-from agent.learning.drift import WINDOW_S, Drift
-from tests.unit.learning.test_drift import alarms
+from agent.logic.learning.drift import WINDOW_S, Drift
+from tests.unit.logic.learning.test_drift import alarms
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
 

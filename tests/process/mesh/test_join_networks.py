@@ -13,7 +13,7 @@ from nat_networks import NEEDS_ROUTERS, PROXY_PASSWORD, PROXY_USER, SHUT, Firewa
 
 from agent.cli.site.environment_proxy import VARIABLES
 from agent.config.read import load
-from agent.identity.join_tokens import decode_token
+from agent.logic.identity.join_tokens import decode_token
 
 pytestmark = NEEDS_ROUTERS
 HUB = "hub.example.org"

@@ -7,7 +7,7 @@ import pytest
 from mesh_forger import HONEST, Town, Townsman, mutations, outside_attack, over_udp
 from mesh_insider import inside_attack
 
-from agent.membership.events import Leave
+from agent.logic.membership.events import Leave
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 

@@ -19,7 +19,7 @@ from skl2onnx import to_onnx
 from sklearn.datasets import load_digits, load_wine
 from sklearn.linear_model import LogisticRegression
 
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 from tests.effort import PROVES, only_first
 from tests.llama_cpp_programs import program

@@ -17,7 +17,7 @@ from demand_cluster import ask, busy, call, holders, push, write_model
 from released_sites import released_program
 from thermometer import attach_thermometer
 
-from agent.membership.swim import NEWS_S
+from agent.logic.membership.swim import NEWS_S
 from tests.unit.workers.small_decoder import language_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]

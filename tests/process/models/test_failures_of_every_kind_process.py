@@ -18,10 +18,10 @@ from daemon_cluster import patient, that_met, wait_for
 from failing_models import CASES, ROWS, FailingServer, chat
 from serving_site import times_model
 
-from agent.catalog.rollout_gates import ERRORS_OF_MIN
 from agent.drivers.processes.shared_memory import SharedSlots
-from agent.serving.named.model_names import load_version
-from agent.serving.outlier_detection import FAILURES_IN_A_ROW
+from agent.logic.catalog.rollout_gates import ERRORS_OF_MIN
+from agent.logic.serving.named.model_names import load_version
+from agent.logic.serving.outlier_detection import FAILURES_IN_A_ROW
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.model_kinds import KINDS
 from tests.llama_cpp_programs import program

@@ -18,13 +18,20 @@ from daemon_cluster import LATE_S
 from PIL import Image
 
 import agent
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.drivers.training.trainer_client import check_confined
-from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, InferRing, MoreRing, unpack_ring
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.serving.fair_queue import Priority, QueueTurn
+from agent.logic.serving.shared_memory_doorbell import (
+    RING_BYTES_MAX,
+    AnswerRing,
+    CallRing,
+    InferRing,
+    MoreRing,
+    unpack_ring,
+)
 from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,

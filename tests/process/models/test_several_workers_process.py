@@ -16,7 +16,7 @@ import pytest
 from daemon_cluster import Daemon, found, running, scratch, wait_for
 from serving_site import endless_model, image_model
 
-from agent.site.models.lifecycle import CRASHES_MAX
+from agent.logic.site.models.lifecycle import CRASHES_MAX
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(150)]
 

@@ -24,9 +24,9 @@ from sklearn.pipeline import make_pipeline, make_union
 from threadpoolctl import threadpool_limits
 
 from agent.foundation.errors import UsageError
-from agent.serving.named.answers import named_answer, predicted_answer
-from agent.serving.named.model_names import NOTE, read_names
-from agent.serving.named.rows import RowReader
+from agent.logic.serving.named.answers import named_answer, predicted_answer
+from agent.logic.serving.named.model_names import NOTE, read_names
+from agent.logic.serving.named.rows import RowReader
 from agent.workers.tables import boosters
 from agent.workers.tables.columns import INPUT
 from agent.workers.tables.comparison import outputs_of

@@ -19,10 +19,10 @@ import psutil
 import pytest
 from serving_site import ServingSite, found, image_model, join, open_site
 
-from agent.distribution.chunk_availability import ChunkAvailability, parse_holding
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.network import tls
 from agent.drivers.system import keystore
+from agent.logic.distribution.chunk_availability import ChunkAvailability, parse_holding
 from agent.wire.gateway_control_messages import BlobLabel, KnownModel, model_key
 
 pytestmark = pytest.mark.process

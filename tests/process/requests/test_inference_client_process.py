@@ -16,7 +16,7 @@ from huggingface_hub import InferenceClient
 from huggingface_hub.errors import BadRequestError
 from PIL import Image
 
-from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction, Term
+from agent.logic.serving.named.model_names import NOTE, Column, ModelNames, Prediction, Term
 from tests.unit.workers.phone_photo import HEIC
 from tests.unit.workers.small_encoder import encoder_folder
 from tests.unit.workers.small_pipelines import SIZES, TEXT, image_folder, labels, like, photograph, text_folder

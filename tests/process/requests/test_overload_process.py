@@ -18,7 +18,7 @@ from onnx import TensorProto, helper
 from serving_site import save_model
 from wan_switch import WideNetwork, why_not
 
-from agent.site.gateway_view import RTT_MS_UNKNOWN
+from agent.logic.site.gateway_view import RTT_MS_UNKNOWN
 
 WHY_NOT = why_not()
 MUST_RUN = os.environ.get("ATOLL_REQUIRE_ALL") == "1"

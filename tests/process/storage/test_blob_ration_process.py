@@ -15,8 +15,8 @@ from mesh_network import NEEDS_NAMESPACES, Network, all_see_all, fleet, network,
 from onnx import TensorProto, helper
 from serving_site import save_model
 
-from agent.distribution.upload_rate_limit import BURST_S
 from agent.drivers.system.clock import monotonic_s
+from agent.logic.distribution.upload_rate_limit import BURST_S
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(200), *NEEDS_NAMESPACES]
 

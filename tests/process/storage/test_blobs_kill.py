@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from agent.distribution.chunk_availability import ChunkAvailability
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest
+from agent.logic.distribution.chunk_availability import ChunkAvailability
 from agent.wire.limits import CHUNK_BYTES
 
 pytestmark = pytest.mark.process
@@ -21,7 +21,7 @@ CHUNKS = 40
 FETCHER = """
 import asyncio, sys
 from pathlib import Path
-from agent.distribution.chunk_availability import ChunkAvailability
+from agent.logic.distribution.chunk_availability import ChunkAvailability
 from agent.drivers.blobs.blob_store import BlobStore
 
 class Source:

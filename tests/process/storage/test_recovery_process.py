@@ -16,7 +16,7 @@ from laptop import invited
 from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
-from agent.identity.certificates import issue_site
+from agent.logic.identity.certificates import issue_site
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 

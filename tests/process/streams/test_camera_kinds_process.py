@@ -17,8 +17,8 @@ import pytest
 from aiohttp import web
 
 from agent.config.sections.streams import SourcePart
-from agent.streams.picture_size import Fit
-from agent.streams.source_spec import SourceSpec
+from agent.logic.streams.picture_size import Fit
+from agent.logic.streams.source_spec import SourceSpec
 from agent.workers.streams.sources import connector, decoder
 from agent.workers.streams.sources.opening import open_source
 from tests.cameras import MediaMtx, clip

@@ -24,8 +24,8 @@ from stream_sites import (
     wait_for_row,
 )
 
-from agent.audit.hash_chain import AuditEntry, Decision, Sealed
 from agent.drivers.processes.gateway_client import GatewayClient
+from agent.logic.audit.hash_chain import AuditEntry, Decision, Sealed
 from agent.wire.internal.calls import Caller
 from agent.wire.messagepack_codec import unpack
 from tests.mosquitto import Mosquitto

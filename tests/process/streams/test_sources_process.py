@@ -24,7 +24,7 @@ import pytest
 from aiohttp import web
 from PIL import Image
 
-from agent.streams.source_spec import SourceError, SourceSpec
+from agent.logic.streams.source_spec import SourceError, SourceSpec
 from agent.workers.streams.sources import camera, connector, decoder, faults, folder
 from agent.workers.streams.sources.messages import Connect
 from agent.workers.streams.sources.opening import open_source

@@ -18,7 +18,7 @@ from agent.config.sections.site import SitePart
 from agent.config.settings import SiteSettings
 from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.foundation.errors import AtollError
-from agent.streams.totals import Quarter, Series, Totals
+from agent.logic.streams.totals import Quarter, Series, Totals
 from tests.cameras import clip
 
 pytestmark = pytest.mark.process

@@ -22,7 +22,7 @@ from daemon_cluster import found as founded
 from serving_site import MAGIKA, ServingSite, found, join, open_site
 from tritonclient.utils import InferenceServerException
 
-from agent.serving.token_authentication import mint
+from agent.logic.serving.token_authentication import mint
 from agent.wire.gateway_control_messages import Applications, ApplicationsTaken, ApplicationToken
 
 pytestmark = pytest.mark.process

@@ -17,7 +17,7 @@ from released_sites import released_program
 
 from agent.drivers.system import keystore
 from agent.drivers.system.machine_file import LastMachine, write_last_machine
-from agent.identity.enrolment.requests import PrivateEnrolmentKey, decode_key, encode_key
+from agent.logic.identity.enrolment.requests import PrivateEnrolmentKey, decode_key, encode_key
 from agent.wire.questions import ACCEPT
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
@@ -28,7 +28,7 @@ WITH_SERIAL = """
 import sys
 from agent.cli.main import main
 from agent.cli.site import enrolment
-from agent.identity.enrolment.requests import MachineDescription
+from agent.logic.identity.enrolment.requests import MachineDescription
 enrolment.describe_machine = lambda: MachineDescription(sys.argv[1])
 sys.exit(main(sys.argv[2:]))
 """

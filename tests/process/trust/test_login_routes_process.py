@@ -17,8 +17,8 @@ from agent.cli.shared.login_connection import connect
 from agent.daemon.logins.listener import UNKNOWN_MAX
 from agent.drivers.system import keystore
 from agent.foundation.errors import Refused
-from agent.identity.invitations import decode_invitation
-from agent.identity.login_handshake import make_proof
+from agent.logic.identity.invitations import decode_invitation
+from agent.logic.identity.login_handshake import make_proof
 
 pytestmark = pytest.mark.process
 

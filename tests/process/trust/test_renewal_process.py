@@ -21,7 +21,7 @@ from agent.cli.main import main
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system import keystore
-from agent.identity.certificates import issue_site, read_passport
+from agent.logic.identity.certificates import issue_site, read_passport
 from agent.wire.membership_records import Passport
 from agent.wire.messagepack_codec import pack, unpack
 

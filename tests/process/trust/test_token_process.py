@@ -11,7 +11,7 @@ import pytest
 from crashing_issuer import STEPS
 from daemon_cluster import Daemon, found, running, scratch, token_for, wait_for
 
-from agent.identity.join_tokens import TokenRow, decode_token, encode_token
+from agent.logic.identity.join_tokens import TokenRow, decode_token, encode_token
 from agent.wire.messagepack_codec import unpack
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]

@@ -215,7 +215,7 @@ def files(packages) -> str:
 
 
 def test_the_package_has_no_simulator(files):
-    assert "/agent/membership/swim.py" in files
+    assert "/agent/logic/membership/swim.py" in files
     assert "agent/simulation" not in files
 
 

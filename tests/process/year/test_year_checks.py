@@ -19,7 +19,7 @@ from year_violations import Violations
 
 from agent.drivers.database.outbox import Outbox
 from agent.drivers.system.clock import wall_s
-from agent.site.mesh.inbound_reachability import closed_reason
+from agent.logic.site.mesh.inbound_reachability import closed_reason
 from agent.wire.membership_records import Closed, Endpoint
 
 

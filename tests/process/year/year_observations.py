@@ -11,7 +11,7 @@ from year_fleet import Fleet, YearSite
 from year_plan import RELEASED
 from year_traffic import infer
 
-from agent.audit.hash_chain import AuditEntry, Sealed
+from agent.logic.audit.hash_chain import AuditEntry, Sealed
 from agent.wire.messagepack_codec import unpack
 
 AUDIT_ENTRY_BYTES, EVENT_BYTES = 500, 400

@@ -14,7 +14,6 @@ import pytest
 from aiohttp import web
 
 from agent import __version__
-from agent.catalog.deployment_impact import list_shared_files
 from agent.cli.main import main
 from agent.daemon.alerts.alerting import Alerting
 from agent.daemon.api.http_server import AdminServer
@@ -30,13 +29,14 @@ from agent.daemon.storage.catalog_listing import AdminCatalog
 from agent.daemon.trust.join_server import TokenRequest
 from agent.daemon.trust.log_commands import AdminTrust
 from agent.daemon.upgrades.status import AdminUpgrade
-from agent.distribution.manifest import build, digest_of, encode
 from agent.drivers.system import keystore
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.identity.certificates import key_id
-from agent.identity.document_signing import check_author, check_document, sign_packed
+from agent.logic.catalog.deployment_impact import list_shared_files
+from agent.logic.distribution.manifest import build, digest_of, encode
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.document_signing import check_author, check_document, sign_packed
 from agent.wire.catalog_documents import Body, Deployment, Document, Job, Key, ModelVersion, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.limits import CHUNK_BYTES

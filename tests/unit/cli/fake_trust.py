@@ -11,9 +11,9 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import issue_site, site_id
-from agent.identity.issuer_certification import make_issuer_request
-from agent.identity.trust_log import TrustLog
+from agent.logic.identity.certificates import issue_site, site_id
+from agent.logic.identity.issuer_certification import make_issuer_request
+from agent.logic.identity.trust_log import TrustLog
 from agent.wire.membership_records import Passport
 from agent.wire.messagepack_codec import pack
 

@@ -11,7 +11,7 @@ import pytest
 from agent.cli import parser
 from agent.cli.main import main, verb_of
 from agent.cli.shared import argument_types
-from agent.identity.claims import TIERS
+from agent.logic.identity.claims import TIERS
 
 CLAIMS = ["--name", "paris", "--region", "eu-west", "--tier", "edge", "--jurisdiction", "FR"]
 

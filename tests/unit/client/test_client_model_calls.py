@@ -9,10 +9,19 @@ import pytest
 from scipy.sparse import csr_matrix
 
 from agent.client import Busy, UsageError, model_calls
-from agent.serving.error_responses import TooLarge
-from agent.serving.named.column_tensors import TAKES_COLUMNS
-from agent.serving.named.model_names import NOTE, NUMBER, PERSON_FIELDS, TEXT, Column, ModelNames, Prediction, Term
-from agent.serving.named.questions import Message
+from agent.logic.serving.error_responses import TooLarge
+from agent.logic.serving.named.column_tensors import TAKES_COLUMNS
+from agent.logic.serving.named.model_names import (
+    NOTE,
+    NUMBER,
+    PERSON_FIELDS,
+    TEXT,
+    Column,
+    ModelNames,
+    Prediction,
+    Term,
+)
+from agent.logic.serving.named.questions import Message
 
 ROWS = pd.DataFrame({"age": [50, 60], "visit": ["a", "b"]})
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from agent.catalog.toml_format import read
 from agent.config.layers import layered, overridden, parse_own, problems_of_document
 from agent.config.origins import with_origins
 from agent.foundation.errors import ConfigError
+from agent.logic.catalog.toml_format import read
 from tests.settings_documents import settings
 
 SHOP = '[fleet]\ndelegate = ["*"]\npaths = ["/srv/data"]\n'

@@ -6,7 +6,7 @@ from agent.config.layers import layered, parse_own
 from agent.config.live_settings import running_after
 from agent.config.origins import with_origins
 from agent.config.protections import protected, strictness_rules
-from agent.upgrades.settings_state import SettingsState
+from agent.logic.upgrades.settings_state import SettingsState
 from tests.settings_documents import document, settings
 
 OWN = parse_own('[fleet]\ndelegate = ["*"]\npaths = ["/srv"]\n')

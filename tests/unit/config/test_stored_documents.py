@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from agent.catalog.settings_documents import attempt_id
 from agent.config import stored_documents
 from agent.config.layers import OwnFile, parse_own
 from agent.config.stored_documents import FILE_NAME, StoredDocuments, read_state
 from agent.drivers.system import keystore
 from agent.foundation.errors import ConfigError
-from agent.upgrades.settings_state import Outcome, SettingsState, Trial
+from agent.logic.catalog.settings_documents import attempt_id
+from agent.logic.upgrades.settings_state import Outcome, SettingsState, Trial
 from agent.wire.membership_records import Gate, Stage
 from agent.wire.messagepack_codec import pack
 from tests.settings_documents import document, settings

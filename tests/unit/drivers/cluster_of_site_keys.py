@@ -11,7 +11,7 @@ from agent.drivers.network import tls
 from agent.drivers.system.keystore import SiteKeys, complete_join, found_cluster, prepare_join
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import issue_site
+from agent.logic.identity.certificates import issue_site
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Done, Reply
 

@@ -3,7 +3,7 @@
 import pytest
 
 from agent.foundation.secret_redaction import HIDDEN, redacted
-from agent.serving.token_authentication import mint
+from agent.logic.serving.token_authentication import mint
 
 PEM = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIKp3\n-----END PRIVATE KEY-----"
 

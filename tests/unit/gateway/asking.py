@@ -3,7 +3,7 @@
 from agent.gateway.core.inference_dataclasses import Run
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.requests.model_attempts import try_versions
-from agent.routing.decisions.attempt_log import Attempt, Reason, RunHere
+from agent.logic.routing.decisions.attempt_log import Attempt, Reason, RunHere
 
 
 async def ask(inference, request, *, pieces=None, wants_last_only=False):

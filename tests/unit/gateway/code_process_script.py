@@ -8,7 +8,7 @@ from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.gateway.core.code_worker_pool import GRACE_S, CodeProcess
 from agent.gateway.core.model_to_model_connection import CallsLink
 from agent.gateway.core.worker_link import WorkerLink
-from agent.serving.shared_memory_doorbell import (
+from agent.logic.serving.shared_memory_doorbell import (
     RING_BYTES_MAX,
     AnswerRing,
     CallRing,

@@ -19,8 +19,8 @@ from agent.drivers.system.installer_files import HEALTH, ORDER, OrderFiles, fold
 from agent.installer import installer
 from agent.installer.installer import Installer
 from agent.installer.version_folders import VersionFolders
-from agent.upgrades.release_rollout import release_id
-from agent.upgrades.version_switch import StoreJournal, VersionSwitch
+from agent.logic.upgrades.release_rollout import release_id
+from agent.logic.upgrades.version_switch import StoreJournal, VersionSwitch
 from agent.wire.catalog_documents import Release, Rollout
 from agent.wire.installer_messages import ORDER_S_MAX, Journal, Phase
 

@@ -10,12 +10,12 @@ from releases import PASSPHRASE, Releases, package, release
 
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, Corruption, Refused
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import RemoveAdmin
-from agent.identity.trust_log_signing import sign_entry
 from agent.installer.order_check import Package, check_order, remember_removed
-from agent.upgrades.release_rollout import release_id
-from agent.upgrades.version_switch import BackOrdered, Unpacked, VersionSwitch
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import RemoveAdmin
+from agent.logic.identity.trust_log_signing import sign_entry
+from agent.logic.upgrades.release_rollout import release_id
+from agent.logic.upgrades.version_switch import BackOrdered, Unpacked, VersionSwitch
 from agent.wire.catalog_documents import Scope
 from agent.wire.installer_messages import REMOVED_MAX, InstallerOrder, Journal, Phase
 from agent.wire.messagepack_codec import pack, unpack

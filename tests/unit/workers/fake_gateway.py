@@ -6,8 +6,8 @@ import time
 from contextlib import contextmanager
 
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
-from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import (
+from agent.logic.serving.fair_queue import Priority, QueueTurn
+from agent.logic.serving.shared_memory_doorbell import (
     PACKET_BYTES_MAX,
     AnswerRing,
     InferRing,

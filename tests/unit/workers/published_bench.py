@@ -13,12 +13,12 @@ import onnxruntime
 import torch
 from safetensors.torch import load_file
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
-from agent.serving.named.model_names import names_of
-from agent.serving.named.questions import Message, read_question
-from agent.serving.request import parse_request
-from agent.training.export_verdict import verdict_of
-from agent.training.trainer_messages import (
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.serving.named.model_names import names_of
+from agent.logic.serving.named.questions import Message, read_question
+from agent.logic.serving.request import parse_request
+from agent.logic.training.export_verdict import verdict_of
+from agent.logic.training.trainer_messages import (
     CheckRequest,
     EvaluateRequest,
     ExportRequest,

@@ -10,7 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
 from agent.workers.data.idx_images import read_idx_images
 from agent.workers.training import default_loop

@@ -16,11 +16,11 @@ import transformers
 from PIL import Image
 from sklearn.datasets import load_sample_image
 
-from agent.learning.labels import label_of
-from agent.serving.model_signature import signature_of_metadata
-from agent.serving.plain_input_conversion import infer_request
-from agent.serving.python_function_signature import with_lists
-from agent.serving.request import parse_request
+from agent.logic.learning.labels import label_of
+from agent.logic.serving.model_signature import signature_of_metadata
+from agent.logic.serving.plain_input_conversion import infer_request
+from agent.logic.serving.python_function_signature import with_lists
+from agent.logic.serving.request import parse_request
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.observations import read_observations
 from agent.workers.pipelines.export.conversion import compare, convert, load_converted

@@ -11,11 +11,11 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from agent.training.data_statistics.disclosure import describe
-from agent.training.data_statistics.request import StatisticsRequest, parse_request
-from agent.training.data_statistics.sums import Totals
-from agent.training.data_statistics.worker_messages import FROM_SUMS
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.data_statistics.disclosure import describe
+from agent.logic.training.data_statistics.request import StatisticsRequest, parse_request
+from agent.logic.training.data_statistics.sums import Totals
+from agent.logic.training.data_statistics.worker_messages import FROM_SUMS
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers import dataset_sums
 from agent.workers.dataset_sums import Unsuitable, sums_of
 from tests.table_files import write_csv

@@ -9,9 +9,9 @@ from typing import Any
 
 import numpy as np
 
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import (
+from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.training.trainer_messages import (
     BeginMean,
     ExportRequest,
     FinishMean,

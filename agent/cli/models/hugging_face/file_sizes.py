@@ -18,7 +18,7 @@ from agent.cli.models.language_conversion import is_generator, require_converter
 from agent.cli.models.model_files import GRAPH_BYTES_MAX
 from agent.cli.shared.output import size
 from agent.foundation.errors import UsageError
-from agent.training.safetensors_header import FILE_BYTES_MAX
+from agent.logic.training.safetensors_header import FILE_BYTES_MAX
 from agent.wire.limits import BLOB_BYTES_MAX, MODEL_FILES_MAX
 
 BITS_MIN, BITS_MAX = 4, 32

@@ -18,8 +18,8 @@ from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note, show_activity
 from agent.drivers.processes.converter_process import run_converter
 from agent.foundation.errors import UsageError
-from agent.serving.hugging_face.torch_tasks import fitting_torch_tasks
-from agent.serving.pipeline_tasks import TASKS, UNSIGNED_INT8
+from agent.logic.serving.hugging_face.torch_tasks import fitting_torch_tasks
+from agent.logic.serving.pipeline_tasks import TASKS, UNSIGNED_INT8
 
 EXPORTER: Final = "agent.workers.pipelines.export.conversion"
 LABELS_SHOWN_MAX: Final = 8

@@ -61,7 +61,7 @@ export function drawRings({ scale, x, y }, farthest) {
   });
 }
 
-/** Estimated round trip between two sites, milliseconds (Vivaldi: place and height, see agent/membership/coordinates.py). */
+/** Estimated round trip between two sites, milliseconds (Vivaldi: place and height, see agent/logic/membership/coordinates.py). */
 export function estimate(a, b) {
   if (!a.coordinate || !b.coordinate) return null;
   const last = a.coordinate.length - 1;

@@ -16,7 +16,7 @@ import yaml
 from numpy.typing import NDArray
 
 from agent.foundation.text_file_encoding import decode_text
-from agent.training.folder_layouts import TEST, TRAIN, VAL, split_within, yolo_file_of
+from agent.logic.training.folder_layouts import TEST, TRAIN, VAL, split_within, yolo_file_of
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.images.folder_samples import Listing, Sample
 

@@ -19,7 +19,7 @@ import numpy as np
 import numpy.typing as npt
 
 from agent.foundation.errors import UsageError
-from agent.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language.tasks import EMBED, RERANK
 from agent.workers.convert.decoder_weights import safetensors
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.language.idle_cores import IdleCores

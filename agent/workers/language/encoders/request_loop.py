@@ -13,8 +13,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
 from agent.foundation.errors import AtollError, UsageError
-from agent.serving.error_responses import DeadlineExceeded, TooLarge
-from agent.serving.language.encoder_request import (
+from agent.logic.serving.error_responses import DeadlineExceeded, TooLarge
+from agent.logic.serving.language.encoder_request import (
     BASE64_NUMBER_BYTES,
     ITEM_BYTES,
     EmbeddingRequest,
@@ -22,10 +22,10 @@ from agent.serving.language.encoder_request import (
     read_embedding_request,
     read_rerank_request,
 )
-from agent.serving.language.model_interface import REQUEST
-from agent.serving.language.tasks import EMBED, RERANK, check_task
-from agent.serving.model_signature import Signature
-from agent.serving.request import InferRequest
+from agent.logic.serving.language.model_interface import REQUEST
+from agent.logic.serving.language.tasks import EMBED, RERANK, check_task
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.request import InferRequest
 from agent.workers.language.encoders.encoder import Encoder, EncoderSettings, Floats, Tokens
 from agent.workers.language.encoders.schedule import RUN_TOKENS_MAX, TextSchedule
 from agent.workers.language.encoders.tokenizer import EncoderTokenizer

@@ -8,9 +8,9 @@ from typing import TypeVar
 from tokenizers import Tokenizer, normalizers
 
 from agent.foundation.errors import UsageError
-from agent.serving.error_responses import PromptTooLong
-from agent.serving.language.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE, Text, Truncation
-from agent.serving.language.token_ids import TokenIdCheck, foreign_tokens
+from agent.logic.serving.error_responses import PromptTooLong
+from agent.logic.serving.language.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE, Text, Truncation
+from agent.logic.serving.language.token_ids import TokenIdCheck, foreign_tokens
 from agent.workers.language.encoders.encoder import EncoderSettings, Tokens
 from agent.workers.runtime.exceptions import LoadRefused
 

@@ -11,7 +11,7 @@ import numpy as np
 from tokenizers import Tokenizer
 
 from agent.foundation.errors import UsageError
-from agent.serving.language.text_request import TextRequest
+from agent.logic.serving.language.text_request import TextRequest
 from agent.workers.language.generation.json_schema_integer_bounds import bounded
 from agent.workers.language.generation.token_sampling import Scores
 from agent.workers.language.generation.tool_call_format import CallFormat, confined, grammar_of

@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from agent.serving.language.text_request import TextRequest
+from agent.logic.serving.language.text_request import TextRequest
 from agent.workers.language.generation.generated_text import GeneratedText
 from agent.workers.language.generation.prompt_echo import PromptEcho, described_token
 from agent.workers.language.generation.schedule import TokenSequence

@@ -23,12 +23,12 @@ import numpy as np
 import numpy.typing as npt
 import onnxruntime as ort
 
-from agent.serving.language.token_cost import ANSWER_TOKENS, PROMPT_TOKENS
-from agent.serving.onnx.attention_window import BEYOND_WINDOW, attention_window
-from agent.serving.onnx.graph import Unreadable
-from agent.serving.onnx.half_attention import ATTENTION, with_half_attention
-from agent.serving.onnx.metadata_props import read_notes
-from agent.serving.onnx.protobuf_wire_format import DecodeError
+from agent.logic.serving.language.token_cost import ANSWER_TOKENS, PROMPT_TOKENS
+from agent.logic.serving.onnx.attention_window import BEYOND_WINDOW, attention_window
+from agent.logic.serving.onnx.graph import Unreadable
+from agent.logic.serving.onnx.half_attention import ATTENTION, with_half_attention
+from agent.logic.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.onnx.protobuf_wire_format import DecodeError
 from agent.wire.membership_records import Device
 from agent.workers.language.generation.gpu_cache import GpuCache
 from agent.workers.language.generation.gpu_cache_pool import GpuCachePool

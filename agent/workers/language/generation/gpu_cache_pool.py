@@ -14,7 +14,7 @@ from typing import Any, Final
 import numpy as np
 
 from agent.foundation.memory_shortage import Shortage, shortage_of
-from agent.serving.error_responses import MemoryShortage
+from agent.logic.serving.error_responses import MemoryShortage
 from agent.workers.language.generation.gpu_cache import GpuCache, Shape
 from agent.workers.language.generation.kv_cache_storage import page_tokens, round_up
 from agent.workers.language.gpu_memory import GpuMemory

@@ -27,8 +27,8 @@ import psutil
 
 from agent.drivers.processes.blocking_channel import exit_with_parent, pair
 from agent.foundation.errors import Busy, UsageError
-from agent.serving.error_responses import PromptTooLong
-from agent.serving.language.text_request import TextRequest, read_text_request
+from agent.logic.serving.error_responses import PromptTooLong
+from agent.logic.serving.language.text_request import TextRequest, read_text_request
 from agent.workers.language.generation.answer_grammar import Grammar
 from agent.workers.language.generation.tagged_call_arguments import Tags
 from agent.workers.language.generation.tokenizer_and_chat_template import Language, Prepared, Thinking, read_limits

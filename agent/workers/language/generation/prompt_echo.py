@@ -7,7 +7,7 @@ and gets the others one by one as if it had chosen them. That runs beside other 
 from collections.abc import Sequence
 from typing import Any
 
-from agent.serving.language.text_request import TextRequest
+from agent.logic.serving.language.text_request import TextRequest
 from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.token_sampling import Scores, log_probabilities, most_probable
 from agent.workers.language.generation.vocabulary import Vocabulary

@@ -13,13 +13,13 @@ from threading import Lock
 from typing import Any, NoReturn
 
 from agent.foundation.errors import AtollError, Busy, UsageError
-from agent.serving.language.model_interface import REQUEST
-from agent.serving.language.tasks import GENERATE, check_task
-from agent.serving.language.text_request import COUNT_ONLY, read_text_request
-from agent.serving.language.token_cost import ANSWER_TOKEN_COST, PROMPT_TOKENS
-from agent.serving.model_signature import Signature
-from agent.serving.request import InferRequest
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.language.model_interface import REQUEST
+from agent.logic.serving.language.tasks import GENERATE, check_task
+from agent.logic.serving.language.text_request import COUNT_ONLY, read_text_request
+from agent.logic.serving.language.token_cost import ANSWER_TOKEN_COST, PROMPT_TOKENS
+from agent.logic.serving.model_signature import Signature
+from agent.logic.serving.request import InferRequest
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.workers.language.generation.completion_state import Completion
 from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.several_completions import SeveralCompletions

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
-from agent.serving.language.text_request import TextRequest
+from agent.logic.serving.language.text_request import TextRequest
 from agent.workers.language.generation.completion_state import Completion
 from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.token_sampling import Scores

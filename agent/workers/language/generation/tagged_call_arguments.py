@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from agent.serving.language.requested_tools import Function
+from agent.logic.serving.language.requested_tools import Function
 from agent.workers.language.generation.generated_text import partial_match_length
 from agent.workers.language.generation.json_schema_integer_bounds import bounded
 

@@ -16,7 +16,7 @@ import numpy as np
 import numpy.typing as npt
 
 from agent.foundation.memory_shortage import shortage_of
-from agent.serving.error_responses import MemoryShortage
+from agent.logic.serving.error_responses import MemoryShortage
 from agent.workers.language.generation.gpu_cache_pool import GpuCachePool
 from agent.workers.language.generation.kept_prefixes import TOKENS_MIN, KeptPrefixes, common_length
 from agent.workers.language.generation.kv_cache_storage import round_up

@@ -6,7 +6,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from agent.serving.language.text_request import Sampling
+from agent.logic.serving.language.text_request import Sampling
 from agent.workers.runtime.exceptions import RunFailed
 
 Scores = npt.NDArray[np.float32]

@@ -19,10 +19,10 @@ import jinja2.sandbox
 from tokenizers import Tokenizer
 
 from agent.foundation.errors import UsageError
-from agent.serving.error_responses import PromptTooLong
-from agent.serving.language.repeated_turns import joined_turns
-from agent.serving.language.requested_tools import Tools, completed
-from agent.serving.language.text_request import NO_DEFAULTS, TextRequest
+from agent.logic.serving.error_responses import PromptTooLong
+from agent.logic.serving.language.repeated_turns import joined_turns
+from agent.logic.serving.language.requested_tools import Tools, completed
+from agent.logic.serving.language.text_request import NO_DEFAULTS, TextRequest
 from agent.workers.language.generation.answer_grammar import Grammar, Grammars
 from agent.workers.language.generation.tagged_call_arguments import can_be_tagged
 from agent.workers.language.generation.thinking_text import TAGS

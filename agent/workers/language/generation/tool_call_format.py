@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 
 from agent.foundation.errors import UsageError
-from agent.serving.language.requested_tools import Function, Tools, completed
+from agent.logic.serving.language.requested_tools import Function, Tools, completed
 from agent.workers.language.generation.json_schema_integer_bounds import bounded
 from agent.workers.language.generation.kept_prefixes import common_length
 from agent.workers.language.generation.tagged_call_arguments import Tags, argument_rules, text_rule

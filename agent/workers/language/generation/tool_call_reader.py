@@ -6,7 +6,7 @@ import uuid
 from collections.abc import Sequence
 from typing import Any
 
-from agent.serving.language.requested_tools import Function
+from agent.logic.serving.language.requested_tools import Function
 from agent.workers.language.generation.generated_text import partial_match_length
 from agent.workers.language.generation.tagged_call_arguments import TaggedArguments, texts_of
 from agent.workers.language.generation.tool_call_format import CallFormat

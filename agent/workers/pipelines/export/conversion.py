@@ -17,8 +17,8 @@ import numpy as np
 import onnx
 import onnx_ir
 
-from agent.serving.onnx.metadata_props import encoded_notes, read_notes
-from agent.serving.pipeline_tasks import REDUCED, TASKS, UNSIGNED_INT8
+from agent.logic.serving.onnx.metadata_props import encoded_notes, read_notes
+from agent.logic.serving.pipeline_tasks import REDUCED, TASKS, UNSIGNED_INT8
 from agent.workers.pipelines.export.int8 import round_graph
 from agent.workers.pipelines.export.original import Original, Unsupported
 from agent.workers.pipelines.export.reduced_decoding import compare_reduced

@@ -11,7 +11,7 @@ from PIL import Image
 from transformers import AutoModelForImageClassification, AutoModelForObjectDetection
 from transformers.models.auto.image_processing_auto import AutoImageProcessor
 
-from agent.serving.pipeline_tasks import SIGMOID_DETECTION
+from agent.logic.serving.pipeline_tasks import SIGMOID_DETECTION
 from agent.workers.pipelines.export.original import (
     NamedOutputs,
     Original,

@@ -8,7 +8,7 @@ from typing import Any, Final
 import torch
 import transformers
 
-from agent.serving.pipeline_tasks import TASKS
+from agent.logic.serving.pipeline_tasks import TASKS
 from agent.workers.convert import tokenizer_export
 from agent.workers.pipelines.export.original import (
     NamedOutputs,

@@ -35,7 +35,7 @@ from agent.drivers.network.mqtt_client import (
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, ConfigError, Refused
 from agent.foundation.text_file_encoding import decode_text, first_line
-from agent.streams.sink_addresses import PLACEHOLDER, sink_url, topic_of
+from agent.logic.streams.sink_addresses import PLACEHOLDER, sink_url, topic_of
 from agent.workers.streams.sinks.mqtt_status import DEFAULT_TOPIC, LEFT_OVER_MAX, Statuses, StatusTopics
 
 SECRET_BYTES_MAX: Final = 8192

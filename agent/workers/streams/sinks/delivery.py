@@ -20,14 +20,14 @@ from typing import Any, Final, TypeVar, TypeVarTuple
 import orjson
 from aiohttp import web
 
-from agent.audit import sink_batches
-from agent.audit.hash_chain import Decision
 from agent.config.sections.streams import SinkPart
 from agent.drivers.database.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, LabelledStream, Outbox
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.state_files import read_state_file, replace_file, require_type
 from agent.foundation.errors import AtollError, Busy, Corruption, StoreFault, Unreachable
+from agent.logic.audit import sink_batches
+from agent.logic.audit.hash_chain import Decision
 from agent.workers.streams.sinks.connections import MqttSink, WebhookSink, connect
 from agent.workers.streams.sinks.mqtt_status import SourceStatus, Statuses
 

@@ -7,7 +7,7 @@ from urllib.parse import quote, urlsplit
 
 from agent.drivers.processes.blocking_channel import pair
 from agent.drivers.system.clock import monotonic_s
-from agent.streams.source_spec import Fault, SourceError, SourceSpec
+from agent.logic.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.children import HANG_S, Child, Decoder, started, started_decoder
 from agent.workers.streams.sources.credentials import address_of, password_of

@@ -17,8 +17,8 @@ from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
 from agent.foundation.errors import UsageError
 from agent.foundation.text_file_encoding import decode_text
-from agent.streams.camera_login import CameraLogin
-from agent.streams.source_spec import SourceError
+from agent.logic.streams.camera_login import CameraLogin
+from agent.logic.streams.source_spec import SourceError
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.messages import Connect
 

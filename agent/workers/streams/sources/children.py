@@ -20,8 +20,8 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.linux_calls import F_ADD_SEALS, F_SEAL_GROW, F_SEAL_SEAL, F_SEAL_SHRINK, memfd_create
 from agent.drivers.system.python_command import code_path, module_command
 from agent.foundation.errors import Busy, RemoteFault
-from agent.streams.picture_size import PIXELS_MAX
-from agent.streams.source_spec import Fault, SourceError
+from agent.logic.streams.picture_size import PIXELS_MAX
+from agent.logic.streams.source_spec import Fault, SourceError
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.messages import MESSAGES, DecodeFile, Ended, Proceed, Report, Want
 from agent.workers.streams.sources.source import Frame, Source

@@ -23,8 +23,8 @@ from av.container import InputContainer
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.clock import monotonic_s
-from agent.streams.access_units import PICTURE_BYTES_MAX, AccessUnit, AccessUnits
-from agent.streams.source_spec import Fault, SourceError, source_kind
+from agent.logic.streams.access_units import PICTURE_BYTES_MAX, AccessUnit, AccessUnits
+from agent.logic.streams.source_spec import Fault, SourceError, source_kind
 from agent.workers.sandbox.sandbox import confine
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.camera_access import TIMEOUT_S, authorities_file

@@ -5,7 +5,7 @@ from typing import Final
 
 from agent.foundation.errors import UsageError
 from agent.foundation.text_file_encoding import decode_text, first_line
-from agent.streams.source_spec import Fault, SourceError, SourceSpec
+from agent.logic.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.workers.streams.sources import faults
 
 SECRET_BYTES_MAX: Final = 4096

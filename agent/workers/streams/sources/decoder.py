@@ -18,8 +18,8 @@ import numpy as np
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import RemoteFault
-from agent.streams.motion_gate import MotionGate
-from agent.streams.picture_size import PIXELS_MAX, Fit
+from agent.logic.streams.motion_gate import MotionGate
+from agent.logic.streams.picture_size import PIXELS_MAX, Fit
 from agent.workers.sandbox.sandbox import confine
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.decoding import IntactFrames

@@ -4,7 +4,7 @@ import os
 from typing import Final
 
 from agent.drivers.system.extras import install_advice
-from agent.streams.source_spec import Fault
+from agent.logic.streams.source_spec import Fault
 
 SILENT: Final = Fault(
     "silent", "the camera sends no video", "check its power and network, and that it has a free connection"

@@ -24,10 +24,10 @@ from agent.drivers.database.sqlite_files import (
     set_aside,
 )
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.file_times import AHEAD_S_MAX, SEAM_S, has_stamp, possible_starts
-from agent.streams.retries import Retries
-from agent.streams.source_spec import Fault, SourceError, SourceSpec
-from agent.streams.totals import Recording
+from agent.logic.streams.file_times import AHEAD_S_MAX, SEAM_S, has_stamp, possible_starts
+from agent.logic.streams.retries import Retries
+from agent.logic.streams.source_spec import Fault, SourceError, SourceSpec
+from agent.logic.streams.totals import Recording
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.children import HANG_S, PICTURES, Decoder, started_decoder
 from agent.workers.streams.sources.messages import FileFacts, ProbeFile

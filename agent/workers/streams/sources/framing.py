@@ -10,9 +10,9 @@ import numpy as np
 from av.video.reformatter import VideoReformatter
 from numpy.typing import NDArray
 
-from agent.streams.motion_gate import COLUMNS, ROWS
-from agent.streams.picture_size import Fit, Size, picture_size
-from agent.streams.source_spec import Framing
+from agent.logic.streams.motion_gate import COLUMNS, ROWS
+from agent.logic.streams.picture_size import Fit, Size, picture_size
+from agent.logic.streams.source_spec import Framing
 
 SCALERS_MAX: Final = 32
 """Two for each size that a camera's streams need. Setting one up takes longer than scaling a frame."""

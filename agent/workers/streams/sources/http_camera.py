@@ -8,8 +8,8 @@ from string import punctuation
 from typing import Any, Final
 from urllib.parse import SplitResult, quote, urljoin, urlsplit
 
-from agent.streams.access_units import PICTURE_BYTES_MAX, AccessUnit
-from agent.streams.source_spec import Fault, SourceError
+from agent.logic.streams.access_units import PICTURE_BYTES_MAX, AccessUnit
+from agent.logic.streams.source_spec import Fault, SourceError
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.camera_access import CameraAccess
 from agent.workers.streams.sources.messages import Connect, Format

@@ -10,10 +10,10 @@ from typing import Final
 import orjson
 
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.inbox import Message, Place
-from agent.streams.sensor_rows import Outcome as MessageOutcome
-from agent.streams.sensor_rows import Row, RowMapper
-from agent.streams.sensor_values import begins_as_json
+from agent.logic.streams.inbox import Message, Place
+from agent.logic.streams.sensor_rows import Outcome as MessageOutcome
+from agent.logic.streams.sensor_rows import Row, RowMapper
+from agent.logic.streams.sensor_values import begins_as_json
 from agent.workers.streams.sources.intake import Intake
 from agent.workers.streams.sources.source import Outcome, Reading, Source
 

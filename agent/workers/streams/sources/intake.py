@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 from agent.drivers.network.mqtt_client import Broker
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Refused
-from agent.streams.inbox import Inbox, Message
-from agent.streams.sensor_rows import BATCH_BYTES_MAX
-from agent.streams.sensor_values import DROPPED_JSON, DROPPED_OTHER, begins_as_json
-from agent.streams.source_spec import Fault, SourceError, SourceSpec
+from agent.logic.streams.inbox import Inbox, Message
+from agent.logic.streams.sensor_rows import BATCH_BYTES_MAX
+from agent.logic.streams.sensor_values import DROPPED_JSON, DROPPED_OTHER, begins_as_json
+from agent.logic.streams.source_spec import Fault, SourceError, SourceSpec
 from agent.workers.streams.sources.credentials import password_of
 from agent.workers.streams.sources.subscription import Arrival, Subscription
 

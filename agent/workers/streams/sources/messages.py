@@ -5,9 +5,9 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Final
 
 from agent.drivers.processes.blocking_channel import FRAME_BYTES_MAX, BlockingChannel
-from agent.streams.access_units import PICTURE_BYTES_MAX
-from agent.streams.picture_size import Fit
-from agent.streams.source_spec import Fault, Framing
+from agent.logic.streams.access_units import PICTURE_BYTES_MAX
+from agent.logic.streams.picture_size import Fit
+from agent.logic.streams.source_spec import Fault, Framing
 from agent.wire.messagepack_codec import AtMost, Range, Tagged
 
 HOLD_UNTIL: Final = struct.Struct("d")

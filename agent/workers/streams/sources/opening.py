@@ -10,7 +10,7 @@ from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import ConfigError
-from agent.streams.source_spec import Fault, SourceError, SourceSpec, source_kind
+from agent.logic.streams.source_spec import Fault, SourceError, SourceSpec, source_kind
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.camera import read_camera
 from agent.workers.streams.sources.children import started_decoder

@@ -9,10 +9,10 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.file_times import pause_s
-from agent.streams.losses import Losses
-from agent.streams.retries import FAILURES_OF_OUTAGE
-from agent.streams.totals import Recording
+from agent.logic.streams.file_times import pause_s
+from agent.logic.streams.losses import Losses
+from agent.logic.streams.retries import FAILURES_OF_OUTAGE
+from agent.logic.streams.totals import Recording
 from agent.workers.streams.sources.source import Frame
 
 SAMPLE_BYTES: Final = 64 << 10

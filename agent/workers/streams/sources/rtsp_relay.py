@@ -14,7 +14,7 @@ import threading
 from collections.abc import Iterator
 from typing import Final
 
-from agent.streams.source_spec import SourceError
+from agent.logic.streams.source_spec import SourceError
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.camera_access import TIMEOUT_S, CameraAccess
 from agent.workers.streams.sources.messages import Connect

@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.foundation.errors import AtollError, UsageError
-from agent.serving.model_signature import Signature, signature_of_metadata
-from agent.streams.sensor_gaps import GapFiller
-from agent.streams.source_spec import SourceSpec
-from agent.streams.window_requests import model_row
+from agent.logic.serving.model_signature import Signature, signature_of_metadata
+from agent.logic.streams.sensor_gaps import GapFiller
+from agent.logic.streams.source_spec import SourceSpec
+from agent.logic.streams.window_requests import model_row
 from agent.wire.internal.calls import Caller
 from agent.workers.streams.sources.source import Reading
 

@@ -9,10 +9,10 @@ from functools import partial
 from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
-from agent.streams.inbox import Inbox, Message
-from agent.streams.sensor_rows import RowMapper
-from agent.streams.sink_addresses import topic_of
-from agent.streams.source_spec import Fault
+from agent.logic.streams.inbox import Inbox, Message
+from agent.logic.streams.sensor_rows import RowMapper
+from agent.logic.streams.sink_addresses import topic_of
+from agent.logic.streams.source_spec import Fault
 from agent.workers.streams.sources.inbox_reader import InboxReader
 from agent.workers.streams.sources.intake import Intake, IntakeOf
 from agent.workers.streams.sources.sharing import stop

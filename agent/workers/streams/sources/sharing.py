@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import replace
 from typing import Final
 
-from agent.streams.source_spec import Fault, SourceSpec
+from agent.logic.streams.source_spec import Fault, SourceSpec
 from agent.workers.streams.sources.source import Source
 
 CANCEL_AGAIN_S: Final = 0.5

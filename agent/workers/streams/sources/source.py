@@ -12,15 +12,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.frozen_sensors import FrozenSensors
-from agent.streams.late_answers import LateAnswers
-from agent.streams.liveness import Devices
-from agent.streams.losses import Losses
-from agent.streams.picture_size import Fit
-from agent.streams.retries import Retries
-from agent.streams.settings_check import SettingsCheck
-from agent.streams.source_spec import Fault, SourceError, SourceSpec
-from agent.streams.totals import Recording
+from agent.logic.streams.frozen_sensors import FrozenSensors
+from agent.logic.streams.late_answers import LateAnswers
+from agent.logic.streams.liveness import Devices
+from agent.logic.streams.losses import Losses
+from agent.logic.streams.picture_size import Fit
+from agent.logic.streams.retries import Retries
+from agent.logic.streams.settings_check import SettingsCheck
+from agent.logic.streams.source_spec import Fault, SourceError, SourceSpec
+from agent.logic.streams.totals import Recording
 
 JPEG_QUALITY: Final = 85
 

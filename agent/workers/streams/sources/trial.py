@@ -15,7 +15,7 @@ import psutil
 
 from agent.drivers.processes.blocking_channel import exit_with_parent
 from agent.drivers.system.clock import monotonic_s
-from agent.streams.source_spec import Fault, Framing, SourceSpec
+from agent.logic.streams.source_spec import Fault, Framing, SourceSpec
 from agent.workers.streams.sources.opening import open_source
 from agent.workers.streams.sources.sensor_trial import ROWS_SHOWN, tried_rows
 from agent.workers.streams.sources.source import Frame, Reading, Source

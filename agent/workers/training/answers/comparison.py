@@ -12,8 +12,8 @@ import torch
 from torch import Tensor, nn
 
 from agent.foundation.errors import UsageError
-from agent.serving.named.answers import predicted_answer
-from agent.serving.named.model_names import ModelNames, Prediction
+from agent.logic.serving.named.answers import predicted_answer
+from agent.logic.serving.named.model_names import ModelNames, Prediction
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training import default_loop
 from agent.workers.training.answers.answer_numbers import Numbers, Served, flattened, outputs_by_row, shortened

@@ -11,12 +11,12 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from agent.bundles import column_kinds
-from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.column_kinds import column_name
-from agent.serving.named.model_names import Entry
-from agent.training.built_in_metrics import NAMES
-from agent.training.trainer_messages import AttemptFailed, Metrics
+from agent.logic.bundles import column_kinds
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.named.model_names import Entry
+from agent.logic.training.built_in_metrics import NAMES
+from agent.logic.training.trainer_messages import AttemptFailed, Metrics
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.answers.model_call import ModelCall, calling

@@ -14,10 +14,10 @@ import orjson
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.serving.named.model_names import CLASS, DATE, NUMBER, Column, ModelNames, Term, fits
-from agent.training.code_report_filter import NOT_SERVED
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.serving.named.model_names import CLASS, DATE, NUMBER, Column, ModelNames, Term, fits
+from agent.logic.training.code_report_filter import NOT_SERVED
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.answers.model_call import calling, layout_of
 from agent.workers.training.answers.predict_evaluation import Predictor

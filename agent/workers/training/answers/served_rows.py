@@ -20,17 +20,17 @@ import numpy as np
 import orjson
 from torch import Tensor
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import AtollError
-from agent.serving.form_data import FormField
-from agent.serving.named.model_names import CLASS, DATE, IMAGE, Column, ModelNames, Prediction
-from agent.serving.named.questions import Message, read_question
-from agent.serving.named.rows import EPOCH
-from agent.serving.onnx.joined_files import split
-from agent.serving.onnx.metadata_props import read_notes
-from agent.serving.plain_output_conversion import JSON
-from agent.serving.request import parse_request
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.form_data import FormField
+from agent.logic.serving.named.model_names import CLASS, DATE, IMAGE, Column, ModelNames, Prediction
+from agent.logic.serving.named.questions import Message, read_question
+from agent.logic.serving.named.rows import EPOCH
+from agent.logic.serving.onnx.joined_files import split
+from agent.logic.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.plain_output_conversion import JSON
+from agent.logic.serving.request import parse_request
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.pipelines.pipeline import open_pipeline, softmax
 from agent.workers.runtime.session import ModelSession, run_options

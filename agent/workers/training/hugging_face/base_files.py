@@ -1,6 +1,6 @@
 """Makes the folder of a job's base beside the job's code, so that ``from_pretrained`` can read it.
 
-See ``agent.bundles.base_folder``.
+See ``agent.logic.bundles.base_folder``.
 """
 
 import logging
@@ -8,7 +8,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from agent.bundles.base_folder import FOLDER, VOCABULARY, WEIGHTS
+from agent.logic.bundles.base_folder import FOLDER, VOCABULARY, WEIGHTS
 
 ENVIRONMENT = {
     "HF_HUB_OFFLINE": "1",

@@ -10,7 +10,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from agent.serving.named.model_names import CLASS, TEXT, Column, ModelNames, Prediction
+from agent.logic.serving.named.model_names import CLASS, TEXT, Column, ModelNames, Prediction
 from agent.workers.training import default_loop
 from agent.workers.training.answers.comparison import quietly
 from agent.workers.training.job_code import JobCode

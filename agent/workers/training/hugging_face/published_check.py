@@ -14,11 +14,11 @@ import torch
 from torch import Tensor, nn
 
 from agent.foundation.errors import AtollError
-from agent.serving.onnx.joined_files import split
-from agent.serving.onnx.metadata_props import read_notes
-from agent.training.built_in_metrics import all_metrics
-from agent.training.code_report_filter import NOT_RUN
-from agent.training.trainer_messages import CheckReply, EvaluateReply
+from agent.logic.serving.onnx.joined_files import split
+from agent.logic.serving.onnx.metadata_props import read_notes
+from agent.logic.training.built_in_metrics import all_metrics
+from agent.logic.training.code_report_filter import NOT_RUN
+from agent.logic.training.trainer_messages import CheckReply, EvaluateReply
 from agent.workers.language.comparison import decoder_comparison as decoder
 from agent.workers.language.comparison.conversion_findings import Order, Wrong
 from agent.workers.pipelines.pipeline import Pipeline, open_pipeline

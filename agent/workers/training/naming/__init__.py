@@ -1,6 +1,6 @@
 """Proposes which columns a model without ``predict`` takes, and what its output means.
 
-See ``agent.serving.named.model_names``.
+See ``agent.logic.serving.named.model_names``.
 
 Theory of operation. A row's way to the model is the job's ``load``, and its ``evaluate`` up to the first call of the
 model. A fresh import of the code runs that on single rows, which must give what the trained code gives the model for a

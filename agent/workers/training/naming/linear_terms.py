@@ -7,7 +7,7 @@ from dataclasses import replace
 import torch
 from torch import Tensor
 
-from agent.serving.named.model_names import DATE, NUMBER, Column, Term
+from agent.logic.serving.named.model_names import DATE, NUMBER, Column, Term
 from agent.workers.training.naming.row_tables import Row
 
 STEP = 2**20

@@ -14,8 +14,19 @@ from random import Random
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, TEXT, Column, ModelNames, Term, fits
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.serving.named.model_names import (
+    CLASS,
+    DATE,
+    IMAGE,
+    INTEGER,
+    NUMBER,
+    TEXT,
+    Column,
+    ModelNames,
+    Term,
+    fits,
+)
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.export import Inputs, as_float32, call
 from agent.workers.training.job_code import JobCode, as_served

@@ -15,8 +15,8 @@ import torch
 from torch import Tensor, nn
 from torch.utils.data import Dataset
 
-from agent.serving.named.model_names import INTEGER, NUMBER, Column, Prediction
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.serving.named.model_names import INTEGER, NUMBER, Column, Prediction
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.default_loop import device_of
 from agent.workers.training.metrics_validation import OUTPUTS, as_logits

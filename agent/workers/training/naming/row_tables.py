@@ -11,13 +11,13 @@ from typing import Any, TypeAlias
 import torch
 from torch import Tensor
 
-from agent.bundles import column_kinds
-from agent.bundles.cell_values import OTHERS
-from agent.bundles.code_bundle import CodeBundle, words
-from agent.bundles.column_kinds import BOX_CLASSES, BOXES, column_name
 from agent.foundation.errors import ConfigError, UsageError
-from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, TEXT, Cell, Column
-from agent.training.egress_policy import PLAIN
+from agent.logic.bundles import column_kinds
+from agent.logic.bundles.cell_values import OTHERS
+from agent.logic.bundles.code_bundle import CodeBundle, words
+from agent.logic.bundles.column_kinds import BOX_CLASSES, BOXES, column_name
+from agent.logic.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, TEXT, Cell, Column
+from agent.logic.training.egress_policy import PLAIN
 from agent.wire.data_report import COLUMNS_MAX, NAME_CHARS_MAX, ColumnInfo
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 

@@ -13,8 +13,8 @@ import torch
 from torch import Tensor, nn
 from torch.func import functional_call, grad_and_value
 
-from agent.training.code_report_filter import CHANGES_BUFFERS
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import CHANGES_BUFFERS
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.private.row_samples import ROW_ERRORS, Pair
 from agent.workers.training.private.saved_state import SavedState
 

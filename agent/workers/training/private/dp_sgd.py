@@ -17,9 +17,9 @@ from typing import NoReturn
 import torch
 from torch import Tensor, nn
 
-from agent.training.budget.plan import Plan
-from agent.training.code_report_filter import NO_ROWS, NOT_WEIGHTS, STEPS_SPENT
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.budget.plan import Plan
+from agent.logic.training.code_report_filter import NO_ROWS, NOT_WEIGHTS, STEPS_SPENT
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.data.persons import rows_by_person
 from agent.workers.system_noise import add_noise, poisson_sample

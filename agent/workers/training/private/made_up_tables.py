@@ -12,9 +12,9 @@ from random import Random
 import torch
 from torch import Tensor
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import AtollError
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.column_kinds import column_name
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear, Stored
 from agent.workers.data.images.lazy_images import LazyImages
 

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from torch import nn
 from torch.nn.modules.batchnorm import _BatchNorm, _NormBase
 
-from agent.training.code_report_filter import KEEPS_STATISTICS, NOISY_CONSTANTS, TRAINED_NOT_SHARED
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import KEEPS_STATISTICS, NOISY_CONSTANTS, TRAINED_NOT_SHARED
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy
 from agent.workers.training.state_dicts import frozen_statistics, is_shared, layer_named, tensor_named
 

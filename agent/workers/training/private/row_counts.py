@@ -14,7 +14,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils.data import TensorDataset
 
-from agent.bundles.code_bundle import CLASSES_MAX
+from agent.logic.bundles.code_bundle import CLASSES_MAX
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.persons import counted_rows

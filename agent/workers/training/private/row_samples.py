@@ -12,8 +12,8 @@ import torch
 from torch import Tensor
 
 from agent.foundation.errors import AtollError
-from agent.training.code_report_filter import ACROSS_ROWS, KEEPS_ITERATOR, MORE_SAMPLES, ONE_ROW
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import ACROSS_ROWS, KEEPS_ITERATOR, MORE_SAMPLES, ONE_ROW
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.persons import count_units
 from agent.workers.data.samples import is_dataset

@@ -14,7 +14,7 @@ import torch
 from torch import nn
 
 from agent.foundation.errors import AtollError
-from agent.training.trainer_messages import AttemptFailed, RowTrialReply
+from agent.logic.training.trainer_messages import AttemptFailed, RowTrialReply
 from agent.wire.catalog_documents import Job
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.samples import count_samples

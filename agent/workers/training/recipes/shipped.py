@@ -8,8 +8,8 @@ from pathlib import Path
 
 import torch
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.foundation.errors import Malformed, UsageError
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.errors import ImagesUnsuitable
 from agent.workers.data.idx_images import SIDE_MAX

@@ -2,9 +2,9 @@
 
 import pytest
 
-from agent.bundles.code_bundle import SourceFile
 from agent.cli.bundles.predict_detection import has_predict
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import SourceFile
 
 ANSWER = "def predict(model, inputs):\n    return {'y': model(inputs['x'])}\n"
 

@@ -35,12 +35,12 @@ from agent.daemon.trust.log_commands import AdminTrust
 from agent.drivers.mesh.home_connections import HomeConnections
 from agent.drivers.mesh.relay_server import RelayPlaces
 from agent.drivers.system.extras import install_advice
-from agent.identity.trust_log_signing import sign_revocation
-from agent.membership.events import SendGossip
-from agent.serving.token_store import TokenStore
-from agent.site.site_events_and_effects import SiteEffect, TrustSubmitted, WallClock
+from agent.logic.identity.trust_log_signing import sign_revocation
+from agent.logic.membership.events import SendGossip
+from agent.logic.serving.token_store import TokenStore
+from agent.logic.site.site_events_and_effects import SiteEffect, TrustSubmitted, WallClock
 from agent.wire.membership_records import Closed
-from tests.unit.site.sites_of_one_cluster import NOW, OFFSET_S, Node, World, deployment, model
+from tests.unit.logic.site.sites_of_one_cluster import NOW, OFFSET_S, Node, World, deployment, model
 
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite

@@ -9,7 +9,7 @@ import pytest
 
 from agent.cli.doctor import support_bundle
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.serving.token_authentication import mint
+from agent.logic.serving.token_authentication import mint
 
 SECRETS = {
     "join token": "atoll1.q83vEjRWeJCrze8SNFZ4kAbcd",

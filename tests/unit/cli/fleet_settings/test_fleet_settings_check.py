@@ -7,7 +7,7 @@ import pytest
 
 from agent.cli.main import main
 from agent.config.stored_documents import FILE_NAME
-from agent.upgrades.settings_state import SettingsState
+from agent.logic.upgrades.settings_state import SettingsState
 from agent.wire.messagepack_codec import pack
 from tests.settings_documents import document, settings
 

@@ -7,12 +7,12 @@ import numpy as np
 import pytest
 from safetensors.numpy import load, save_file
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile, parse_bundle
-from agent.bundles.missing_packages import lacking
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile, parse_bundle
+from agent.logic.bundles.missing_packages import lacking
+from agent.logic.federation.job_spec import JobSpec
 from agent.wire.messagepack_codec import unpack
 
 SPEC = JobSpec("a", "b", code="a.py", base="model.safetensors", share=("head.*",))

@@ -7,8 +7,8 @@ import pytest
 
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
+from agent.logic.federation.job_spec import parse_job_spec
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("forks")]
 

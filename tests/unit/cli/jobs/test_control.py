@@ -11,8 +11,8 @@ import pytest
 
 from agent.cli.jobs.control import ENDED
 from agent.drivers.system.clock import wall_s
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.ids import JobId, SiteId
+from agent.logic.federation.job_spec import parse_job_spec
 from agent.wire.catalog_documents import Job
 
 if TYPE_CHECKING:

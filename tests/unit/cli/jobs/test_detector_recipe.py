@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from agent.bundles.code_bundle import NEEDS_DETECTOR, SourceFile, keyword_arguments, parse_bundle, words
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.detector_recipe import lost_classes
 from agent.cli.jobs.replaced_version import ReplacedVersion
-from agent.federation.job_spec import parse_job_spec
-from agent.federation.job_spec_detector_keys import METRICS
 from agent.foundation.errors import UsageError
-from agent.serving.model_signature import signature_of_metadata
+from agent.logic.bundles.code_bundle import NEEDS_DETECTOR, SourceFile, keyword_arguments, parse_bundle, words
+from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.federation.job_spec_detector_keys import METRICS
+from agent.logic.serving.model_signature import signature_of_metadata
 
 JOB = {"name": "door", "dataset": "door", "recipe": "detector", "base": "model", "classes": {"labels": ["person"]}}
 

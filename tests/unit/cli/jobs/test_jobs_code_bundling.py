@@ -2,11 +2,11 @@ import os
 
 import pytest
 
-from agent.bundles.code_bundle import CodeBundle, parse_bundle
-from agent.bundles.missing_packages import lacking
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
+from agent.logic.bundles.code_bundle import CodeBundle, parse_bundle
+from agent.logic.bundles.missing_packages import lacking
+from agent.logic.federation.job_spec import parse_job_spec
 from agent.wire.messagepack_codec import unpack
 
 SOURCE = """\

@@ -12,11 +12,11 @@ from safetensors.numpy import load_file, save_file
 
 from agent.cli.jobs.start_parameters import describe_unpaired, former_numbers, prepared_start
 from agent.drivers.training.processes import Trainers
-from agent.federation.job_spec import parse_job_spec
-from agent.federation.state.effect_queue import JobEnv, Outbox
-from agent.federation.submitted_file_fetch import StartCopy
 from agent.foundation.errors import AtollError
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.federation.state.effect_queue import JobEnv, Outbox
+from agent.logic.federation.submitted_file_fetch import StartCopy
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from tests.unit.workers.recipes_bench import JOB
 

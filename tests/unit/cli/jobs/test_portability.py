@@ -2,9 +2,9 @@ from pathlib import Path
 
 import pytest
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.training.trainer_messages import LocalData
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("forks")]
 

@@ -8,8 +8,8 @@ import pytest
 
 from agent.cli.jobs import statistics_for_code
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
+from agent.logic.federation.job_spec import parse_job_spec
 
 
 @pytest.fixture(autouse=True)

@@ -5,9 +5,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agent.bundles.code_bundle import parse_bundle
-from agent.distribution.manifest import build, digest_of, encode
-from agent.federation.job_spec import parse_job_spec
+from agent.logic.bundles.code_bundle import parse_bundle
+from agent.logic.distribution.manifest import build, digest_of, encode
+from agent.logic.federation.job_spec import parse_job_spec
 
 JOB = """\
 name = "cancer"

@@ -2,10 +2,10 @@
 
 import pytest
 
-from agent.bundles.column_values import AmbiguousCell, ValueReader
-from agent.bundles.notation import Notation
-from agent.bundles.text_table import TextTable
 from agent.cli.learning.number_labels import make_label_reader
+from agent.logic.bundles.column_values import AmbiguousCell, ValueReader
+from agent.logic.bundles.notation import Notation
+from agent.logic.bundles.text_table import TextTable
 
 
 def read_label(label, other, separator):

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 import pytest
 
 from agent.cli.models.changed_names import warn_of_changed_names
-from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import Signature, TensorSpec
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_signature import Signature, TensorSpec
 
 
 def describe(*sides):

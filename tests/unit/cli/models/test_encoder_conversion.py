@@ -12,8 +12,8 @@ from safetensors.numpy import save_file
 from agent.cli.models import encoder_conversion
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task, golden_of
 from agent.foundation.errors import UsageError
-from agent.serving.language.model_interface import language_signature
-from agent.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.language.encoders.encoder import Encoder, EncoderSettings, read_settings
 from agent.workers.language.encoders.request_loop import EncoderRequests
 from agent.workers.language.encoders.tokenizer import EncoderTokenizer

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import pytest
 
-from agent.serving.form_data import FormField, read_multipart
+from agent.logic.serving.form_data import FormField, read_multipart
 
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite

@@ -9,8 +9,8 @@ from agent.cli.models import language_conversion
 from agent.cli.models.language_conversion import converted, is_language_model
 from agent.drivers.processes import converter_process
 from agent.foundation.errors import UsageError
-from agent.serving.onnx.attention_window import BEYOND_WINDOW
-from agent.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.onnx.attention_window import BEYOND_WINDOW
+from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.session import ModelSession

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.catalog.document_lifetime import is_withdrawn
+from agent.logic.catalog.document_lifetime import is_withdrawn
 from agent.wire.catalog_documents import Deployment, Policy, UnknownDocument
 from agent.wire.documents.applied_file import FILE_ENTRIES_MAX, AppliedEntry, AppliedFile
 from agent.wire.documents.kinds import BODIES, key_of

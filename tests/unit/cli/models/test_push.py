@@ -14,8 +14,8 @@ import pytest
 from agent.cli.models import push as model_push
 from agent.cli.models import push_preparation, push_waiting
 from agent.cli.shared.client import AdminClient
-from agent.distribution.manifest import build, digest_of, encode
 from agent.foundation.errors import UsageError
+from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.wire.catalog_documents import Deployment, ModelVersion, Stamp
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.model_kinds import KINDS, ModelKind

@@ -21,9 +21,9 @@ from agent.drivers.database.sample_store import WAITING, Sample, SampleStore
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system import keystore
 from agent.foundation.database_write_requests import Put
-from agent.identity.certificates import issue_site
-from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
-from agent.training.budget.ledger import RECOVERED
+from agent.logic.identity.certificates import issue_site
+from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
+from agent.logic.training.budget.ledger import RECOVERED
 
 CODE = "ab" * 32
 

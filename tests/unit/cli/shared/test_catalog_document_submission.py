@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.shared.catalog_document_submission import submit_packed
 from agent.cli.shared.client import AdminClient
-from agent.identity.certificates import key_id
+from agent.logic.identity.certificates import key_id
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.kinds import BODIES
 

@@ -14,7 +14,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.audit.hash_chain import AuditChain, Decision
 from agent.cli.doctor.state_files import find_damage
 from agent.cli.shared import service_user
 from agent.cli.site import backup, backup_file
@@ -28,8 +27,9 @@ from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.drivers.system import age_encryption, keystore
 from agent.drivers.system.tensor_memory import TensorMemory, locate_memory, read_memory, write_memory
 from agent.foundation.database_write_requests import Put, Write
-from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
-from agent.streams.totals import Series, Totals
+from agent.logic.audit.hash_chain import AuditChain, Decision
+from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
+from agent.logic.streams.totals import Series, Totals
 
 if TYPE_CHECKING:
     from conftest import Atoll

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from agent.config.read import load
 from agent.drivers.system import keystore
-from agent.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log import TrustLog
 
 if TYPE_CHECKING:
     from conftest import Atoll

@@ -25,7 +25,7 @@ from agent.drivers.network import tls
 from agent.drivers.system import keystore
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Refused, Unreachable
-from agent.identity.join_tokens import (
+from agent.logic.identity.join_tokens import (
     IssuerProof,
     JoinReply,
     JoinRequest,

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import agent
 from agent.daemon.health.drain import Drain
 from agent.foundation.errors import Unreachable
-from agent.site.site_events_and_effects import DrainRequested
+from agent.logic.site.site_events_and_effects import DrainRequested
 
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite

@@ -6,7 +6,7 @@ import pytest
 
 from agent.cli.site.restored_totals import restore_totals
 from agent.drivers.database.totals_store import Batch, TotalsStore
-from agent.streams.totals import Quarter, Series, Totals
+from agent.logic.streams.totals import Quarter, Series, Totals
 
 DOOR = Series("people", "door", "line", "in")
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from agent.cli.trust.takeover_review import Version, write_review
-from agent.identity.certificates import key_id
+from agent.logic.identity.certificates import key_id
 from agent.wire.catalog_documents import Deployment, Document, Rollout, Stamp
 from tests.unit.cli.fake_trust import FakeTrust
 

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from agent.drivers.system.clock import wall
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import key_id
-from agent.identity.trust_log_signing import sign_revocation
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.trust_log_signing import sign_revocation
 from tests.unit.cli.fake_trust import FakeTrust
 
 if TYPE_CHECKING:

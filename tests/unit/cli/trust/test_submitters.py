@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from agent.drivers.system import keystore
-from agent.identity.certificates import key_id
+from agent.logic.identity.certificates import key_id
 from agent.wire.catalog_documents import Job, Stamp, Submitter
 
 JOB = 'name = "mnist"\nrecipe = "mnist-2nn"\ndataset = "mnist"\nrounds = 3\n'

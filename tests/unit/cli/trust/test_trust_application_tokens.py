@@ -14,8 +14,8 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
-from agent.serving.cluster_wide_application_tokens import valid_here
-from agent.serving.token_authentication import TokenAuthenticator
+from agent.logic.serving.cluster_wide_application_tokens import valid_here
+from agent.logic.serving.token_authentication import TokenAuthenticator
 from agent.wire.catalog_documents import Scope
 from tests.unit.daemon.fake_admin_routes import basic_routes
 

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.catalog.catalog import Catalog
 from agent.cli.parser import parse
 from agent.cli.upgrades import verified_release_lookup
 from agent.config import read
@@ -20,7 +19,8 @@ from agent.daemon.trust.log_commands import AdminTrust
 from agent.daemon.upgrades.status import AdminUpgrade
 from agent.drivers.system import keystore
 from agent.foundation.errors import ConfigError
-from agent.identity.document_signing import sign_document
+from agent.logic.catalog.catalog import Catalog
+from agent.logic.identity.document_signing import sign_document
 from agent.wire.catalog_documents import Build, Document, Release, Rollout, Stamp
 from agent.wire.installer_messages import Journal
 from tests.unit.cli.debian_packages import package

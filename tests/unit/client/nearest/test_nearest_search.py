@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from agent.client.nearest.search import Availability, Probe, Ranking, search
-from agent.routing.public_addresses import _sample
+from agent.logic.routing.public_addresses import _sample
 
 
 def search_among(probes, former, lists=None):

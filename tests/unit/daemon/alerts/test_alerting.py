@@ -14,8 +14,8 @@ from agent.daemon.alerts.delivery import receiver
 from agent.drivers.database.store import Store
 from agent.foundation.errors import Busy, Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
-from agent.site.alerts.alerts import Alert, Cause, gone
-from agent.site.alerts.messages import compose
+from agent.logic.site.alerts.alerts import Alert, Cause, gone
+from agent.logic.site.alerts.messages import compose
 from agent.wire.messagepack_codec import pack
 from agent.wire.origin import Origin
 from tests.unit.virtual_time import until

@@ -16,10 +16,10 @@ from agent.daemon.trust.log_commands import AdminTrust
 from agent.drivers.database.store import Store
 from agent.drivers.hardware.nvml import NvmlReading
 from agent.foundation.ids import SiteId
-from agent.site.alerts.alerts import ELSEWHERE, MESH, SETTLE_S, SITES
+from agent.logic.site.alerts.alerts import ELSEWHERE, MESH, SETTLE_S, SITES
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
-from tests.unit.site.sites_of_one_cluster import World
+from tests.unit.logic.site.sites_of_one_cluster import World
 
 PARIS, ROME, OSLO = (SiteId(name * 32) for name in (b"p", b"r", b"o"))
 

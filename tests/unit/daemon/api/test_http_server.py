@@ -23,7 +23,6 @@ from agent.daemon.api.http_server import AdminServer
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.storage.blob_maintenance import UPLOADS_MAX
 from agent.daemon.trust.join_server import TokenRequest
-from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import (
     AtollError,
     Busy,
@@ -36,6 +35,7 @@ from agent.foundation.errors import (
     UsageError,
 )
 from agent.foundation.ids import JobId, SiteId
+from agent.logic.federation.job_spec import JobSpec
 from agent.wire.catalog_documents import Job, Stamp
 from agent.wire.documents.kinds import BODIES
 from tests.unit.daemon.fake_admin_routes import basic_routes

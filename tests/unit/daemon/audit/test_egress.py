@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from agent.audit.data_flows import Selection
-from agent.audit.hash_chain import AuditChain, Decision
 from agent.daemon.audit import egress
 from agent.daemon.audit.egress import AdminEgressAudit, complete_decision
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
+from agent.logic.audit.data_flows import Selection
+from agent.logic.audit.hash_chain import AuditChain, Decision
 from agent.wire.catalog_documents import ModelVersion
 
 ME, PARIS = SiteId(b"\1" * 32), SiteId(b"\2" * 32)

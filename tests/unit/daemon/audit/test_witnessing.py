@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agent.audit.witnesses import Witness, sign_head
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.foundation.errors import StoreFault, UsageError
 from agent.foundation.ids import SiteId
+from agent.logic.audit.witnesses import Witness, sign_head
 from agent.wire import mesh_calls
-from tests.unit.membership.mesh_of_statements import Notary
+from tests.unit.logic.membership.mesh_of_statements import Notary
 
 RESTORED, WITNESS = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
 

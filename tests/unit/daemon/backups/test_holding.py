@@ -8,7 +8,7 @@ import pytest
 from agent.config.read import parse
 from agent.daemon.backups.holding import HeldBackups
 from agent.drivers.system.clock import wall_s
-from agent.site.transfer_hours import TransferHours
+from agent.logic.site.transfer_hours import TransferHours
 from agent.wire.backup_messages import BackupPieceWanted, BackupsWanted, DropBackups, HoldBackup
 from tests.unit.signed_backups import ROOT, SigningSite
 

@@ -4,9 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.holdings import Change
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
 from agent.wire.messagepack_codec import pack
 
 CODE = {"ocr": b"models.lines(x=x)", "lines": b"models['det-v2:1'](x=x); models.ocr(x=x)"}

@@ -13,10 +13,10 @@ from agent.daemon.core.effect_runner import SMALL_BLOB_BYTES_MAX, EffectRunner
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.training.labelled_residency import OUTDATED, write_marks
 from agent.drivers.training.processes import TrainingResult
-from agent.federation.state import events as job
 from agent.foundation.errors import OutcomeUnknown, StoreFault, Unreachable
 from agent.foundation.ids import Digest, SiteId
-from agent.site.site_events_and_effects import (
+from agent.logic.federation.state import events as job
+from agent.logic.site.site_events_and_effects import (
     Ask,
     BlobFailed,
     BlobLoaded,
@@ -30,9 +30,9 @@ from agent.site.site_events_and_effects import (
     SendReply,
     SiteEvent,
 )
-from agent.training.budget.plan import plan_for
-from agent.training.egress_policy import withhold
-from agent.training.trainer_messages import AttemptFailed, UpdatesRejected
+from agent.logic.training.budget.plan import plan_for
+from agent.logic.training.egress_policy import withhold
+from agent.logic.training.trainer_messages import AttemptFailed, UpdatesRejected
 from agent.wire.catalog_documents import Privacy
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Done, Have, Reply, Summand

@@ -10,10 +10,10 @@ from typing import Any
 from test_effect_runner import Rig, rig  # noqa: F401 - a fixture
 
 from agent.drivers.training.processes import TrainingResult
-from agent.federation.state import events as job
 from agent.foundation.errors import StoreFault
 from agent.foundation.ids import Digest, SiteId
-from agent.site.site_events_and_effects import JobEventReceived
+from agent.logic.federation.state import events as job
+from agent.logic.site.site_events_and_effects import JobEventReceived
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.mesh_calls import Summand
 from tests.unit.daemon.sites_for_outside import JOB

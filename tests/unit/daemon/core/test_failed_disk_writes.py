@@ -5,11 +5,11 @@ from collections.abc import Sequence
 import pytest
 
 from agent.daemon.core.failed_disk_writes import Flushed, WriteBacklog, is_promise
-from agent.federation.state.events import StoreBytes, Train
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import StoreFault
 from agent.foundation.ids import Digest, SiteId
-from agent.site.site_events_and_effects import Ask, GatewayChanged, Persist, Resolved, SendReply, SiteEffect
+from agent.logic.federation.state.events import StoreBytes, Train
+from agent.logic.site.site_events_and_effects import Ask, GatewayChanged, Persist, Resolved, SendReply, SiteEffect
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Done, Have, HaveReply, Prepare, Push, SyncReply, SyncRequest
 

@@ -8,7 +8,7 @@ from agent.config.holding_kinds import KINDS, LABELS
 from agent.daemon.api.derived import answering, figures_of, no_data
 from agent.daemon.core.holdings import Change, Holdings
 from agent.foundation.errors import Refused, Unreachable
-from agent.training.origin_policy import Recipient
+from agent.logic.training.origin_policy import Recipient
 from agent.wire.origin import Origin
 
 HERE, SHOP = b"h" * 32, b"s" * 32

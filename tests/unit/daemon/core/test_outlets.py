@@ -16,7 +16,7 @@ from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.holdings import Holdings
 from agent.daemon.core.outlets import for_its_role
 from agent.foundation.errors import Refused
-from agent.training.origin_policy import OPERATOR
+from agent.logic.training.origin_policy import OPERATOR
 from agent.wire.mesh_calls import SiteAnswered, SiteAsked
 from agent.wire.origin import Origin
 from agent.wire.questions import REPORT

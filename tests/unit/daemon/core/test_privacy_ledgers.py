@@ -13,15 +13,15 @@ from agent.daemon.core.startup_state_loading import mark_restored, raise_boot_ep
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.processes import TrainingResult
-from agent.federation.state.region import regional
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import UsageError
-from agent.training.budget import ledger as ledger_module
-from agent.training.budget.accountant import epsilon_of
-from agent.training.budget.ledger import EARLIER, OverBudget
-from agent.training.budget.plan import plan_for
-from agent.training.privacy_floor import PrivacyFloor
-from agent.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
+from agent.logic.federation.state.region import regional
+from agent.logic.training.budget import ledger as ledger_module
+from agent.logic.training.budget.accountant import epsilon_of
+from agent.logic.training.budget.ledger import EARLIER, OverBudget
+from agent.logic.training.budget.plan import plan_for
+from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
 from agent.wire.catalog_documents import Job, Privacy, Region
 from agent.wire.mesh_calls import MetricCounts
 from tests.unit.daemon.played_ledgers import PlayedStore, played_ledgers

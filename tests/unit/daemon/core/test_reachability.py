@@ -9,10 +9,10 @@ import pytest
 from agent.daemon.core.reachability import obstacles, own_reasons
 from agent.daemon.mesh.health import outbound_check
 from agent.foundation.ids import SiteId
-from agent.membership.member import Member
-from agent.site.mesh.blocked_port_detection import Reachability
-from agent.site.mesh.connection_planning import ConnectionPlanner
-from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.membership.member import Member
+from agent.logic.site.mesh.blocked_port_detection import Reachability
+from agent.logic.site.mesh.connection_planning import ConnectionPlanner
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import PeerKnown, Traffic
 from agent.wire.membership_records import Closed, Endpoint, Feature, Signed, SiteRecord
 

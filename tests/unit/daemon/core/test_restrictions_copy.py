@@ -12,8 +12,8 @@ from agent.drivers.database.store import Store
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Corruption
 from agent.foundation.state_entries import StateFile
-from agent.identity.document_signing import sign_document
-from agent.identity.trust_log_signing import sign_revocation
+from agent.logic.identity.document_signing import sign_document
+from agent.logic.identity.trust_log_signing import sign_revocation
 from agent.wire.catalog_documents import Policy, Stamp
 from agent.wire.messagepack_codec import pack
 from tests.unit.drivers.cluster_of_site_keys import founded

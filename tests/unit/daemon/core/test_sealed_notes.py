@@ -28,8 +28,8 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import short
-from agent.training.budget.ledger import NotWitnessed, OverBudget
-from agent.training.privacy_floor import PrivacyFloor
+from agent.logic.training.budget.ledger import NotWitnessed, OverBudget
+from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.capability_levels import OWN_LEVEL, Capability
 from agent.wire.mesh_calls import CALLS, REPLIES
 from agent.wire.note_messages import KeepNote

@@ -23,8 +23,8 @@ from agent.foundation.errors import (
     Withheld,
 )
 from agent.foundation.ids import SiteId
-from agent.identity.admin_challenges import sign_question
-from agent.identity.certificates import key_id
+from agent.logic.identity.admin_challenges import sign_question
+from agent.logic.identity.certificates import key_id
 from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Declined, Done, Have, SiteAnswered, SiteAsked

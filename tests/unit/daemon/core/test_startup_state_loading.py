@@ -19,16 +19,16 @@ from agent.daemon.core.store_queries import read_meta
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
-from agent.federation.rounds.participant import COUNTS_KEY, DATA_KEY
-from agent.federation.state.history import CommittedRound
-from agent.federation.state.job_register_transitions import Contribution, Contributions, JobValue, State
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.membership.coordinates import Coordinate
-from agent.site.jobs import TERMS_KEY
-from agent.site.mesh.duplicate_identities import COPIED
-from agent.site.model_load_overrides import ModelOverride
-from agent.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY
+from agent.logic.federation.rounds.participant import COUNTS_KEY, DATA_KEY
+from agent.logic.federation.state.history import CommittedRound
+from agent.logic.federation.state.job_register_transitions import Contribution, Contributions, JobValue, State
+from agent.logic.membership.coordinates import Coordinate
+from agent.logic.site.jobs import TERMS_KEY
+from agent.logic.site.mesh.duplicate_identities import COPIED
+from agent.logic.site.model_load_overrides import ModelOverride
+from agent.logic.site.restored_state import COORDINATE_KEY, VOTING_BARRED_KEY
 from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import pack

@@ -10,14 +10,14 @@ import pytest
 from agent.daemon.core import state_machine_driver as driver_module
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
-from agent.federation.state.events import Persisted, StoreBytes
 from agent.foundation.database_write_requests import Put, Write
 from agent.foundation.errors import AtollError, StoreFault
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.membership.events import LoopLagged
-from agent.site.site import Site
-from agent.site.site_events_and_effects import (
+from agent.logic.federation.state.events import Persisted, StoreBytes
+from agent.logic.membership.events import LoopLagged
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import (
     Ask,
     BlobStored,
     CallEnded,

@@ -7,8 +7,8 @@ import pytest
 
 from agent.daemon.hardware import machine_sensors
 from agent.daemon.hardware.machine_sensors import MachineSensors
-from agent.hardware.machine_type_profiles import ThermalPart
-from agent.site.site_events_and_effects import Throttled
+from agent.logic.hardware.machine_type_profiles import ThermalPart
+from agent.logic.site.site_events_and_effects import Throttled
 from tests.unit.virtual_time import until
 
 HOT = ThermalPart(zones=("cpu-thermal",), warn_c=75, throttle_c=80, stop_c=85, hysteresis_c=5)

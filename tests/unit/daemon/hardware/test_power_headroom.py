@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from agent.daemon.hardware import power_headroom
-from agent.site.site_events_and_effects import PowerMeasured
+from agent.logic.site.site_events_and_effects import PowerMeasured
 
 
 async def test_the_site_is_told_what_is_free_and_only_when_that_changes(

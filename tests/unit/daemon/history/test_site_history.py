@@ -17,7 +17,7 @@ from agent.drivers.database import history_file
 from agent.drivers.database.history_file import HistoryFile
 from agent.drivers.mesh.traffic import TrafficBytes
 from agent.foundation.errors import Busy, UsageError
-from agent.training.origin_policy import Recipient
+from agent.logic.training.origin_policy import Recipient
 from agent.wire.gateway_control_messages import RequestsEnded
 from agent.wire.history_points import NO_REQUESTS, WHOLE_SITE, Curve, Point, Requests
 from agent.wire.messagepack_codec import unpack

@@ -10,8 +10,8 @@ from agent.config.sections.datasets import DatasetPart
 from agent.daemon.jobs.budget_witnesses import BudgetWitnesses
 from agent.foundation.errors import NotFound, Refused, Unreachable
 from agent.foundation.ids import short
-from agent.training.budget.accountant import gaussian, noise_for
-from agent.training.privacy_floor import PrivacyFloor
+from agent.logic.training.budget.accountant import gaussian, noise_for
+from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.capability_levels import OWN_LEVEL
 from tests.unit.daemon.played_ledgers import PlayedStore, played_ledgers
 

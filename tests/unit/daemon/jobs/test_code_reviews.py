@@ -7,8 +7,8 @@ from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_reviews import AdminReviews
 from agent.foundation.errors import Refused
 from agent.foundation.ids import Digest
-from agent.identity.reviews import review
-from tests.unit.site.sites_of_one_cluster import NOW, World, a_job
+from agent.logic.identity.reviews import review
+from tests.unit.logic.site.sites_of_one_cluster import NOW, World, a_job
 
 OLD, UNREAD, NEW, OTHER = (Digest(bytes([one]) * 32) for one in range(1, 5))
 

@@ -12,11 +12,11 @@ from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs import committees
 from agent.daemon.jobs.committees import AdminCommittees
 from agent.drivers.database.audit_log import AuditLog
-from agent.election.committee_reconfiguration import Voters
-from agent.federation.state.events import RecoverRegister, ReplaceMember
 from agent.foundation.errors import Busy, NotFound, Refused
 from agent.foundation.ids import JobId, SiteId
-from agent.site.site_events_and_effects import JobEventReceived
+from agent.logic.election.committee_reconfiguration import Voters
+from agent.logic.federation.state.events import RecoverRegister, ReplaceMember
+from agent.logic.site.site_events_and_effects import JobEventReceived
 from agent.wire.catalog_documents import Privacy
 
 NAMES = ("berlin", "paris", "rome", "oslo")

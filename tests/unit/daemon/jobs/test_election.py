@@ -3,7 +3,7 @@
 from typing import Any
 
 from agent.daemon.jobs.election import MemberReport, explained
-from agent.federation.rounds.aggregator_takeover import (
+from agent.logic.federation.rounds.aggregator_takeover import (
     CANNOT_AGGREGATE,
     NOT_ALLOWED,
     NOT_APPROVED,

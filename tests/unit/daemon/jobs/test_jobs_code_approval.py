@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
-from agent.catalog.catalog import Catalog
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.foundation.errors import Malformed, NotFound, UsageError
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.catalog.catalog import Catalog
 
 BUNDLE = CodeBundle("a.py", (SourceFile("a.py", b"x = 1\n"),), ("numpy",), arguments='{"n": 1}')
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from agent.daemon.jobs.metrics import by_site, newest, newest_unreliable, of_round, outcome, underway, unreliable
-from agent.federation.state.history import CommittedRound
-from agent.federation.state.job_register_transitions import Contribution, Contributions, JobValue, evaluation
 from agent.foundation.ids import Digest, JobId, SiteId
+from agent.logic.federation.state.history import CommittedRound
+from agent.logic.federation.state.job_register_transitions import Contribution, Contributions, JobValue, evaluation
 from agent.wire.catalog_documents import Job, Privacy
 
 ROME, BONN, OSLO = (SiteId(name * 32) for name in (b"r", b"b", b"o"))

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from agent.daemon.jobs.moved_classes import decide_move, report_readiness
-from agent.election.committee_selection import Seat
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.fleet_answers import FleetAnswers
+from agent.logic.election.committee_selection import Seat
 from tests.unit.workers.recipes_bench import JOB
 
 SEATS = {name: Seat(name.encode(), "north", "edge") for name in ("a", "b", "c", "new")}

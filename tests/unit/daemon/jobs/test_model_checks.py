@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from agent.bundles.answer_checks import TENSORS
 from agent.daemon.jobs.model_checks import list_checks
-from agent.federation.state.job_register_transitions import Findings, ModelCheck, evaluation, unbegun
+from agent.logic.bundles.answer_checks import TENSORS
+from agent.logic.federation.state.job_register_transitions import Findings, ModelCheck, evaluation, unbegun
 from agent.wire.catalog_documents import Job, Privacy
 
 JOB = Job("risk-00000001", "code", "visits", (), 5, 1, 32, 0.1, 0, 1, 120.0, "risk", (), code=b"c", start=b"s")

@@ -9,10 +9,10 @@ import pytest
 
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.observation import observe
-from agent.federation.job_state_machine import JobMachine, Restored
-from agent.federation.state.events import BlobLoaded, Observed, ReadBlob
-from agent.federation.state.job_register_transitions import Contribution
-from tests.unit.federation.federated_site import (
+from agent.logic.federation.job_state_machine import JobMachine, Restored
+from agent.logic.federation.state.events import BlobLoaded, Observed, ReadBlob
+from agent.logic.federation.state.job_register_transitions import Contribution
+from tests.unit.logic.federation.federated_site import (
     ANNA,
     JOB,
     ME,

@@ -14,9 +14,9 @@ from agent.daemon.jobs.privacy_report import ASKED_MAX, AdminPrivacy
 from agent.drivers.database.store import Store
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Unreachable
-from agent.training.budget import ledger as ledger_module
-from agent.training.budget.ledger import OverBudget
-from agent.training.privacy_floor import PrivacyFloor
+from agent.logic.training.budget import ledger as ledger_module
+from agent.logic.training.budget.ledger import OverBudget
+from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import NO_PRIVACY, Privacy
 from tests.unit.daemon.core.test_privacy_ledgers import DATASETS, attempt, job, run, spent
 from tests.unit.daemon.played_ledgers import played_ledgers

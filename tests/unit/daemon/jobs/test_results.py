@@ -15,10 +15,10 @@ from agent.daemon.jobs.results import AdminJobResults
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.training.processes import Exported, Trainers
-from agent.federation.rounds.evaluation import SiteEvaluation, SiteEvaluations
-from agent.federation.state.job_register_transitions import Cycle, Evaluation, JobValue
 from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, SiteId
+from agent.logic.federation.rounds.evaluation import SiteEvaluation, SiteEvaluations
+from agent.logic.federation.state.job_register_transitions import Cycle, Evaluation, JobValue
 from agent.wire.catalog_documents import Job, Repeat
 from agent.wire.messagepack_codec import pack
 from tests.unit.daemon.sites_for_outside import JOB

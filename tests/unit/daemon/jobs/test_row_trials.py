@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from agent.daemon.jobs import row_trials
-from agent.training.privacy_floor import PrivacyFloor
+from agent.logic.training.privacy_floor import PrivacyFloor
 
 
 @pytest.mark.parametrize(

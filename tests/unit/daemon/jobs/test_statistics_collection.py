@@ -9,13 +9,13 @@ import pytest
 from agent.daemon.jobs import statistics_collection
 from agent.daemon.jobs.statistics_collection import SITES_AT_ONCE_MAX, AdminStatistics
 from agent.foundation.errors import Busy, Unreachable
-from agent.training.data_statistics.masked_sums import OwnSums
-from agent.training.data_statistics.request import StatisticsRequest
-from agent.training.data_statistics.sums import packed_moments
+from agent.logic.training.data_statistics.masked_sums import OwnSums
+from agent.logic.training.data_statistics.request import StatisticsRequest
+from agent.logic.training.data_statistics.sums import packed_moments
 from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.mesh_calls import Declined, Done
 from agent.wire.statistics_messages import ColumnSums, DataSums, MaskedSums, NoSumsYet, StatisticsWanted
-from tests.unit.training.data_statistics.played_signer import PlayedSigner
+from tests.unit.logic.training.data_statistics.played_signer import PlayedSigner
 
 SITES = 72
 FAULTS = {

@@ -17,18 +17,18 @@ from agent.daemon.jobs.statistics_contribution import REQUESTS_AT_ONCE_MAX, Stat
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.labelled_residency import OUTDATED, write_marks
 from agent.foundation.errors import StoreFault
-from agent.identity.certificates import key_id
-from agent.identity.publishers import new_publisher
-from agent.training.data_statistics.masked_sums import CohortTotal
-from agent.training.data_statistics.request import signed_text
-from agent.training.data_statistics.worker_messages import SumsFailed
-from agent.training.privacy_floor import PrivacyFloor
+from agent.logic.identity.certificates import key_id
+from agent.logic.identity.publishers import new_publisher
+from agent.logic.training.data_statistics.masked_sums import CohortTotal
+from agent.logic.training.data_statistics.request import signed_text
+from agent.logic.training.data_statistics.worker_messages import SumsFailed
+from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import Declined
 from agent.wire.residency_matching import Group
 from agent.wire.statistics_messages import DataSums, MaskedSums, NoSumsYet, StatisticsOffer, StatisticsWanted
 from tests.unit.daemon.played_ledgers import played_ledgers
-from tests.unit.training.data_statistics.played_signer import PlayedSigner
+from tests.unit.logic.training.data_statistics.played_signer import PlayedSigner
 
 ME, KEY = bytes(32), Ed25519PrivateKey.from_private_bytes(bytes(32))
 

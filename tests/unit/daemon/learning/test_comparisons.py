@@ -8,10 +8,10 @@ import pytest
 from agent.config.layers import parse_own
 from agent.daemon.learning.comparisons import follow_comparisons, may_look_back
 from agent.daemon.models.rollout_status import AdminRollouts
-from agent.site.site_events_and_effects import ModelFailed
+from agent.logic.site.site_events_and_effects import ModelFailed
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.internal.learning_messages import LossBudget
-from tests.unit.catalog.test_own_versions import BETTER, NOT_BETTER, TERMS, Three
+from tests.unit.logic.catalog.test_own_versions import BETTER, NOT_BETTER, TERMS, Three
 
 COLLECTS = '[datasets.door]\ncollect = "m"\n'
 

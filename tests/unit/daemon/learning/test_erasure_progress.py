@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.audit.sample_access import AccessReport, access_decision
 from agent.daemon.learning.erasure_progress import ErasureProgress
+from agent.logic.audit.sample_access import AccessReport, access_decision
 
 NOTHING = {"forgotten": 0, "own_data": {"rows": 0, "is_complete": True}}
 IN_TABLE = {"forgotten": 0, "own_data": {"rows": 2, "is_complete": True}}

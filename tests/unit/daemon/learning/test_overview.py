@@ -11,7 +11,7 @@ from agent.daemon.api.derived import figures_of, itemized
 from agent.daemon.core.outlets import told_findings, told_metrics
 from agent.daemon.learning.overview import LearningOverview, shown, shown_quality
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.training.origin_policy import ALERT_RECEIVER, OPERATOR, Recipient
+from agent.logic.training.origin_policy import ALERT_RECEIVER, OPERATOR, Recipient
 from tests.unit.workers.learning.test_quality_watch import Rig
 
 OLD = {"model": "m", "version": "2", "served": "1", "begun_s": 0, "verdict": "better", "wins": 7, "obstacle": ""}

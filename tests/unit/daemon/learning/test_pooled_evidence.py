@@ -4,8 +4,8 @@ from dataclasses import asdict
 
 import pytest
 
-from agent.catalog.rollout import RolloutPeer
 from agent.daemon.learning.pooled_evidence import SITES_MAX, order_sites, pick_counts
+from agent.logic.catalog.rollout import RolloutPeer
 from agent.wire.internal.learning_messages import CaseCounts
 from agent.wire.membership_records import Comparison, RolloutProgress, Stage
 from agent.wire.origin import Origin

@@ -9,7 +9,7 @@ from agent.config.layers import parse_own
 from agent.daemon.learning.taught_alarms import find_alarms
 from agent.foundation.errors import Unreachable
 from agent.wire.catalog_documents import Privacy
-from tests.unit.catalog.test_own_versions import Three
+from tests.unit.logic.catalog.test_own_versions import Three
 from tests.unit.workers.recipes_bench import JOB
 
 READINGS = '[datasets.door]\ncollect = "m"\nfeedback_days = 30\nsilence = "ok"\n'

@@ -15,8 +15,8 @@ from agent.daemon.mesh import network_changes as links_module
 from agent.daemon.mesh.network_changes import NetworkChanges
 from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.network.interfaces import Address, Choice, Interface, InterfaceWatcher
-from agent.site.site import Site
-from agent.site.site_events_and_effects import NetworkChanged
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import NetworkChanged
 from agent.wire.membership_records import Address as Announced
 from agent.wire.membership_records import Endpoint
 

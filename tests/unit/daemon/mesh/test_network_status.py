@@ -10,12 +10,12 @@ from agent.daemon.core.findings import Reader
 from agent.daemon.mesh.network_status import AdminNetwork
 from agent.drivers.mesh.home_connections import HomeConnections
 from agent.foundation.ids import SiteId
-from agent.membership.gossip_paths import GossipPaths, Hop
-from agent.membership.member import Member
-from agent.site.mesh.blocked_port_detection import Reachability
-from agent.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
-from agent.site.mesh.inbound_reachability import NOT_LISTENING
-from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.membership.gossip_paths import GossipPaths, Hop
+from agent.logic.membership.member import Member
+from agent.logic.site.mesh.blocked_port_detection import Reachability
+from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
+from agent.logic.site.mesh.inbound_reachability import NOT_LISTENING
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.membership_records import Address, Closed, Endpoint, Feature, Signed, SiteRecord
 
 NOW = 1000.0

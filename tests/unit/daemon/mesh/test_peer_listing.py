@@ -13,15 +13,15 @@ from agent.daemon.mesh.peer_listing import counters, peer_rows
 from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.network.interfaces import Address, Choice, Interface
 from agent.foundation.ids import SiteId
-from agent.membership.gossip_paths import GossipPaths
-from agent.membership.member import Member
-from agent.site.mesh.blocked_port_detection import Reachability
-from agent.site.mesh.peer_candidate_addresses import Discovery
-from agent.site.site import Site
-from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.membership.gossip_paths import GossipPaths
+from agent.logic.membership.member import Member
+from agent.logic.site.mesh.blocked_port_detection import Reachability
+from agent.logic.site.mesh.peer_candidate_addresses import Discovery
+from agent.logic.site.site import Site
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gossip import Ack, Ping
 from agent.wire.membership_records import Endpoint, Signed, SiteRecord
-from tests.unit.membership.hubs_and_shops import hub
+from tests.unit.logic.membership.hubs_and_shops import hub
 
 ME, PARIS = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
 WHERE = Endpoint("2001:db8::2", 7411, 7412)

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.daemon.models import cluster_request_stats
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests, checked
 from agent.daemon.models.recent_requests import SAMPLES, RecentModelRequests
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
+from agent.logic.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.questions import MODEL_REQUESTS
 

@@ -8,7 +8,7 @@ import pytest
 from agent.daemon.health.status import reasons_of
 from agent.daemon.models.health import worker_checks
 from agent.drivers.system.clock import monotonic_s
-from agent.site.site_events_and_effects import LoadModel, ModelFailed, ModelReady, UnloadModel
+from agent.logic.site.site_events_and_effects import LoadModel, ModelFailed, ModelReady, UnloadModel
 from agent.wire import gateway_control_messages as local
 from agent.wire import worker_messages
 from agent.wire.catalog_documents import ModelVersion

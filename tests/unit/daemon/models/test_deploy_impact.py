@@ -8,7 +8,7 @@ import pytest
 from agent.config.holding_kinds import unknown_row
 from agent.daemon.models.deploy_impact import DeployImpact
 from agent.wire.documents.stream import Stream
-from tests.unit.site.sites_of_one_cluster import World, deployment, model
+from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
 
 STREAM = Stream("stream", "door", "door", "m")
 

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 from agent.daemon.core.findings import Reader
 from agent.daemon.models.failing_models import failing_checks
-from agent.site.site_events_and_effects import BlobStored, LoadMeasured
+from agent.logic.site.site_events_and_effects import BlobStored, LoadMeasured
 from agent.wire.gateway_control_messages import FailingModel, Traffic, model_key
-from tests.unit.site.sites_of_one_cluster import World, deployment, model
+from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
 
 KEY = model_key("m", "1")
 

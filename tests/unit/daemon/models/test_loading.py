@@ -10,7 +10,7 @@ import pytest
 from agent.daemon.models import loading
 from agent.daemon.models.loading import AdminModels
 from agent.foundation.errors import Busy, NotFound, UsageError
-from agent.site.site_events_and_effects import (
+from agent.logic.site.site_events_and_effects import (
     BlobStored,
     GatewayViewInUse,
     ModelFailed,
@@ -19,7 +19,7 @@ from agent.site.site_events_and_effects import (
     WorkerUp,
 )
 from agent.wire.gateway_control_messages import model_key
-from tests.unit.site.sites_of_one_cluster import World, deployment, model
+from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
 
 KEY = model_key("m", "1")
 

@@ -8,16 +8,16 @@ from typing import cast
 
 import pytest
 
-from agent.catalog.catalog import Catalog
-from agent.catalog.orphans import Orphans
 from agent.config.sections.network import ListenPart
 from agent.daemon.core.findings import Finding
 from agent.daemon.health.status import reasons_of
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.drivers.database.store import Store
 from agent.foundation.errors import StoreFault, UsageError
-from agent.serving.token_authentication import TokenAuthenticator, mint
-from agent.site.site import Site
+from agent.logic.catalog.catalog import Catalog
+from agent.logic.catalog.orphans import Orphans
+from agent.logic.serving.token_authentication import TokenAuthenticator, mint
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Document, Scope, Stamp
 from agent.wire.documents.application import ApplicationEntry, EntryToken
 from agent.wire.documents.kinds import BODIES

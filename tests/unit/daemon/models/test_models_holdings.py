@@ -8,8 +8,8 @@ import pytest
 from agent.config.holding_kinds import ONLY_SERVED
 from agent.daemon.core.holdings import Change
 from agent.daemon.models import holdings
-from agent.site.site_events_and_effects import BlobStored, DrainRequested, ModelOverridden
-from tests.unit.site.sites_of_one_cluster import World, deployment, model
+from agent.logic.site.site_events_and_effects import BlobStored, DrainRequested, ModelOverridden
+from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
 
 
 @pytest.mark.parametrize("obstacle", ["", "residency", "drained", "hardware"])

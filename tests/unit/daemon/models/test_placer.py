@@ -9,7 +9,7 @@ import pytest
 
 from agent.daemon.health.status import reasons_of
 from agent.daemon.models import health, late_driver, placer, shared_workers, workers
-from agent.site.site_events_and_effects import (
+from agent.logic.site.site_events_and_effects import (
     BlobDamaged,
     LoadModel,
     ModelFailed,

@@ -4,10 +4,10 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, cast
 
-from agent.catalog.rollout import RolloutPeer, RolloutState, SiteRollout, in_order, rollout_id
 from agent.daemon.models.rollout_status import AdminRollouts, add_reasons, add_verdicts
 from agent.foundation.ids import SiteId
-from agent.site.site import Site
+from agent.logic.catalog.rollout import RolloutPeer, RolloutState, SiteRollout, in_order, rollout_id
+from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Deployment, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Comparison, Gate, RolloutProgress, Stage

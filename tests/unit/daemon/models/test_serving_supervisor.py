@@ -10,7 +10,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from agent.audit.hash_chain import Decision
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.models import serving_supervisor as inference_module
 from agent.daemon.models import view_sending
@@ -18,7 +17,8 @@ from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.foundation.errors import NotFound, StoreFault
 from agent.foundation.ids import Digest, SiteId
-from agent.site.site_events_and_effects import GatewayViewInUse, LoadMeasured, SiteEvent
+from agent.logic.audit.hash_chain import Decision
+from agent.logic.site.site_events_and_effects import GatewayViewInUse, LoadMeasured, SiteEvent
 from agent.wire import gateway_control_messages
 from agent.wire.gateway_settings import GatewaySettings
 from tests.unit.daemon.models.fake_workers import PLAN

@@ -12,7 +12,7 @@ from agent.daemon.models.health import worker_checks
 from agent.drivers.processes import oom_kills
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.ids import Digest
-from agent.site.site_events_and_effects import (
+from agent.logic.site.site_events_and_effects import (
     BlobDamaged,
     Judged,
     LoadModel,

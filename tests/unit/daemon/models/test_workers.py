@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.site.site_events_and_effects import LoadModel, ModelFailed, ModelReady, UnloadModel
+from agent.logic.site.site_events_and_effects import LoadModel, ModelFailed, ModelReady, UnloadModel
 from agent.wire import worker_messages
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key

@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.daemon.page.access import CHALLENGE_S, LINK_S, SESSION_S, SESSIONS_MAX, PageAuthentication, sign_in_text
 from agent.foundation.errors import Refused
-from agent.identity.certificates import key_id
+from agent.logic.identity.certificates import key_id
 
 ORIGIN = "https://atoll.example.org:8003"
 KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)

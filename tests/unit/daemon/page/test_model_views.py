@@ -11,10 +11,10 @@ from agent.daemon.page import model_views
 from agent.daemon.page.model_views import PageModels
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.site.site_events_and_effects import BlobStored, LeaveRequested
+from agent.logic.site.site_events_and_effects import BlobStored, LeaveRequested
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
 from agent.wire.documents.kinds import BODIES
-from tests.unit.site.sites_of_one_cluster import World, deployment, model
+from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
 
 
 class Figures:

@@ -17,7 +17,7 @@ from agent.daemon.api.roles import PageRoute
 from agent.daemon.page.access import sign_in_text
 from agent.daemon.page.on_demand_server import AdminPage
 from agent.drivers.database.store import Store
-from agent.identity.certificates import key_id
+from agent.logic.identity.certificates import key_id
 from tests.process.certificates import certificate
 
 KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 from agent.daemon.placement.fleet_report import sum_regions
 from agent.daemon.placement.site_report import list_demand_origins, list_unlabelled_origins
 from agent.drivers.system.clock import monotonic_s
-from agent.placement.explanation import count_labels, explain
-from agent.training.origin_policy import Recipient
+from agent.logic.placement.explanation import count_labels, explain
+from agent.logic.training.origin_policy import Recipient
 from agent.wire.origin import UNKNOWN, Origin
 from agent.wire.placement_messages import ModelCounts
 from tests.simulation.placement_fleet import Fleet, core, model

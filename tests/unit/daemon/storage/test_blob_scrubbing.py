@@ -6,7 +6,7 @@ import pytest
 
 from agent.daemon.storage.blob_scrubbing import BlobScrubbing
 from agent.drivers.blobs.blob_store import BlobStore
-from agent.site.site_events_and_effects import BlobDamaged
+from agent.logic.site.site_events_and_effects import BlobDamaged
 from agent.wire.limits import CHUNK_BYTES
 
 

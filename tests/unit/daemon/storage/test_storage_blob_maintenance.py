@@ -14,13 +14,13 @@ from aiohttp.test_utils import TestClient, TestServer
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.storage.blob_maintenance import AdminBlobs
-from agent.distribution.retention import BlobUse
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import StoreFault
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
-from agent.site.site_events_and_effects import BlobsFull, CollectRequested
+from agent.logic.distribution.retention import BlobUse
+from agent.logic.site.site_events_and_effects import BlobsFull, CollectRequested
 
 
 class Keeping:

@@ -14,10 +14,10 @@ from agent.daemon.api.derived import answering, encode
 from agent.daemon.streams import counts
 from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.foundation.errors import UsageError
-from agent.streams.answers import Detection, Result
-from agent.streams.events import Tracks
-from agent.streams.totals import Quarter, Recording, Series, Totals
-from agent.training.origin_policy import ANYONE, OPERATOR
+from agent.logic.streams.answers import Detection, Result
+from agent.logic.streams.events import Tracks
+from agent.logic.streams.totals import Quarter, Recording, Series, Totals
+from agent.logic.training.origin_policy import ANYONE, OPERATOR
 from agent.workers.streams.sources.source import Frame
 from agent.workers.streams.totals_writer import TotalsWriter
 

@@ -19,12 +19,12 @@ from agent.drivers.system import keystore
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import issue_site, read_passport
-from agent.identity.known_identities import KnownIdentities
-from agent.identity.renewal_protocol import RenewalReply, make_renewal
-from agent.identity.trust_log import TrustLog
-from agent.site.site import Site
-from agent.site.site_events_and_effects import Recertified
+from agent.logic.identity.certificates import issue_site, read_passport
+from agent.logic.identity.known_identities import KnownIdentities
+from agent.logic.identity.renewal_protocol import RenewalReply, make_renewal
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.site.site import Site
+from agent.logic.site.site_events_and_effects import Recertified
 from agent.wire.membership_records import STATEMENTS, Address, Closed, Endpoint, Passport, Signed, SiteRecord
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack

@@ -13,11 +13,11 @@ from agent.drivers.system import keystore
 from agent.drivers.system.keystore import SiteKeys, load, load_root
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import IssuerKey, key_id
-from agent.identity.issuer_certification import IssuerRequest, certify_request
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import RemoveIssuer
-from agent.identity.trust_log_signing import sign_entry, sign_revocation
+from agent.logic.identity.certificates import IssuerKey, key_id
+from agent.logic.identity.issuer_certification import IssuerRequest, certify_request
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import RemoveIssuer
+from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
 from agent.wire.mesh_calls import Call, Declined, Done, Have, IssuerKeyOffer, IssuerKeyWanted, Reply
 from agent.wire.messagepack_codec import unpack
 from tests.unit.drivers.cluster_of_site_keys import founded, joined

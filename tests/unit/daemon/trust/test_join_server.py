@@ -14,10 +14,10 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import SiteKeys, prepare_join
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Malformed, Refused, UsageError
-from agent.identity.certificates import read_passport, site_id
-from agent.identity.join_tokens import JoinReply, TokenRow, decode_token, make_request
-from agent.identity.known_identities import KnownIdentities
-from agent.identity.trust_log import TrustLog
+from agent.logic.identity.certificates import read_passport, site_id
+from agent.logic.identity.join_tokens import JoinReply, TokenRow, decode_token, make_request
+from agent.logic.identity.known_identities import KnownIdentities
+from agent.logic.identity.trust_log import TrustLog
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
 from agent.wire.membership_records import Closed, Endpoint, Passport, SiteRecord
 from agent.wire.messagepack_codec import pack, unpack

@@ -13,9 +13,9 @@ from agent.daemon.trust.log_loading import open_trust
 from agent.drivers.database.store import Store
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.ids import SiteId
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_signing import sign_revocation
-from agent.site.mesh.state_sync import TRUST_DOUBTED
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_signing import sign_revocation
+from agent.logic.site.mesh.state_sync import TRUST_DOUBTED
 from tests.unit.drivers.cluster_of_site_keys import founded
 
 NOW = datetime.now(UTC)

@@ -2,11 +2,11 @@
 
 import pytest
 
-from agent.catalog.catalog import Catalog
 from agent.daemon.trust.publisher_expiry import check_expiry
-from agent.identity.document_signing import sign_document
+from agent.logic.catalog.catalog import Catalog
+from agent.logic.identity.document_signing import sign_document
 from agent.wire.catalog_documents import Stamp
-from tests.unit.identity.publisher_keys import OTHER, fraud
+from tests.unit.logic.identity.publisher_keys import OTHER, fraud
 
 DAY_S = 86_400
 

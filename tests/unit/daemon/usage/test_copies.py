@@ -9,8 +9,8 @@ import pytest
 from agent.daemon.usage import site_usage
 from agent.daemon.usage.copies import UsageCopies
 from agent.drivers.database.usage_store import UsageStore
-from agent.serving.usage.copy_plan import Keeper
-from agent.serving.usage.gaps import make_gap
+from agent.logic.serving.usage.copy_plan import Keeper
+from agent.logic.serving.usage.gaps import make_gap
 from agent.wire.usage_records import Gap
 from tests.unit.daemon.usage.test_fleet_report import PLACES, SitesAbroad, summary
 from tests.unit.usage_samples import NOW, ONE, draft, key, site_id

@@ -14,12 +14,12 @@ from agent.daemon.usage.fleet_report import FleetUsage
 from agent.daemon.usage.site_usage import SiteUsage, pack_json
 from agent.drivers.database.usage_store import UsageStore
 from agent.foundation.errors import TooOld, Unreachable, UsageError, Withheld
-from agent.limits.coordinator import Coordinator
-from agent.serving.error_responses import TooLarge
-from agent.serving.usage import sums
-from agent.serving.usage.gaps import make_gap
-from agent.serving.usage.query import read_query
-from agent.training.origin_policy import OPERATOR, Recipient
+from agent.logic.limits.coordinator import Coordinator
+from agent.logic.serving.error_responses import TooLarge
+from agent.logic.serving.usage import sums
+from agent.logic.serving.usage.gaps import make_gap
+from agent.logic.serving.usage.query import read_query
+from agent.logic.training.origin_policy import OPERATOR, Recipient
 from agent.wire.limit_messages import Limit
 from agent.wire.questions import USAGE_LEDGERS, USAGE_SUMS
 from agent.wire.usage_records import Gap, SumsWanted

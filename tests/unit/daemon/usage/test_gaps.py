@@ -10,8 +10,8 @@ from agent.daemon.usage import gaps
 from agent.daemon.usage.gaps import UsageGaps
 from agent.daemon.usage.site_usage import SiteUsage
 from agent.drivers.database.usage_store import UsageStore
-from agent.serving.usage.gaps import describe_gaps, make_gap
-from agent.serving.usage.query import read_query
+from agent.logic.serving.usage.gaps import describe_gaps, make_gap
+from agent.logic.serving.usage.query import read_query
 from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.usage_records import Gap
 from tests.unit.usage_samples import NOW, site_id

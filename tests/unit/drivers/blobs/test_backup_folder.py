@@ -7,8 +7,8 @@ import pytest
 
 from agent.drivers.blobs.backup_folder import BackupFolder, find_backups, read_stored_backup
 from agent.foundation.errors import Corruption
-from agent.identity.backup_signing import select_own
-from agent.identity.certificates import make_root
+from agent.logic.identity.backup_signing import select_own
+from agent.logic.identity.certificates import make_root
 from tests.unit.signed_backups import LONG_AGO, ROOT, SigningSite
 
 

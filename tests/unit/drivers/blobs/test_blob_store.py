@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from agent.distribution.chunk_availability import ChunkAvailability
-from agent.distribution.manifest import digest_of, parse
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.blobs.file_writing import BlobFiles
 from agent.foundation.errors import Busy, Corruption, NotFound, Refused, StoreFault, Unreachable
 from agent.foundation.ids import Digest
+from agent.logic.distribution.chunk_availability import ChunkAvailability
+from agent.logic.distribution.manifest import digest_of, parse
 from agent.wire.limits import CHUNK_BYTES
 
 DATA = b"".join(hashlib.sha256(bytes([n % 256, n // 256])).digest() for n in range(20_000))  # 640 kB

@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from agent.distribution.chunk_availability import ChunkAvailability
 from agent.drivers.blobs import chunk_reuse
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.blobs.chunk_reuse import shared_chunks
 from agent.foundation.ids import Digest
+from agent.logic.distribution.chunk_availability import ChunkAvailability
 from agent.wire.limits import CHUNK_BYTES
 
 CHUNKS = [Random(n).randbytes(CHUNK_BYTES) for n in range(6)]

@@ -7,14 +7,14 @@ from random import Random
 
 import pytest
 
-from agent.distribution import fetch_schedule
-from agent.distribution.chunk_availability import ChunkAvailability
-from agent.distribution.fetch_schedule import SHARED_CHUNKS_MIN
-from agent.distribution.manifest import build, encode
 from agent.drivers.blobs import fetch, quota
 from agent.drivers.blobs.blob_store import BlobStore, ChunkSource
 from agent.foundation.errors import Corruption, NotFound, Refused, StoreFault, Unreachable
 from agent.foundation.ids import Digest
+from agent.logic.distribution import fetch_schedule
+from agent.logic.distribution.chunk_availability import ChunkAvailability
+from agent.logic.distribution.fetch_schedule import SHARED_CHUNKS_MIN
+from agent.logic.distribution.manifest import build, encode
 from agent.wire.limits import CHUNK_BYTES
 
 CHUNKS = 12

@@ -3,10 +3,10 @@ from pathlib import Path
 
 import pytest
 
-from agent.distribution.manifest import build, digest_of, encode
 from agent.drivers.blobs.file_writing import BlobFiles, Incoming, PartialFile, file_chunks, name_of
 from agent.foundation.errors import NotFound, Refused
 from agent.foundation.ids import Digest
+from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.wire.limits import CHUNK_BYTES
 
 PIECES = [bytes([n]) * CHUNK_BYTES for n in range(1, 5)] + [b"end"]

@@ -4,15 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from agent.audit.hash_chain import START, Decision, Head, decoded
-from agent.audit.write_ahead_journal_format import JournalEntry, encode
 from agent.drivers.database import audit_log
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.database.store import Store
 from agent.foundation.database_write_requests import Put, Write
 from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.ids import SiteId
-from tests.unit.membership.mesh_of_statements import Notary
+from agent.logic.audit.hash_chain import START, Decision, Head, decoded
+from agent.logic.audit.write_ahead_journal_format import JournalEntry, encode
+from tests.unit.logic.membership.mesh_of_statements import Notary
 
 ME = SiteId(bytes([1]) * 32)
 

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from agent.audit.hash_chain import Decision
-from agent.audit.write_ahead_journal_format import JOURNAL_BYTES, JournalEntry, encode
 from agent.drivers.database import audit_write_ahead_journal
 from agent.drivers.database.audit_write_ahead_journal import AuditJournal, read_journal
 from agent.foundation.ids import SiteId
+from agent.logic.audit.hash_chain import Decision
+from agent.logic.audit.write_ahead_journal_format import JOURNAL_BYTES, JournalEntry, encode
 from tests.unit.virtual_time import until
 
 

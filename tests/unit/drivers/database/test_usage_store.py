@@ -9,7 +9,7 @@ import pytest
 from agent.cli.site.restored_usage import restore_usage
 from agent.daemon.moves.cleanup import _delete_usage
 from agent.drivers.database.usage_store import DamagedUsage, UsageStore
-from agent.serving.usage.query import KEPT_DAYS
+from agent.logic.serving.usage.query import KEPT_DAYS
 from agent.wire.usage_records import LEDGER_S
 from tests.unit.usage_samples import NOW, ONE, count, draft, key, requests_in
 

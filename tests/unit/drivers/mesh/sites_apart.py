@@ -14,8 +14,8 @@ from agent.drivers.mesh.server import MeshServer
 from agent.drivers.network import tls
 from agent.foundation.errors import Refused
 from agent.gateway.core.relay_copying import RelayCopying
-from agent.membership.member import Member
-from agent.site.mesh.connection_planning import ConnectionPlanner
+from agent.logic.membership.member import Member
+from agent.logic.site.mesh.connection_planning import ConnectionPlanner
 from agent.wire.gateway_control_messages import RelayStarted
 from agent.wire.membership_records import Closed, Endpoint, Feature, Signed, SiteRecord
 from agent.wire.mesh_calls import Done, Have

@@ -15,10 +15,10 @@ from agent.drivers.network import tcp_connect, tls
 from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, Unreachable
-from agent.identity.certificates import read_passport
-from agent.identity.join_tokens import IssuerProof
-from agent.identity.renewal_protocol import RenewalRequest, renew
-from agent.identity.trust_log import TrustLog
+from agent.logic.identity.certificates import read_passport
+from agent.logic.identity.join_tokens import IssuerProof
+from agent.logic.identity.renewal_protocol import RenewalRequest, renew
+from agent.logic.identity.trust_log import TrustLog
 from agent.wire.membership_records import Endpoint, Passport
 from agent.wire.messagepack_codec import pack, unpack
 from tests.unit.drivers.cluster_of_site_keys import founded, joined

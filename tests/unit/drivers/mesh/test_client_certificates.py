@@ -15,7 +15,7 @@ from agent.drivers.network import tls
 from agent.drivers.system.keystore import SiteKeys, store_chain
 from agent.foundation.errors import Refused, Unreachable
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import Identity
+from agent.logic.identity.certificates import Identity
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Done, Have, Reply
 from tests.unit.drivers.cluster_of_site_keys import founded, joined, recertified

@@ -10,8 +10,8 @@ from agent.drivers.network.connection_pool import Target
 from agent.drivers.network.tls_detach import Declined
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
-from agent.site.mesh import connection_planning
-from agent.site.mesh.connection_planning import DIRECT, Way
+from agent.logic.site.mesh import connection_planning
+from agent.logic.site.mesh.connection_planning import DIRECT, Way
 from agent.wire.membership_records import Address, Endpoint
 from agent.wire.mesh_calls import Done
 from tests.unit.drivers.mesh.sites_apart import HIDDEN, NOWHERE, Cluster

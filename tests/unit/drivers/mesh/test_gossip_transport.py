@@ -14,7 +14,7 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import ConfigError, Malformed, NotFound
 from agent.foundation.ids import SiteId
 from agent.foundation.token_bucket import SenderBuckets
-from agent.membership.gossip_paths import GossipPaths
+from agent.logic.membership.gossip_paths import GossipPaths
 from agent.wire.gossip import Ack, GossipMessage, Ping
 from agent.wire.membership_records import Endpoint
 from tests.unit.virtual_time import block_until, until

@@ -21,7 +21,7 @@ from agent.drivers.network import tls
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, StoreFault, Unreachable
 from agent.foundation.ids import SiteId
-from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.logic.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Done, Have, Reply
 from tests.unit.drivers.cluster_of_site_keys import founded, joined

@@ -8,7 +8,7 @@ import pytest
 
 from agent.drivers.network.mqtt_client import Broker, MqttSession
 from agent.foundation.errors import ConfigError, Refused, Unreachable
-from agent.streams.sink_addresses import topic_of
+from agent.logic.streams.sink_addresses import topic_of
 from tests.mosquitto import Mosquitto
 
 pytestmark = pytest.mark.process

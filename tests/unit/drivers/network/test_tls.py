@@ -28,7 +28,7 @@ from agent.drivers.network.tls import (
 from agent.drivers.system.keystore import SiteKeys, load, store_chain
 from agent.foundation.errors import Malformed, Refused
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import Identity, issue_site
+from agent.logic.identity.certificates import Identity, issue_site
 from tests.unit.drivers.cluster_of_site_keys import founded, joined
 
 NOW = datetime.now(UTC)

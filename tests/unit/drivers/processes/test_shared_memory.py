@@ -6,7 +6,7 @@ import pytest
 
 from agent.drivers.processes.shared_memory import HEADER_BYTES, SharedSlots, doorbell_pair
 from agent.foundation.errors import Malformed
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX
+from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX
 
 
 def test_both_sides_see_the_same_slots() -> None:

@@ -8,11 +8,11 @@ import sys
 import pytest
 from wheel_files import OWN_TAG, compiled_module, make_wheel
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
-from agent.bundles.locked_wheels import Wheel
 from agent.drivers.processes import unpacked_wheels
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.bundles.locked_wheels import Wheel
+from agent.logic.training.trainer_messages import AttemptFailed
 
 pytestmark = pytest.mark.process
 

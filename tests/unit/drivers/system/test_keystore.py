@@ -24,8 +24,8 @@ from agent.drivers.system.keystore import (
     store_issuer,
 )
 from agent.foundation.errors import AtollError, ConfigError, Refused, UsageError
-from agent.identity.certificates import issue_site, make_issuer, read_issuer, site_id
-from agent.identity.join_tokens import (
+from agent.logic.identity.certificates import issue_site, make_issuer, read_issuer, site_id
+from agent.logic.identity.join_tokens import (
     JoinReply,
     accept_reply,
     certify,
@@ -34,7 +34,7 @@ from agent.identity.join_tokens import (
     make_request,
     redeem,
 )
-from agent.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log import TrustLog
 
 NOW = datetime(2026, 5, 1, 12, 0, tzinfo=UTC)
 PASSPHRASE = "correct horse"

@@ -16,10 +16,10 @@ from agent.drivers.telemetry.recent_log import keep_origins, withheld_until
 from agent.drivers.training.labelled_residency import MARKS, is_outdated
 from agent.foundation.errors import Corruption
 from agent.installer.version_folders import VersionFolders
-from agent.streams.totals import Series, Totals
-from agent.training.origin_policy import ANYONE
-from agent.training.trainer_messages import LocalData
-from agent.upgrades.version_switch import StoreJournal
+from agent.logic.streams.totals import Series, Totals
+from agent.logic.training.origin_policy import ANYONE
+from agent.logic.training.trainer_messages import LocalData
+from agent.logic.upgrades.version_switch import StoreJournal
 from agent.wire.installer_messages import Journal
 from agent.wire.origin import Origin
 from agent.workers.data.job_rows import RowsGone, read_rows

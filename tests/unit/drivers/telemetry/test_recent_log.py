@@ -8,7 +8,7 @@ import pytest
 
 from agent.drivers.telemetry import recent_log
 from agent.drivers.telemetry.recent_log import keep_origins, keep_recent, read_recent
-from agent.training.origin_policy import OPERATOR, Recipient
+from agent.logic.training.origin_policy import OPERATOR, Recipient
 from agent.wire.origin import Origin
 
 

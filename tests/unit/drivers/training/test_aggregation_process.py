@@ -12,8 +12,8 @@ from test_processes import JOB
 
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.processes import Trainers
-from agent.training.trainer_messages import AttemptFailed, UpdatesRejected
-from agent.training.update_ranges import cut
+from agent.logic.training.trainer_messages import AttemptFailed, UpdatesRejected
+from agent.logic.training.update_ranges import cut
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.parameter_files import Parameters, parse, write
 

@@ -10,11 +10,11 @@ import numpy as np
 import pytest
 import pytest_asyncio
 
-from agent.bundles.code_bundle import RECIPE, Classes, CodeBundle, SourceFile
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import JobId
-from agent.training.code_report_filter import (
+from agent.logic.bundles.code_bundle import RECIPE, Classes, CodeBundle, SourceFile
+from agent.logic.training.code_report_filter import (
     ACROSS_ROWS,
     BELOW_MINIMUM,
     BUILT_WITHOUT_DATA,
@@ -23,7 +23,7 @@ from agent.training.code_report_filter import (
     NO_EXAMPLE,
     NO_ROWS,
 )
-from agent.training.trainer_messages import AttemptFailed, EvaluateReply, LocalData
+from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, LocalData
 from agent.wire.catalog_documents import Job, Privacy
 from agent.wire.data_minimum import Minimum
 from agent.workers.aggregation.parameter_files import parse

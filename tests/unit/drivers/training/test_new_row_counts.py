@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from agent.drivers.training.new_row_counts import EMPTY, NewRowCounts
-from agent.training.code_report_filter import BAD_ROW
-from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.logic.training.code_report_filter import BAD_ROW
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Privacy, Repeat
-from tests.unit.site.sites_of_one_cluster import a_job
+from tests.unit.logic.site.sites_of_one_cluster import a_job
 
 JOB = replace(a_job("job", bytes(32)), repeat=Repeat(200, 0.0, 9))
 

@@ -12,13 +12,13 @@ import numpy as np
 import pytest
 import pytest_asyncio
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.processes import TrainerProcess, Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import AttemptFailed, LocalData, UpdatesRejected
-from agent.training.update_ranges import cut
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData, UpdatesRejected
+from agent.logic.training.update_ranges import cut
 from agent.wire.catalog_documents import Job
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.parameter_files import Parameters, parse, write

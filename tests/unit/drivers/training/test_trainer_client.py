@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 
 from agent.drivers.training.trainer_client import _check_update, check_confined, job_secret
-from agent.federation.job_spec import parse_job_spec
-from agent.training.parameter_header import CONTROL
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.training.parameter_header import CONTROL
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.parameter_files import Parameters, write
 
 

@@ -1,7 +1,7 @@
 import pytest
 
 from agent.drivers.training.trainer_oom_restart_limit import LOSSES_MAX, TRAINER_BYTES_LEAST, TrainerMemoryLimits
-from agent.training.trainer_messages import OutOfMemory
+from agent.logic.training.trainer_messages import OutOfMemory
 
 KILLED = OutOfMemory("MemoryError: Anna", summary="the trainer was killed by SIGKILL")
 

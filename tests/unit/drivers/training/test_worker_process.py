@@ -11,7 +11,7 @@ import pytest
 
 from agent.drivers.system.python_command import SOURCE_ROOT
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.training.trainer_messages import (
+from agent.logic.training.trainer_messages import (
     FROM_TRAINER,
     TO_TRAINER,
     AttemptFailed,

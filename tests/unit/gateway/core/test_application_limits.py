@@ -7,8 +7,8 @@ import pytest
 
 from agent.gateway.core.application_limits import ApplicationLimits
 from agent.gateway.core.call_limits import CallLimits
-from agent.routing.text_length import TextOutline
-from agent.serving.error_responses import OverLimit, QuotaUsedUp
+from agent.logic.routing.text_length import TextOutline
+from agent.logic.serving.error_responses import OverLimit, QuotaUsedUp
 from agent.wire.documents.application import ApplicationEntry
 
 WRITER = SimpleNamespace(name="writer", kind=SimpleNamespace(takes_text=True))

@@ -14,12 +14,12 @@ from agent.gateway.core.code_worker_pool import CodeEnded, CodeWorkerPool
 from agent.gateway.core.fair_places import ServerPlaces
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.admission import Admission, QueueTooLong
-from agent.serving.error_responses import DeadlineExceeded, RequestLost, status_of
-from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.language.model_interface import UPSTREAM, language_signature
-from agent.serving.tenants import Tenants
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.admission import Admission, QueueTooLong
+from agent.logic.serving.error_responses import DeadlineExceeded, RequestLost, status_of
+from agent.logic.serving.fair_queue import Priority, QueueTurn
+from agent.logic.serving.language.model_interface import UPSTREAM, language_signature
+from agent.logic.serving.tenants import Tenants
 from agent.wire.gateway_control_messages import KnownModel, LocalModel
 from tests.unit.gateway.asking import run_of
 from tests.unit.gateway.code_process_script import CodeProcessScript

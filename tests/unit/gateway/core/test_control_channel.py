@@ -8,7 +8,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.audit.write_ahead_journal_format import decode_all
 from agent.drivers.database.audit_write_ahead_journal import read_journal
 from agent.drivers.processes.blocking_channel import pair
 from agent.drivers.processes.process_channel import Channel
@@ -20,7 +19,8 @@ from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.metrics import VersionCounts
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.serving.request_endings import Ending
+from agent.logic.audit.write_ahead_journal_format import decode_all
+from agent.logic.serving.request_endings import Ending
 from agent.wire.gateway_control_messages import (
     FROM_GATEWAY,
     TO_GATEWAY,

@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from agent.gateway.core.failed_and_slow_request_log import EVERY_S, LINES_MAX, SLOW_S, RequestLog
-from agent.serving.trace_context import Trace
+from agent.logic.serving.trace_context import Trace
 
 TRACE = Trace("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7", 1, "secret=canary")
 

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from agent.gateway.core.fair_places import FairPlaces
-from agent.serving.fair_queue import Priority, QueueTurn
+from agent.logic.serving.fair_queue import Priority, QueueTurn
 
 
 async def test_who_sends_long_requests_gets_no_more_than_its_share() -> None:

@@ -10,8 +10,8 @@ from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.stopped_work import Spent, StoppedAttempt
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import OverLimit
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import OverLimit
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits

@@ -5,9 +5,9 @@ import pytest
 from agent.gateway.core import metrics as metrics_module
 from agent.gateway.core.metrics import BATCH_SIZES_MAX, MODELS_MAX, GatewayMetrics, QueueMetrics, VersionCounts
 from agent.gateway.core.request_outcomes import RequestOutcome, Usage
-from agent.serving.fair_queue import APPLICATIONS_MAX, Priority
-from agent.serving.request_endings import Ending, ending_of
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.fair_queue import APPLICATIONS_MAX, Priority
+from agent.logic.serving.request_endings import Ending, ending_of
+from agent.logic.serving.shared_memory_doorbell import RunStats
 
 NOW_S = 1_700_000_000.0
 

@@ -6,8 +6,8 @@ import pytest
 
 from agent.gateway.core.forwarded_answer_framing import Frame, pack_frame, read_frame
 from agent.gateway.core.outcome_reports import read_report, write_report
-from agent.serving.called_models import CALLED_MAX, CalledModel
-from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.called_models import CALLED_MAX, CalledModel
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
 
 
 def test_a_report_arrives_as_it_was_sent_also_with_further_fields():

@@ -26,10 +26,10 @@ from agent.gateway.core.forwarded_answer_framing import CONTENT_TYPE, Frame, pac
 from agent.gateway.core.peer_calls import Callers, NoFreeConnection, PeerClient, PeerResponse, RefusedByPeer
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.rest.http_listeners import open_members_listener
-from agent.identity.certificates import Identity, check_standing, read_verified_leaf
-from agent.identity.renewal_protocol import renew_myself
-from agent.serving.error_responses import DeadlineExceeded
-from agent.serving.request import HEADER_NAME
+from agent.logic.identity.certificates import Identity, check_standing, read_verified_leaf
+from agent.logic.identity.renewal_protocol import renew_myself
+from agent.logic.serving.error_responses import DeadlineExceeded
+from agent.logic.serving.request import HEADER_NAME
 from agent.wire.gateway_control_messages import RemoteSite
 
 REMOTE = RemoteSite(SiteId(b"r" * 32), "rome", "south", "edge", "IT", "127.0.0.1", 1, "alive", False, 1.0, 0.0, ())

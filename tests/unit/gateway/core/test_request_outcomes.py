@@ -15,10 +15,10 @@ from agent.gateway.core.metrics import VersionCounts
 from agent.gateway.core.request_outcomes import Declined, Usage
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import MemoryShortage, error_body
-from agent.serving.request_endings import Ending
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import MemoryShortage, error_body
+from agent.logic.serving.request_endings import Ending
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_control_messages import KnownModel, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.model_kinds import CODE, LANGUAGE, UPSTREAM

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 from multidict import CIMultiDict
 
 from agent.gateway.core.request_spans import RequestSpans, trace_of
-from agent.serving.shared_memory_doorbell import NOT_RUN
-from agent.serving.trace_context import Trace
+from agent.logic.serving.shared_memory_doorbell import NOT_RUN
+from agent.logic.serving.trace_context import Trace
 
 CALLER = Trace("a" * 32, "b" * 16, 1, "k=v")
 HEADERS = CIMultiDict(CALLER.headers())

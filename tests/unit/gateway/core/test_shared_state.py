@@ -5,8 +5,8 @@ from unittest.mock import Mock
 import pytest
 
 from agent.gateway.core.shared_state import SiteState
-from agent.serving.admission import Admission, QueueTooLong
-from agent.serving.fair_queue import Priority
+from agent.logic.serving.admission import Admission, QueueTooLong
+from agent.logic.serving.fair_queue import Priority
 from agent.wire.gateway_settings import GatewayLimits
 
 

@@ -8,9 +8,9 @@ from agent.foundation.errors import AtollError, Busy, Refused
 from agent.gateway.core.called_tokens import CalledTokens, describe_call
 from agent.gateway.core.request_outcomes import NO_USAGE, RequestOutcome, Usage
 from agent.gateway.core.usage_counts import UsageCounts
-from agent.serving.error_responses import OverLimit
-from agent.serving.request_endings import Ending, ending_of
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.error_responses import OverLimit
+from agent.logic.serving.request_endings import Ending, ending_of
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.wire.usage_records import FIGURES
 from tests.unit.usage_samples import NOW
 

@@ -8,14 +8,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.catalog.rollout import LocalVersion, RolloutState, SiteRollout
-from agent.catalog.rollout_gates import RequestCounts
 from agent.drivers.system.clock import monotonic_s
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import RequestLost
+from agent.logic.catalog.rollout import LocalVersion, RolloutState, SiteRollout
+from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import RequestLost
 from agent.wire.catalog_documents import Rollout
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.gateway_settings import GatewayLimits

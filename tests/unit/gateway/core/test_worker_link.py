@@ -13,9 +13,9 @@ from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.foundation.errors import Unreachable
 from agent.gateway.core import worker_link
 from agent.gateway.core.worker_link import WorkerGone, WorkerLink
-from agent.serving.error_responses import DeadlineExceeded, TooLarge
-from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import (
+from agent.logic.serving.error_responses import DeadlineExceeded, TooLarge
+from agent.logic.serving.fair_queue import Priority, QueueTurn
+from agent.logic.serving.shared_memory_doorbell import (
     PACKET_BYTES_MAX,
     RING_BYTES_MAX,
     AnswerRing,

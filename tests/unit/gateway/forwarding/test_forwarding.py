@@ -14,8 +14,8 @@ from agent.gateway.core.peer_calls import NoFreeConnection, PeerResponse
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding import forwarding as module
 from agent.gateway.forwarding.forwarding import Forwarding
-from agent.routing.site_eligibility import Eligibility, RoutingRequest
-from agent.routing.site_selection import LATE_IN_A_ROW
+from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest
+from agent.logic.routing.site_selection import LATE_IN_A_ROW
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served

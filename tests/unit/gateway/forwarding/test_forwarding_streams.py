@@ -21,8 +21,8 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
 from agent.gateway.requests.inference import InferenceHandler
-from agent.serving.error_responses import DeadlineExceeded, RequestLost
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.error_responses import DeadlineExceeded, RequestLost
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_settings import GatewayLimits
 from tests.views import show
 
@@ -152,7 +152,7 @@ async def test_a_caller_who_leaves_stops_the_site(world: World) -> None:
 async def test_a_site_that_is_late_with_its_first_answer_gets_company(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("agent.routing.site_selection.HEDGE_UNKNOWN_MS", 20.0)
+    monkeypatch.setattr("agent.logic.routing.site_selection.HEDGE_UNKNOWN_MS", 20.0)
 
     async def never(_: OnAnswer) -> PeerResponse:
         await asyncio.Event().wait()

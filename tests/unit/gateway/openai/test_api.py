@@ -17,11 +17,11 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai import api
 from agent.gateway.openai.api import Client, OpenAiApi
 from agent.gateway.requests.authorization import RUN_MODEL
-from agent.routing.site_eligibility import RoutingRequest
-from agent.routing.view import View
-from agent.serving.error_responses import ScopeLacking
-from agent.serving.language.openai_response_bodies import openai_error
-from agent.serving.token_authentication import Application
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.routing.view import View
+from agent.logic.serving.error_responses import ScopeLacking
+from agent.logic.serving.language.openai_response_bodies import openai_error
+from agent.logic.serving.token_authentication import Application
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel, ViewChange, model_key
 from tests.gateway_routes import ROUTES

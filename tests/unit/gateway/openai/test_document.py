@@ -6,7 +6,7 @@ import jsonschema_rs
 import pytest
 
 from agent.gateway.openai.document import openai_document
-from agent.serving.language.encoder_request import read_embedding_request, read_rerank_request
+from agent.logic.serving.language.encoder_request import read_embedding_request, read_rerank_request
 from tests.gateway_routes import ROUTES
 
 PATHS = openai_document(ROUTES)["paths"]

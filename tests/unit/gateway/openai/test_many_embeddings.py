@@ -11,10 +11,10 @@ from agent.foundation.errors import AtollError, Busy
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai.many_embeddings import ManyEmbeddings
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import TooLarge
-from agent.serving.language.encoder_request import ONLY_FIRST
-from agent.serving.language.model_interface import language_signature
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import TooLarge
+from agent.logic.serving.language.encoder_request import ONLY_FIRST
+from agent.logic.serving.language.model_interface import language_signature
 from agent.wire.gateway_control_messages import KnownModel, model_key
 
 LIMIT = 64 << 10

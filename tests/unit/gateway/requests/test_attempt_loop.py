@@ -19,8 +19,8 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply, WorkerGone
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.model_choice import ModelChoice
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import deadline_exceeded
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import deadline_exceeded
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served

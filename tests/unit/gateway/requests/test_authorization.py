@@ -11,8 +11,8 @@ from agent.gateway.grpc import server
 from agent.gateway.grpc.message_classes import METHODS
 from agent.gateway.requests import authorization
 from agent.gateway.requests.authorization import ANYONE, READ_MODEL, RUN_MODEL, Authorizer
-from agent.serving.error_responses import ScopeLacking, TokenOutsideResidency, Unauthenticated, status_of
-from agent.serving.token_authentication import TokenAuthenticator, mint
+from agent.logic.serving.error_responses import ScopeLacking, TokenOutsideResidency, Unauthenticated, status_of
+from agent.logic.serving.token_authentication import TokenAuthenticator, mint
 from agent.wire.gateway_control_messages import ApplicationToken
 from agent.wire.gateway_settings import GatewayLimits
 from tests.gateway_routes import ROUTES

@@ -7,9 +7,9 @@ import pytest
 from agent.foundation.errors import Busy
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.availability import can_get_answer, first_available
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.outlier_detection import COPY_WAIT_S, FAILURES_IN_A_ROW, PAUSE_S_MAX
-from agent.serving.request_endings import Ending
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.outlier_detection import COPY_WAIT_S, FAILURES_IN_A_ROW, PAUSE_S_MAX
+from agent.logic.serving.request_endings import Ending
 from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served

@@ -6,9 +6,9 @@ import pytest
 
 from agent.foundation.errors import UsageError
 from agent.gateway.requests.headers import PARSED_BYTES_MAX, limited_deadline, priority_of, read_requester, timeout_of
-from agent.serving.fair_queue import Priority
-from agent.serving.tenants import Tenants
-from agent.serving.token_authentication import LOCAL
+from agent.logic.serving.fair_queue import Priority
+from agent.logic.serving.tenants import Tenants
+from agent.logic.serving.token_authentication import LOCAL
 
 
 def body(priority: object, padding: int = 0) -> bytes:

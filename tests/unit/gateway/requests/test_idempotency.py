@@ -14,10 +14,10 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.request_outcomes import Measurement, RequestOutcome
 from agent.gateway.requests import idempotency as module
 from agent.gateway.requests.idempotency import IdempotencyCache
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import CALL_LIMITED, DeadlineExceeded, KeyReused, KeySpent, RequestLost
-from agent.serving.request_endings import Ending
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import CALL_LIMITED, DeadlineExceeded, KeyReused, KeySpent, RequestLost
+from agent.logic.serving.request_endings import Ending
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_control_messages import KnownModel, model_key
 
 MODEL = KnownModel(model_key("m", "1"), "m", "1", True, ())

@@ -19,12 +19,12 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply, WorkerGone
 from agent.gateway.requests.headers import read_deadline, read_idempotency_key, read_request_id, read_routing
 from agent.gateway.requests.inference import InferenceHandler
-from agent.routing.policy_residency_labels import PolicyLabel
-from agent.serving.admission import QueueTooLong, Ticket
-from agent.serving.error_responses import DeadlineExceeded, RequestLost, status_of
-from agent.serving.fair_queue import Priority
-from agent.serving.shared_memory_doorbell import RunStats
-from agent.serving.token_authentication import TokenAuthenticator
+from agent.logic.routing.policy_residency_labels import PolicyLabel
+from agent.logic.serving.admission import QueueTooLong, Ticket
+from agent.logic.serving.error_responses import DeadlineExceeded, RequestLost, status_of
+from agent.logic.serving.fair_queue import Priority
+from agent.logic.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.token_authentication import TokenAuthenticator
 from agent.wire.catalog_documents import Policy
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key

@@ -11,8 +11,8 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.model_attempts import try_versions
-from agent.routing.decisions import version_rules
-from agent.routing.site_eligibility import RoutingRequest
+from agent.logic.routing.decisions import version_rules
+from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.wire.gateway_control_messages import KnownModel, RemoteSite, ViewChange
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served

@@ -12,8 +12,8 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import GoneThere
 from agent.gateway.requests.model_attempts import try_versions
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import status_of
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import status_of
 from agent.wire.gateway_control_messages import KnownModel, ViewChange
 from agent.wire.gateway_settings import GatewayLimits
 

@@ -24,8 +24,8 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import Endpoints
 from agent.gateway.rest.routes import Ports, served_at
-from agent.serving.error_responses import RequestLost
-from agent.serving.token_authentication import Application
+from agent.logic.serving.error_responses import RequestLost
+from agent.logic.serving.token_authentication import Application
 from agent.wire.gateway_control_messages import BEING_LOADED, KnownModel
 from agent.wire.gateway_settings import GatewayLimits, GatewaySettings
 from agent.wire.internal.calls import Caller, InternalCall

@@ -12,10 +12,10 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.model_choice import ModelChoice
-from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import CALL_LIMITED
-from agent.serving.outlier_detection import FAILURES_IN_A_ROW
-from agent.serving.shared_memory_doorbell import RunStats
+from agent.logic.routing.site_eligibility import RoutingRequest
+from agent.logic.serving.error_responses import CALL_LIMITED
+from agent.logic.serving.outlier_detection import FAILURES_IN_A_ROW
+from agent.logic.serving.shared_memory_doorbell import RunStats
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 
@@ -146,7 +146,7 @@ async def test_a_client_that_leaves_stops_all_models_and_counts_for_the_first():
 
 
 async def test_a_model_that_keeps_hanging_is_not_waited_for_but_can_still_answer(monkeypatch):
-    monkeypatch.setattr("agent.serving.hang_breaker.PAUSE_S", 3600.0)
+    monkeypatch.setattr("agent.logic.serving.hang_breaker.PAUSE_S", 3600.0)
     models = Models()
     for _ in range(FAILURES_IN_A_ROW):
         task = await models.begin()

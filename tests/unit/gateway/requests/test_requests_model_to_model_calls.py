@@ -23,9 +23,9 @@ from agent.gateway.requests.headers import read_routing
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_to_model_calls import CHAIN_MAX, ModelCallServer
-from agent.serving.fair_queue import Priority
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, unpack_ring
-from agent.serving.trace_context import Trace
+from agent.logic.serving.fair_queue import Priority
+from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, unpack_ring
+from agent.logic.serving.trace_context import Trace
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
@@ -210,7 +210,7 @@ async def test_calls_may_be_larger_than_requests_and_answers_of_clients(site: Si
     site.loaded()
     site.state.limits = GatewayLimits(request_bytes_max=10)
     show(site.state, replace(VIEW, sites=(REMOTE,)))
-    monkeypatch.setattr("agent.routing.decisions.site_rules.is_faster_elsewhere", lambda *_: True)
+    monkeypatch.setattr("agent.logic.routing.decisions.site_rules.is_faster_elsewhere", lambda *_: True)
     asked = site.ask()
     request = await site.code.heard()
     site.code.call("det", b"{}" + bytes(20))

@@ -18,13 +18,13 @@ from agent.gateway.core.peer_calls import PeerResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
-from agent.routing.decisions import site_rules
-from agent.routing.decisions.attempt_log import AttemptLog, Forward, RunHere
-from agent.routing.decisions.choose import choose
-from agent.routing.decisions.first_site import is_faster_elsewhere
-from agent.routing.retry_budget import HEDGES_SAVED_MAX, RETRIES_SAVED_MAX
-from agent.routing.site_eligibility import RoutingRequest, evaluate_local
-from agent.routing.text_length import TextLength
+from agent.logic.routing.decisions import site_rules
+from agent.logic.routing.decisions.attempt_log import AttemptLog, Forward, RunHere
+from agent.logic.routing.decisions.choose import choose
+from agent.logic.routing.decisions.first_site import is_faster_elsewhere
+from agent.logic.routing.retry_budget import HEDGES_SAVED_MAX, RETRIES_SAVED_MAX
+from agent.logic.routing.site_eligibility import RoutingRequest, evaluate_local
+from agent.logic.routing.text_length import TextLength
 from agent.wire.gateway_control_messages import RemoteSite
 from agent.wire.gateway_settings import GatewayLimits
 from tests.unit.gateway.forwarding.test_forwarding import IN_DE, KEY, MODEL, VIEW, remote
@@ -78,7 +78,7 @@ class World:
 
 @pytest.fixture
 def world(monkeypatch: pytest.MonkeyPatch) -> World:
-    monkeypatch.setattr("agent.routing.site_selection.HEDGE_UNKNOWN_MS", 20.0)
+    monkeypatch.setattr("agent.logic.routing.site_selection.HEDGE_UNKNOWN_MS", 20.0)
     return World()
 
 
@@ -144,7 +144,7 @@ async def test_no_budget_keeps_a_request_at_a_site_that_does_not_work(world: Wor
 async def test_a_silent_site_is_left_by_all_its_requests_as_soon_as_that_is_known(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("agent.routing.site_selection.HEDGE_UNKNOWN_MS", 60_000.0)
+    monkeypatch.setattr("agent.logic.routing.site_selection.HEDGE_UNKNOWN_MS", 60_000.0)
     world.acts["s1"] = never
     asking = [asyncio.create_task(world.ask()) for _ in range(50)]
     await asyncio.sleep(0.01)
@@ -254,7 +254,7 @@ async def test_a_request_waits_for_its_only_server_to_restart(world: World) -> N
 @pytest.mark.parametrize("case", ["stopped", "abroad", "drained", "overdue", "too many", "served here"])
 async def test_a_request_does_not_wait_in_vain(world: World, monkeypatch, case) -> None:
     if case == "overdue":
-        monkeypatch.setattr("agent.routing.router.RESTART_S", 0.0)
+        monkeypatch.setattr("agent.logic.routing.router.RESTART_S", 0.0)
     if case == "too many":
         monkeypatch.setattr(site_rules, "HELD_MAX", 0)
     monkeypatch.setattr(world.state, "is_up", lambda _: True)

@@ -14,7 +14,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.peer_calls import LOST_HEADER, SERVED_BY_HEADER, PeerResponse
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply
-from agent.routing.site_eligibility import RoutingRequest
+from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.wire.gateway_settings import GatewayLimits
 from tests.unit.gateway.asking import ask
 from tests.unit.gateway.requests.test_inference import KEY, REMOTE, VIEW, Keys, handler, peers_that

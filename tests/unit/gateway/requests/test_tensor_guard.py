@@ -8,9 +8,9 @@ import pytest
 from agent.foundation.errors import Unreachable, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.requests.tensor_guard import TensorGuard
-from agent.routing.site_eligibility import RoutingRequest
+from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.wire.gateway_control_messages import KnownModel, model_key
-from tests.unit.serving.rent_signature import rent
+from tests.unit.logic.serving.rent_signature import rent
 
 SIGNATURES = {
     "old": rent(),

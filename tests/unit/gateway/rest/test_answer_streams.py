@@ -18,9 +18,9 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.rest.answer_streams import FRAMES, AnswerStream, Encoding, events
 from agent.gateway.rest.http_listeners import open_listener
-from agent.serving.datatypes import DATATYPES
-from agent.serving.error_responses import deadline_exceeded
-from agent.serving.model_signature import PYTHON, Signature, TensorSpec
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.error_responses import deadline_exceeded
+from agent.logic.serving.model_signature import PYTHON, Signature, TensorSpec
 
 SIGNATURE = Signature(
     "m",

@@ -6,8 +6,8 @@ from typing import Any
 import jsonschema_rs
 
 from agent.gateway.rest.model_openapi import model_document
-from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import PYTHON, Signature, TensorSpec
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_signature import PYTHON, Signature, TensorSpec
 
 
 def code(inputs: dict[str, str], outputs: dict[str, str], **more: Any) -> Signature:

@@ -19,9 +19,9 @@ from agent.gateway.requests import bodies
 from agent.gateway.rest import multiplexed_requests
 from agent.gateway.rest.http_listeners import open_members_listener
 from agent.gateway.rest.multiplexed_requests import MultiplexedServer
-from agent.identity.renewal_protocol import renew_myself
-from agent.serving.error_responses import DeadlineExceeded, error_body, status_of
-from agent.serving.multiplexing import ANSWER_WINDOW_BYTES
+from agent.logic.identity.renewal_protocol import renew_myself
+from agent.logic.serving.error_responses import DeadlineExceeded, error_body, status_of
+from agent.logic.serving.multiplexing import ANSWER_WINDOW_BYTES
 from agent.wire.multiplexed_frames import PATH
 from tests.unit.gateway.core import test_peer_calls
 from tests.unit.gateway.core.test_peer_calls import REMOTE, call, raw_site, site_with
@@ -324,5 +324,5 @@ async def test_an_idle_connection_is_closed(peers, site, monkeypatch) -> None:
 
 async def test_a_body_that_stops_coming_is_refused(peers, site, monkeypatch) -> None:
     monkeypatch.setattr(bodies, "BODY_TIMEOUT_S", 0.05)
-    monkeypatch.setattr("agent.serving.multiplexing.REQUEST_CHUNK_BYTES", 0)
+    monkeypatch.setattr("agent.logic.serving.multiplexing.REQUEST_CHUNK_BYTES", 0)
     assert (await infer(peers, site.remote, body=bytes(LIMIT))).status == 408

@@ -10,7 +10,7 @@ from agent.gateway.requests.authorization import ANYONE, MEMBERS, RUN_MODEL, Sco
 from agent.gateway.rest.open_inference_http import errors_as_json, json_response
 from agent.gateway.rest.openapi import COUNT, Component, as_json, operation
 from agent.gateway.rest.routes import Ports, Route, Undocumented, served_at
-from agent.serving.token_authentication import TokenAuthenticator, mint
+from agent.logic.serving.token_authentication import TokenAuthenticator, mint
 from agent.wire.gateway_control_messages import ApplicationToken, ViewChange
 from tests.gateway_routes import gateway_without_site
 

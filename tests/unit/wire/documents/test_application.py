@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.catalog.toml_format import read, write
 from agent.foundation.errors import ConfigError
+from agent.logic.catalog.toml_format import read, write
 from agent.wire.documents.kinds import BODIES
 
 ENTRY = """[application.voice]

@@ -1,7 +1,7 @@
 """The catalog's entry for a fallback."""
 
-from agent.catalog.toml_format import read, write
 from agent.foundation.valid_name_patterns import NAME
+from agent.logic.catalog.toml_format import read, write
 
 
 def test_a_model_with_capitals_gets_a_document_name_that_older_sites_accept():

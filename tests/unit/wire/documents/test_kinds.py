@@ -10,11 +10,11 @@ from typing import Any, Literal, get_type_hints
 
 import pytest
 
-from agent.catalog.document_lifetime import is_forgotten, is_in_use, withdrawn
-from agent.catalog.orphans import Orphans
-from agent.catalog.toml_format import read, table_of
 from agent.cli.models import catalog_file_commands
-from agent.identity.document_signing import check_names, labels_of
+from agent.logic.catalog.document_lifetime import is_forgotten, is_in_use, withdrawn
+from agent.logic.catalog.orphans import Orphans
+from agent.logic.catalog.toml_format import read, table_of
+from agent.logic.identity.document_signing import check_names, labels_of
 from agent.wire.catalog_documents import KIND_CHARS_MAX, Document, Key, Stamp, UnknownDocument
 from agent.wire.documents.kinds import (
     BODIES,

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import Signature, TensorSpec
-from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction, Term
-from agent.serving.python_function_signature import kinds_of
-from agent.training.trainer_messages import LocalData
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_signature import Signature, TensorSpec
+from agent.logic.serving.named.model_names import NOTE, Column, ModelNames, Prediction, Term
+from agent.logic.serving.python_function_signature import kinds_of
+from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Rollout
 from agent.wire.data_minimum import Minimum
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from agent.foundation.errors import Malformed, UsageError
-from agent.training.trainer_messages import (
+from agent.logic.training.trainer_messages import (
     Averaged,
     BeginMean,
     FinishMean,

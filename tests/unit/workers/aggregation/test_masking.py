@@ -6,12 +6,12 @@ import numpy as np
 import pytest
 
 from agent.foundation.errors import Malformed
-from agent.training.secure_sums.envelopes import opening_masks
-from agent.training.secure_sums.masks import added
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.secure_sums.envelopes import opening_masks
+from agent.logic.training.secure_sums.masks import added
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation import masking
 from agent.workers.aggregation.parameter_files import Parameters, parse
-from tests.unit.training.secure_sums.test_site_secret_whole_sum import released, sites_of, tallied
+from tests.unit.logic.training.secure_sums.test_site_secret_whole_sum import released, sites_of, tallied
 from tests.unit.workers.stored_parameters import content, made, stored
 
 SIZE = masking.BLOCK_WORDS + 1001

@@ -5,8 +5,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.ids import JobId
+from agent.logic.federation.job_spec import parse_job_spec
 from agent.workers.aggregation.parameter_files import Parameters, Stored, parse
 from agent.workers.training.state_dicts import parameters_of, set_parameters
 from tests.unit.workers.recipes_bench import Dataset, build, evaluate, load, train_locally

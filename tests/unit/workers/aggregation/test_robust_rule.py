@@ -7,8 +7,8 @@ import pytest
 from scipy.spatial.distance import cdist
 from scipy.stats import trim_mean
 
-from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
+from agent.logic.federation.job_spec import parse_job_spec
 from agent.workers.aggregation.parameter_files import Parameters
 from agent.workers.aggregation.robust_rule import UPDATES_MAX, RobustRule
 from agent.workers.aggregation.rules import median

@@ -9,9 +9,16 @@ from typing import get_args
 import numpy as np
 import pytest
 
-from agent.training.parameter_header import CONTROL
-from agent.training.trainer_messages import BeginMean, FinishMean, FinishRange, IncludeRange, IncludeUpdate, JoinRanges
-from agent.training.update_ranges import cut
+from agent.logic.training.parameter_header import CONTROL
+from agent.logic.training.trainer_messages import (
+    BeginMean,
+    FinishMean,
+    FinishRange,
+    IncludeRange,
+    IncludeUpdate,
+    JoinRanges,
+)
+from agent.logic.training.update_ranges import cut
 from agent.wire.catalog_documents import Job, OuterOptimizer, RobustRule
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.aggregation import RULES, AggregationWorker

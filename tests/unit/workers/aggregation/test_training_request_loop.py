@@ -6,7 +6,7 @@ import pytest
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.foundation.errors import Malformed, UsageError
-from agent.training.trainer_messages import FROM_TRAINER, TO_TRAINER, InitialiseRequest, RequestFailed, Written
+from agent.logic.training.trainer_messages import FROM_TRAINER, TO_TRAINER, InitialiseRequest, RequestFailed, Written
 from agent.workers.aggregation.training_request_loop import serve_requests
 
 

@@ -9,10 +9,10 @@ import pytest
 
 from agent.cli.models import language_conversion
 from agent.foundation.errors import UsageError
-from agent.serving.onnx.attention_window import BEYOND_WINDOW
-from agent.serving.onnx.graph import read_graph
-from agent.serving.onnx.half_attention import with_half_attention
-from agent.serving.onnx.metadata_props import encoded_notes
+from agent.logic.serving.onnx.attention_window import BEYOND_WINDOW
+from agent.logic.serving.onnx.graph import read_graph
+from agent.logic.serving.onnx.half_attention import with_half_attention
+from agent.logic.serving.onnx.metadata_props import encoded_notes
 from agent.workers.convert.decoder_export import main, write_decoder
 from agent.workers.convert.decoder_shape import ARCHITECTURES, NotSupported
 from agent.workers.convert.decoder_weights import read_gguf

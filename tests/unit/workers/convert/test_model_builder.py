@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from agent.cli.models.language_conversion import converted, is_language_model
-from agent.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.convert.model_builder import main
 from agent.workers.convert.weight_rounding import BITS
 from agent.workers.language.comparison.conversion_check import verdict

@@ -14,9 +14,9 @@ import pytest
 import torch
 from PIL import Image
 
-from agent.bundles.column_kinds import caveat_warnings
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.column_kinds import caveat_warnings
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.column_table import ColumnUnclear
 from agent.workers.data.label_encoding import ClassUndeclared
 from agent.workers.data.local_data import read_local_data

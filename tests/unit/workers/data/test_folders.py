@@ -5,10 +5,10 @@ import pytest
 import torch
 from PIL import Image
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
-from agent.bundles.column_kinds import caveat_warnings
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.bundles.column_kinds import caveat_warnings
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import read_for_job
 from agent.workers.data.dataset_summary import check

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.errors import DatasetUnreadable, HoldoutEmpty
 from agent.workers.data.idx_images import LabelUnknown
 from agent.workers.data.images.idx_file import IMAGES_MAGIC, LABELS_MAGIC

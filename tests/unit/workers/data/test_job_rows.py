@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from PIL import Image
 
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data import column_buffer
 from agent.workers.data.job_rows import JobRows, RowsGone
 from agent.workers.data.local_data import read_local_data

@@ -8,7 +8,7 @@ from PIL import Image
 
 from agent.config.read import parse
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.job_rows import JobRows
 from agent.workers.data.local_data import read_local_data
 

@@ -14,11 +14,11 @@ import torch
 from arro3.core import Array, DataType, Table
 from arro3.io import write_parquet
 
-from agent.bundles.error_summary import summary_of
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import ConfigError
-from agent.training.code_report_filter import SUMMARIES
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.code_report_filter import SUMMARIES
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data import column_buffer
 from agent.workers.data.column_table import ColumnUnclear
 from agent.workers.data.images.idx_file import IMAGES_MAGIC, LABELS_MAGIC

@@ -23,8 +23,8 @@ READ_CONFINED = textwrap.dedent(
     """
     import json, os, sys
     from pathlib import Path
-    from agent.training.data_format_detection import paths_read
-    from agent.training.trainer_messages import LocalData
+    from agent.logic.training.data_format_detection import paths_read
+    from agent.logic.training.trainer_messages import LocalData
     from agent.workers.data.local_data import read_local_data
     from agent.workers.sandbox.sandbox import confine
     work, *files = map(Path, sys.argv[1:])

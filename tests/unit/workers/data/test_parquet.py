@@ -12,7 +12,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 
 NOON, DAY = datetime(2024, 1, 2, 12, tzinfo=UTC), 19724

@@ -7,11 +7,11 @@ import torch
 from PIL import Image
 from torch.utils.data import DataLoader, TensorDataset
 
-from agent.bundles.code_bundle import CodeBundle
-from agent.training.data_statistics.disclosure import describe
-from agent.training.data_statistics.request import StatisticsRequest
-from agent.training.data_statistics.sums import Totals
-from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.training.data_statistics.disclosure import describe
+from agent.logic.training.data_statistics.request import StatisticsRequest
+from agent.logic.training.data_statistics.sums import Totals
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.data_minimum import Minimum
 from agent.workers.data.data_use import read_for_job
 from agent.workers.data.job_rows import JobRows

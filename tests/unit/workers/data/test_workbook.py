@@ -7,7 +7,7 @@ import openpyxl
 import pytest
 
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 
 CSV = """\

@@ -5,8 +5,8 @@ import numpy as np
 import pytest
 
 from agent.foundation.errors import Malformed
-from agent.training.budget.plan import plan_for
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.budget.plan import plan_for
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job, Privacy
 from agent.workers.aggregation.parameter_files import Parameters, Stored, parse, write
 from agent.workers.gate.clipped_noise import TOO_LARGE, noised

@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 from safetensors.numpy import save
 
-from agent.bundles.error_summary import summary_of
 from agent.foundation.errors import Malformed
-from agent.training.gate_messages import ReleaseUpdate
-from agent.training.trainer_messages import AttemptFailed, Averaged, BeginMean, FinishMean, IncludeUpdate
+from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.gate_messages import ReleaseUpdate
+from agent.logic.training.trainer_messages import AttemptFailed, Averaged, BeginMean, FinishMean, IncludeUpdate
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.aggregation import AggregationWorker
 from agent.workers.aggregation.parameter_files import Parameters, Stored, mapped, parse

@@ -7,8 +7,8 @@ from sklearn.metrics import balanced_accuracy_score
 
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, UsageError
-from agent.learning.decision import ON_A_LEAD
-from agent.learning.sampling import DAY_S
+from agent.logic.learning.decision import ON_A_LEAD
+from agent.logic.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import Candidate, LossBudget
 from agent.wire.membership_records import Comparison
 from tests.unit.workers.learning.test_monitor import COMPARING, IDLE, Rig, traffic

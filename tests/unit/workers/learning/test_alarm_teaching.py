@@ -11,9 +11,9 @@ import orjson
 import pytest
 import torch
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.foundation.errors import Busy
-from agent.training.trainer_messages import LoadRequest, LocalData, PrepareRequest
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.training.trainer_messages import LoadRequest, LocalData, PrepareRequest
 from agent.wire.membership_records import Comparison
 from agent.workers.data.data_use import read_for_job
 from agent.workers.data.taught_alarms import with_alarms

@@ -9,7 +9,7 @@ from agent.config.sections.datasets import DatasetPart
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.labelled_residency import is_outdated
 from agent.foundation.errors import Refused
-from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction
+from agent.logic.serving.named.model_names import NOTE, Column, ModelNames, Prediction
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.wire.origin import Origin

@@ -5,9 +5,9 @@ import json
 import numpy as np
 import pytest
 
-from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import Signature, TensorSpec
-from agent.serving.request import parse_request
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_signature import Signature, TensorSpec
+from agent.logic.serving.request import parse_request
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.local_models import _request
 from agent.workers.learning.observations import read_observations

@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.serving.language.model_interface import language_signature
-from agent.serving.model_signature import PYTHON, Signature, signature_of_metadata
-from agent.serving.plain_input_conversion import infer_request
-from agent.serving.python_function_signature import LISTS, read_signature
+from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.model_signature import PYTHON, Signature, signature_of_metadata
+from agent.logic.serving.plain_input_conversion import infer_request
+from agent.logic.serving.python_function_signature import LISTS, read_signature
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.observations import read_observations
 from agent.workers.learning.pictures import Picture

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from agent.drivers.system.clock import wall_s
-from agent.learning.sampling import DAY_S
+from agent.logic.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import LearningSettings
 from agent.workers.learning.removed_datasets import expire, open_removed
 from tests.unit.workers.learning.test_forgetting import visit

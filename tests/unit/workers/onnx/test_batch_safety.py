@@ -8,7 +8,7 @@ import pytest
 from onnx import parser
 
 from agent.foundation.errors import UsageError
-from agent.serving.request import InferRequest, parse_request
+from agent.logic.serving.request import InferRequest, parse_request
 from agent.workers.onnx import batch_safety
 from agent.workers.onnx.batch_safety import run_together, why_not_batched
 from agent.workers.runtime.session import ModelSession, run_options

@@ -15,7 +15,7 @@ import pytest
 from onnx import TensorProto, parser
 
 from agent.foundation.errors import AtollError, Busy, Malformed
-from agent.serving.shared_memory_doorbell import InferRing
+from agent.logic.serving.shared_memory_doorbell import InferRing
 from agent.workers.onnx import models as inference_models
 from agent.workers.onnx import providers, session_opening
 from agent.workers.onnx.models import MemoryReader, ModelLoader

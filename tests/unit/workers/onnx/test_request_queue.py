@@ -9,9 +9,9 @@ from queue import SimpleQueue
 import pytest
 
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
-from agent.serving.batch_selection import BatchSettings
-from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import InferRing
+from agent.logic.serving.batch_selection import BatchSettings
+from agent.logic.serving.fair_queue import Priority, QueueTurn
+from agent.logic.serving.shared_memory_doorbell import InferRing
 from agent.workers.onnx.request_queue import JUMP_US_MAX, WorkQueue
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from tests.unit.virtual_time import block_until

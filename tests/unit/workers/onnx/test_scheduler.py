@@ -10,9 +10,9 @@ import pytest
 from onnx import parser
 
 from agent.foundation.errors import UsageError
-from agent.serving.batch_selection import BatchSizes
-from agent.serving.onnx import parallel_run_choice
-from agent.serving.shared_memory_doorbell import InferRing
+from agent.logic.serving.batch_selection import BatchSizes
+from agent.logic.serving.onnx import parallel_run_choice
+from agent.logic.serving.shared_memory_doorbell import InferRing
 from agent.workers.onnx import scheduler
 from agent.workers.onnx.scheduler import EXIT_STUCK, Runner, ScheduledModel
 from agent.workers.runtime.session import ModelSession, Terminated

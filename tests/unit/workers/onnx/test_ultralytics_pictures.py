@@ -15,7 +15,7 @@ import onnx
 import pytest
 from PIL import Image
 
-from agent.serving.batch_selection import BatchSettings, BatchSizes
+from agent.logic.serving.batch_selection import BatchSettings, BatchSizes
 from agent.workers.onnx.scheduler import Runner, ScheduledModel
 from agent.workers.onnx.ultralytics_pictures import resized
 from agent.workers.runtime.session import ModelSession

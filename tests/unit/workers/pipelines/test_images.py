@@ -13,7 +13,7 @@ import transformers
 from PIL import Image
 
 from agent.foundation.errors import UsageError
-from agent.serving.pipeline_tasks import TASKS
+from agent.logic.serving.pipeline_tasks import TASKS
 from agent.workers.pipelines.export.conversion import compare
 from agent.workers.pipelines.export.image_models import PROCESSORS, ImageModel, image_settings
 from agent.workers.pipelines.export.original import Unsupported

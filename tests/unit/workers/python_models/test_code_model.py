@@ -11,10 +11,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.foundation.errors import Busy, UsageError
-from agent.serving.error_responses import DeadlineExceeded
-from agent.serving.request import parse_request
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.serving.error_responses import DeadlineExceeded
+from agent.logic.serving.request import parse_request
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.python_models import code_model
 from agent.workers.python_models.cancellation import Interruption

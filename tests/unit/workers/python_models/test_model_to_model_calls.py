@@ -12,12 +12,12 @@ import pytest
 from PIL import Image
 
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
-from agent.serving.datatypes import DATATYPES
-from agent.serving.error_responses import error_body
-from agent.serving.model_signature import Signature, TensorSpec
-from agent.serving.python_function_signature import read_signature
-from agent.serving.request import parse_request
-from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.error_responses import error_body
+from agent.logic.serving.model_signature import Signature, TensorSpec
+from agent.logic.serving.python_function_signature import read_signature
+from agent.logic.serving.request import parse_request
+from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 from agent.workers.python_models.cancellation import RequestOver
 from agent.workers.python_models.model_to_model_calls import ModelCallClient, ModelCallFailed, Models
 from agent.workers.runtime.tensors import Array, array_of, write_answer

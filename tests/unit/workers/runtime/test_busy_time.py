@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.serving.shared_memory_doorbell import RunStats, unpack_ring
+from agent.logic.serving.shared_memory_doorbell import RunStats, unpack_ring
 from agent.workers.runtime.busy_time import BusyTime
 from agent.workers.runtime.request_state import Work
 

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.serving.error_responses import MemoryShortage
+from agent.logic.serving.error_responses import MemoryShortage
 from agent.wire.worker_messages import EXIT_GPU_FAULT
 from agent.workers.runtime import gpu_duties
 

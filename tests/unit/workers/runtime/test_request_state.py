@@ -6,7 +6,7 @@ from dataclasses import fields, replace
 import pytest
 
 from agent.foundation.errors import Malformed
-from agent.serving.shared_memory_doorbell import AnswerRing, InferRing, MoreRing, RunStats
+from agent.logic.serving.shared_memory_doorbell import AnswerRing, InferRing, MoreRing, RunStats
 from tests.unit.workers.fake_gateway import TURN, FakeGateway
 
 

@@ -14,9 +14,9 @@ import pytest
 from onnx import helper, parser
 
 from agent.foundation.errors import UsageError
-from agent.serving.datatypes import DATATYPES
-from agent.serving.error_responses import MemoryShortage
-from agent.serving.request import parse_request
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.error_responses import MemoryShortage
+from agent.logic.serving.request import parse_request
 from agent.workers.runtime import session as inference_session
 from agent.workers.runtime.session import (
     CPU_PROVIDER,

@@ -10,9 +10,9 @@ import pytest
 import rapidjson
 
 from agent.foundation.errors import UsageError
-from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import FREE, Signature, TensorSpec
-from agent.serving.request import InferRequest, InputTensor, WantedOutput, parse_request
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
+from agent.logic.serving.request import InferRequest, InputTensor, WantedOutput, parse_request
 from agent.workers.runtime.tensors import AnswerTooLarge, Array, array_of, numpy_type, write_answer
 
 NUMBERS = [name for name, datatype in DATATYPES.items() if datatype.kind != "bytes"]

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from agent.serving.onnx.class_labels import labels_in
+from agent.logic.serving.onnx.class_labels import labels_in
 from agent.workers.runtime.triton_classification import best_classes
 
 

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.process
 ROWS = 20_000
 SEARCH = r"""
 import contextlib, sys
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 from agent.workers.sandbox.freed_memory_wiping import overwritten
 

@@ -14,9 +14,9 @@ from agent.cli.doctor.datasets import dataset_finding
 from agent.config.sections.datasets import DatasetPart
 from agent.drivers.training.dataset_sums_process import read_sums
 from agent.drivers.training.processes import Trainers
-from agent.federation.job_spec import parse_job_spec
-from agent.training.data_statistics.worker_messages import SumsRequest
-from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.training.data_statistics.worker_messages import SumsRequest
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 
 pytestmark = pytest.mark.process
 

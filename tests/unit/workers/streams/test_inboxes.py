@@ -16,10 +16,10 @@ from agent.drivers.network.mqtt_client import Broker, Closed, MqttSession
 from agent.drivers.processes.gateway_client import Answer
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import NotFound, StoreFault
-from agent.serving.python_function_signature import read_signature
-from agent.streams import inbox, late_answers, retries
-from agent.streams.answers import Result
-from agent.streams.liveness import Devices
+from agent.logic.serving.python_function_signature import read_signature
+from agent.logic.streams import inbox, late_answers, retries
+from agent.logic.streams.answers import Result
+from agent.logic.streams.liveness import Devices
 from agent.wire.documents.stream import Stream
 from agent.workers.streams import inboxes, stream_run
 from agent.workers.streams.inboxes import Inboxes, Readers

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from agent.streams.answers import Result
-from agent.streams.events import event_machine
+from agent.logic.streams.answers import Result
+from agent.logic.streams.events import event_machine
 from agent.wire.documents.stream import Stream
 from agent.workers.streams.run_checks import RunChecks
 from agent.workers.streams.sources.source import Frame

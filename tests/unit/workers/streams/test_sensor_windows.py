@@ -6,11 +6,11 @@ import pytest
 
 from agent.config.sections.streams import SourcePart
 from agent.foundation.errors import UsageError
-from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import Signature, TensorSpec
-from agent.serving.named.model_names import NOTE, Column, ModelNames
-from agent.serving.python_function_signature import read_signature
-from agent.streams.window_requests import window_request
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_signature import Signature, TensorSpec
+from agent.logic.serving.named.model_names import NOTE, Column, ModelNames
+from agent.logic.serving.python_function_signature import read_signature
+from agent.logic.streams.window_requests import window_request
 from agent.wire.documents.stream import Stream
 from agent.workers.streams.sensor_windows import SensorWindows
 from agent.workers.streams.sources.source import Reading

@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 
 from agent.config.sections.streams import SourcePart
-from agent.streams.picture_size import Fit
+from agent.logic.streams.picture_size import Fit
 from agent.workers.streams.sources.framing import Picture
 
 PIXELS = np.random.default_rng(0).integers(30, 220, (2, 4, 3), np.uint8).repeat(24, 0).repeat(24, 1)

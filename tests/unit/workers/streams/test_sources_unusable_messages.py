@@ -8,8 +8,8 @@ from paho.mqtt.client import MQTTMessage
 
 from agent.config.sections.streams import SourcePart
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.streams.inbox import Inbox, Message
-from agent.streams.sensor_rows import RowMapper
+from agent.logic.streams.inbox import Inbox, Message
+from agent.logic.streams.sensor_rows import RowMapper
 from agent.workers.streams.sources.inbox_reader import InboxReader
 from agent.workers.streams.sources.intake import Intake
 from agent.workers.streams.sources.sensors import _Watcher

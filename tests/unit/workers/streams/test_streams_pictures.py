@@ -18,7 +18,7 @@ from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
 from agent.daemon.streams.snapshot_files import sweep_snapshots
 from agent.drivers.system.clock import wall_s
-from agent.streams.previews import SMALL, preview
+from agent.logic.streams.previews import SMALL, preview
 from agent.workers.streams.pictures import EVENTS_SHOWN, Pictures
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sources.source import Frame

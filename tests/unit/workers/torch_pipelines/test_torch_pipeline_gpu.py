@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from agent.foundation.errors import UsageError
-from agent.serving.error_responses import MemoryShortage
+from agent.logic.serving.error_responses import MemoryShortage
 from agent.workers.runtime import gpu_duties
 from agent.workers.torch_pipelines.loading import look_up_checked
 from tests.small_torch_models import TEXT, saved, tokenizer

@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
-from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.workers.data.local_data import read_local_data
 from agent.workers.training.bad_rows import require_good_rows
 from agent.workers.training.job_code import JobCode

@@ -5,7 +5,7 @@ import torch
 from safetensors.torch import save
 from torch import nn
 
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.base_model import BaseModel
 
 SHARE = ("*lora*", "head.*")

@@ -8,9 +8,9 @@ import torch
 from torch import nn
 from torch.utils.data import Subset, TensorDataset
 
-from agent.federation.state.job_register_transitions import Evaluation
 from agent.foundation.ids import Digest
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.federation.state.job_register_transitions import Evaluation
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.training import default_loop
 from agent.workers.training.recipes import shipped as recipes

@@ -7,7 +7,7 @@ import pytest
 import torch
 from onnx import TensorProto, helper, numpy_helper
 
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training import export
 
 SIDE = 2

@@ -10,8 +10,8 @@ import pytest
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import UsageError
-from agent.training.code_report_filter import NO_PYTORCH
-from agent.training.trainer_messages import ForkRequest, ReapReply, ReapRequest
+from agent.logic.training.code_report_filter import NO_PYTORCH
+from agent.logic.training.trainer_messages import ForkRequest, ReapReply, ReapRequest
 from agent.workers.training import fork_server as module
 from agent.workers.training.fork_server import ForkServer
 

@@ -7,7 +7,7 @@ import psutil
 import pytest
 
 from agent.drivers.training.fork_server_client import ForkServerClient
-from agent.training.trainer_messages import GPUS_MAX, AttemptFailed
+from agent.logic.training.trainer_messages import GPUS_MAX, AttemptFailed
 from agent.wire.worker_settings import DeviceSettings
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

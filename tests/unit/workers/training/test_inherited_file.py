@@ -10,12 +10,12 @@ import pytest
 import torch
 from onnx import TensorProto, helper, numpy_helper
 
-from agent.bundles.answer_checks import HELD_OUT
 from agent.cli.jobs.replaced_version import ReplacedVersion
 from agent.foundation.errors import UsageError
-from agent.serving.inheritance.probing import PATTERNS, Probe
-from agent.serving.named.model_names import Column, Entry, ModelNames, Prediction, Term, names_of
-from agent.serving.onnx.map_and_sequence_rewriting import with_tensors_only
+from agent.logic.bundles.answer_checks import HELD_OUT
+from agent.logic.serving.inheritance.probing import PATTERNS, Probe
+from agent.logic.serving.named.model_names import Column, Entry, ModelNames, Prediction, Term, names_of
+from agent.logic.serving.onnx.map_and_sequence_rewriting import with_tensors_only
 from agent.workers.runtime.session import ModelSession
 from agent.workers.training.export import as_trained
 from agent.workers.training.inherited_file import published_parts

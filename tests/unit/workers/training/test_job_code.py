@@ -14,9 +14,9 @@ import pytest
 import torch
 from safetensors.torch import load_file, save_file
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
-from agent.serving.named.model_names import Term, read_names
-from agent.training.trainer_messages import (
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.serving.named.model_names import Term, read_names
+from agent.logic.training.trainer_messages import (
     AttemptFailed,
     CheckReply,
     CheckRequest,

@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.load_check import check_load
 

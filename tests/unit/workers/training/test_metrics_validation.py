@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 import torch
 
-from agent.training.code_report_filter import METRICS_MAX, SUMMARIES
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import METRICS_MAX, SUMMARIES
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.metrics_validation import numbers
 
 

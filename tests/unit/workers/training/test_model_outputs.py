@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.constant_outputs import find_reaction
 from agent.workers.training.default_loop import evaluate, train_locally
 from agent.workers.training.export import mixes_rows, named_inputs, to_onnx

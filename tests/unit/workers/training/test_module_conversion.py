@@ -8,9 +8,9 @@ from torch import nn
 from torch.nn.utils import prune
 
 from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import NOTE, read_names
-from agent.serving.named.rows import RowReader
-from agent.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.named.model_names import NOTE, read_names
+from agent.logic.serving.named.rows import RowReader
+from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.training.export import OnnxModel
 from agent.workers.training.module_conversion import convert_module
 

@@ -9,9 +9,9 @@ from torch import nn
 from torch.nn.functional import one_hot
 from torch.utils.data import DataLoader, TensorDataset
 
-from agent.bundles.code_bundle import Classes, CodeBundle
-from agent.serving.named.model_names import Column
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.bundles.code_bundle import Classes, CodeBundle
+from agent.logic.serving.named.model_names import Column
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.exporter import Exporter
 from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.row_tables import Sample, made_up_rows, table_of

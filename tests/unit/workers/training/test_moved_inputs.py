@@ -8,7 +8,7 @@ from safetensors.torch import load_file, save
 from torch import nn
 from torch.nn.functional import one_hot
 
-from agent.serving.named.model_names import Column
+from agent.logic.serving.named.model_names import Column
 from agent.workers.training.moved_inputs import InputProbe
 from agent.workers.training.naming.preprocessing import Preprocessing
 from agent.workers.training.naming.row_tables import made_up_rows, table_of

@@ -11,8 +11,8 @@ import torch
 from torch import nn
 
 from agent.foundation.errors import Malformed
-from agent.training.parameter_header import CONTROL
-from agent.training.trainer_messages import (
+from agent.logic.training.parameter_header import CONTROL
+from agent.logic.training.trainer_messages import (
     Averaged,
     BeginMean,
     FinishMean,
@@ -21,7 +21,7 @@ from agent.training.trainer_messages import (
     IncludeUpdate,
     JoinRanges,
 )
-from agent.training.update_ranges import cut
+from agent.logic.training.update_ranges import cut
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.aggregation import AggregationWorker
 from agent.workers.aggregation.parameter_files import Floats, Parameters, Stored, parse, with_controls

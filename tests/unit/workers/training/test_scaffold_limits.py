@@ -13,7 +13,7 @@ import torch
 from test_trainer import JOB, base, data, loaded  # noqa: F401 - fixtures
 
 from agent.foundation.errors import AtollError
-from agent.training.trainer_messages import TrainReply, TrainRequest
+from agent.logic.training.trainer_messages import TrainReply, TrainRequest
 from agent.workers.aggregation.parameter_files import VALUE_MAX, Parameters, parse, with_controls
 from agent.workers.aggregation.rule import Rule
 from agent.workers.aggregation.rules.float_mean import FloatMean

@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from agent.foundation.errors import Malformed
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.parameter_files import Parameters, parse, write
 from agent.workers.training.state_dicts import freeze_statistics, parameters_of, set_parameters
 from tests.unit.workers.recipes_bench import build

@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from agent.training.trainer_messages import AttemptFailed, Rank
+from agent.logic.training.trainer_messages import AttemptFailed, Rank
 from agent.workers.training import torch_distributed_setup
 
 

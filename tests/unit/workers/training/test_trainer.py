@@ -11,7 +11,7 @@ import pytest
 
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId
-from agent.training.trainer_messages import (
+from agent.logic.training.trainer_messages import (
     InitialiseRequest,
     LoadReply,
     LoadRequest,

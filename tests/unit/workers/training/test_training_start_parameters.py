@@ -5,8 +5,8 @@ import torch
 from safetensors.torch import save
 from torch import nn
 
-from agent.training.code_report_filter import START_DIFFERS
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import START_DIFFERS
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.training.start_parameters import start_from
 
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.serving.language.translation.routes import ROUTES, upstream_request
+from agent.logic.serving.language.translation.routes import ROUTES, upstream_request
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.workers.fake_gateway import TURN
 from tests.unit.workers.upstream.test_model_server_requests import QUESTION, answering, translated

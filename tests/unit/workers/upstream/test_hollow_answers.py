@@ -4,7 +4,7 @@ from contextlib import aclosing
 
 import pytest
 
-from agent.serving.language.tasks import RERANK
+from agent.logic.serving.language.tasks import RERANK
 from agent.workers.upstream.hollow_answers import VectorLengths
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.workers.upstream.test_model_server_requests import QUESTION, answering

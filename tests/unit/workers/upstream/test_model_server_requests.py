@@ -14,7 +14,7 @@ from agent.drivers.network.model_server_client import ModelServer, ServerConnect
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.gateway.core.worker_link import WorkerLink
-from agent.serving.language.translation.routes import ROUTES, upstream_request
+from agent.logic.serving.language.translation.routes import ROUTES, upstream_request
 from agent.wire.worker_messages import FROM_WORKER, TO_WORKER, AttachGateway, LoadModel, ModelLoaded, ModelRefused
 from agent.workers.runtime import request_state
 from agent.workers.runtime.control_channel import ControlChannel

@@ -10,7 +10,7 @@ import pytest
 from agent.drivers.network import model_server_client
 from agent.drivers.network.model_server_client import ModelServer
 from agent.foundation.errors import Unreachable
-from agent.serving.outlier_detection import (
+from agent.logic.serving.outlier_detection import (
     COPY_WAIT_S,
     FAILURES_IN_A_ROW,
     HANGS,

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.serving.language.token_estimates import estimate_prompt
+from agent.logic.serving.language.token_estimates import estimate_prompt
 from agent.workers.upstream import model_server_answers, stream_usage
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 from tests.unit.workers.fake_gateway import TURN

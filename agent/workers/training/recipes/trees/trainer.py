@@ -10,10 +10,10 @@ import numpy as np
 import torch
 from torch.nn.functional import cross_entropy
 
-from agent.bundles.answer_checks import HELD_OUT, NAMES, SOME_HELD_OUT
 from agent.foundation.errors import Malformed, UsageError
-from agent.training.code_report_filter import NOT_EQUAL, NOT_RUN, START_DIFFERS
-from agent.training.trainer_messages import (
+from agent.logic.bundles.answer_checks import HELD_OUT, NAMES, SOME_HELD_OUT
+from agent.logic.training.code_report_filter import NOT_EQUAL, NOT_RUN, START_DIFFERS
+from agent.logic.training.trainer_messages import (
     AttemptFailed,
     CheckReply,
     CheckRequest,

@@ -7,7 +7,7 @@ import pytest
 from PIL import Image
 
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 
 CLASSES = {"labels": ["background", "bicycle", "car"]}

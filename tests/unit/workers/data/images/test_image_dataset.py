@@ -8,7 +8,7 @@ import torch
 from PIL import Image, ImageOps
 
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.images import image_files
 from agent.workers.data.local_data import read_local_data

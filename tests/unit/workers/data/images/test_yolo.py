@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 from PIL import Image
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.foundation.errors import ConfigError
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.data_use import read_for_job
 from agent.workers.data.dataset_summary import check
 from agent.workers.data.local_data import read_local_data

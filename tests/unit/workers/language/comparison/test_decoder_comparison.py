@@ -11,8 +11,8 @@ import pytest
 import torch
 
 from agent.cli.models.language_conversion import converted
-from agent.serving.onnx.attention_window import BEYOND_WINDOW
-from agent.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.onnx.attention_window import BEYOND_WINDOW
+from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.convert.decoder_export import main
 from agent.workers.convert.weight_rounding import BITS
 from agent.workers.language.comparison.conversion_check import verdict

@@ -24,7 +24,7 @@ from agent.cli.models.encoder_conversion import converted_encoder, encoder_task
 from agent.cli.models.encoder_settings import encoder_settings, named_prompts, read_modules
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.foundation.errors import UsageError
-from agent.serving.language.encoder_request import PROMPTS_NOTE
+from agent.logic.serving.language.encoder_request import PROMPTS_NOTE
 from agent.workers.convert.encoder_export import export
 from agent.workers.language.comparison import encoder_comparison
 from agent.workers.language.comparison.conversion_findings import NotCompared, Order, Wrong

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.serving.error_responses import TooLarge
-from agent.serving.language.encoder_request import ONLY_FIRST
-from agent.serving.language.model_interface import language_signature
+from agent.logic.serving.error_responses import TooLarge
+from agent.logic.serving.language.encoder_request import ONLY_FIRST
+from agent.logic.serving.language.model_interface import language_signature
 from agent.workers.language.encoders.encoder import Encoder, EncoderSettings, Tokens
 from agent.workers.language.encoders.request_loop import EncoderRequests, _Question
 from agent.workers.language.encoders.schedule import TextSchedule

@@ -3,8 +3,8 @@
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.serving.error_responses import PromptTooLong
-from agent.serving.language.encoder_request import Truncation, read_rerank_request
+from agent.logic.serving.error_responses import PromptTooLong
+from agent.logic.serving.language.encoder_request import Truncation, read_rerank_request
 from agent.workers.language.encoders.encoder import EncoderSettings
 from agent.workers.language.encoders.tokenizer import NOTE, EncoderTokenizer
 from agent.workers.runtime.exceptions import LoadRefused

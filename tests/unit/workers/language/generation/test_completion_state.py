@@ -8,7 +8,7 @@ import pytest
 from test_tool_call_format import LLAMA, MISTRAL, QWEN, TOOLS
 from tokenizers import Tokenizer
 
-from agent.serving.language.text_request import read_text_request
+from agent.logic.serving.language.text_request import read_text_request
 from agent.workers.language.generation.completion_state import Completion
 from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.several_completions import SeveralCompletions

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from agent.serving.onnx.attention_window import BEYOND_WINDOW
+from agent.logic.serving.onnx.attention_window import BEYOND_WINDOW
 from agent.workers.language.generation.decoder import Decoder
 from agent.workers.runtime.exceptions import LoadRefused
 from tests.unit.workers.small_decoder import SIZE, small_decoder

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from agent.foundation.errors import Busy
-from agent.serving.language.model_interface import language_signature
-from agent.serving.onnx.metadata_props import read_notes
-from agent.serving.shared_memory_doorbell import AnswerRing, unpack_ring
+from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.shared_memory_doorbell import AnswerRing, unpack_ring
 from agent.workers.language.generation import request_loop
 from agent.workers.language.generation.decoder import Decoder
 from agent.workers.language.generation.text_generation import TextGeneration

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from agent.serving.error_responses import status_of
+from agent.logic.serving.error_responses import status_of
 from agent.workers.language.generation import gpu_cache_pool
 from agent.workers.language.generation.decoder import Decoder
 from agent.workers.language.generation.text_generation import StepFailed, TextGeneration

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 from test_generation_request_loop import answers
 
-from agent.serving.language.openai_response_bodies import TextResponse
-from agent.serving.language.text_request import read_text_request
+from agent.logic.serving.language.openai_response_bodies import TextResponse
+from agent.logic.serving.language.text_request import read_text_request
 from agent.workers.convert.decoder_export import main
 from agent.workers.language.comparison.decoder_comparison import in_float32
 from agent.workers.language.generation.completion_state import Completion

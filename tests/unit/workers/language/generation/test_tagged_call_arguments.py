@@ -7,7 +7,7 @@ import pytest
 from test_completion_state import calls_of, pieces, text_of
 from test_tool_call_format import CODER, TAGS
 
-from agent.serving.language.requested_tools import Function
+from agent.logic.serving.language.requested_tools import Function
 from agent.workers.language.generation.tagged_call_arguments import can_be_tagged
 
 PLACE = {

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from agent.serving.language.text_request import Sampling
+from agent.logic.serving.language.text_request import Sampling
 from agent.workers.language.generation.token_sampling import Sampler, log_probabilities, most_probable
 from agent.workers.runtime.exceptions import RunFailed
 

@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.serving.error_responses import PromptTooLong
-from agent.serving.language.text_request import read_text_request
+from agent.logic.serving.error_responses import PromptTooLong
+from agent.logic.serving.language.text_request import read_text_request
 from agent.workers.language.generation.answer_grammar import Grammar
 from agent.workers.language.generation.tokenizer_and_chat_template import Language
 from agent.workers.runtime.exceptions import LoadRefused

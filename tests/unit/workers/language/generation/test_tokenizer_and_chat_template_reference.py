@@ -18,8 +18,8 @@ from transformers.tokenization_utils_base import generate_merges
 from agent.cli.models.language_conversion import converted
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.foundation.errors import UsageError
-from agent.serving.language.text_request import read_text_request
-from agent.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.language.text_request import read_text_request
+from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.language.encoders.encoder import EncoderSettings
 from agent.workers.language.encoders.tokenizer import EncoderTokenizer
 from agent.workers.language.generation.completion_state import Completion

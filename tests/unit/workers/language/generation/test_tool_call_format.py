@@ -3,8 +3,8 @@
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.serving.language.requested_tools import read_tools
-from agent.serving.language.text_request import read_text_request
+from agent.logic.serving.language.requested_tools import read_tools
+from agent.logic.serving.language.text_request import read_text_request
 from agent.workers.language.generation.tagged_call_arguments import Tags
 from agent.workers.language.generation.tokenizer_and_chat_template import Language
 from agent.workers.language.generation.tool_call_format import HERMES, CallFormat, grammar_of, in_words

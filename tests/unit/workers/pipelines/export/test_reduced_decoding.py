@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from PIL import ExifTags, Image
 
-from agent.serving.pipeline_tasks import REDUCED
+from agent.logic.serving.pipeline_tasks import REDUCED
 from agent.workers.pipelines.export.original import Unsupported
 from agent.workers.pipelines.export.reduced_decoding import compare_reduced
 from agent.workers.pipelines.images import ImageClassification, ObjectDetection

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from agent.config.sections.streams import SinkPart, SourcePart
-from agent.streams.inbox import Inbox
+from agent.logic.streams.inbox import Inbox
 from agent.workers.streams.sinks.connections import connect
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sinks.mqtt_status import SourceStatus

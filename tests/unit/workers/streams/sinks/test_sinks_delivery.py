@@ -12,10 +12,10 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from agent.audit.sink_batches import permitted
 from agent.config.sections.streams import SinkPart
 from agent.drivers.network.http_proxy import Proxy
 from agent.foundation.errors import ConfigError, Refused
+from agent.logic.audit.sink_batches import permitted
 from agent.wire.residency_matching import Group
 from agent.workers.streams.sinks.connections import allowed_addresses, connect
 from agent.workers.streams.sinks.delivery import Delivery

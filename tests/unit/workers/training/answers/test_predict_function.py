@@ -9,10 +9,10 @@ import torch
 from PIL import Image
 from sklearn import metrics
 
-from agent.bundles.answer_checks import HELD_OUT, PREDICT
 from agent.foundation.errors import UsageError
-from agent.training.built_in_metrics import all_metrics
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.bundles.answer_checks import HELD_OUT, PREDICT
+from agent.logic.training.built_in_metrics import all_metrics
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.data.data_use import read_for_job
 from tests.unit.workers.published_bench import Published, write_csv
 

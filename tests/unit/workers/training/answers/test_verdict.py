@@ -6,7 +6,8 @@ import random
 import pytest
 import torch
 
-from agent.bundles.answer_checks import (
+from agent.foundation.errors import UsageError
+from agent.logic.bundles.answer_checks import (
     GENERATED,
     HELD_OUT,
     NAMES,
@@ -16,10 +17,9 @@ from agent.bundles.answer_checks import (
     TENSORS,
     checked_together,
 )
-from agent.foundation.errors import UsageError
-from agent.serving.named.model_names import NOTE
-from agent.serving.onnx.metadata_props import read_notes
-from agent.training.trainer_messages import ExportRequest
+from agent.logic.serving.named.model_names import NOTE
+from agent.logic.serving.onnx.metadata_props import read_notes
+from agent.logic.training.trainer_messages import ExportRequest
 from tests.effort import PROVES
 from tests.unit.workers.published_bench import Published, write_csv
 

@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
-from agent.bundles.answer_checks import HELD_OUT, NAMES, OUTPUTS, TENSORS
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.answer_checks import HELD_OUT, NAMES, OUTPUTS, TENSORS
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.data_use import read_for_job
 from agent.workers.training.answers.answer_numbers import unpacked
 from agent.workers.training.answers.served_rows import served_rows

@@ -11,10 +11,10 @@ import torch
 import transformers
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForSequenceClassification
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.cli.jobs.base_folder_packing import pack_weights
 from agent.cli.jobs.fine_tuned_folder import unpack_folder
-from agent.training.trainer_messages import AttemptFailed, EvaluateReply
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply
 from agent.workers.training.base_model import BaseModel
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, published_kind
 from agent.workers.training.hugging_face.published_check import check_published

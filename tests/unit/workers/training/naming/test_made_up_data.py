@@ -10,13 +10,13 @@ import pytest
 import pytest_asyncio
 from PIL import Image
 
-from agent.bundles.answer_checks import NAMES, TENSORS
-from agent.bundles.code_bundle import RECIPE, Classes, CodeBundle, SourceFile
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import JobId
-from agent.training.code_report_filter import TAKES_CELLS
-from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.logic.bundles.answer_checks import NAMES, TENSORS
+from agent.logic.bundles.code_bundle import RECIPE, Classes, CodeBundle, SourceFile
+from agent.logic.training.code_report_filter import TAKES_CELLS
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import parse
 from tests.effort import PROVES

@@ -12,13 +12,13 @@ import pytest
 import torch
 from PIL import Image
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.foundation.errors import UsageError
-from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import Signature, TensorSpec
-from agent.serving.named.model_names import NOTE, read_names
-from agent.serving.named.questions import read_question
-from agent.training.trainer_messages import LocalData
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_signature import Signature, TensorSpec
+from agent.logic.serving.named.model_names import NOTE, read_names
+from agent.logic.serving.named.questions import read_question
+from agent.logic.training.trainer_messages import LocalData
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.data.data_use import read_for_job
 from agent.workers.job_load.load_model import LoadModel

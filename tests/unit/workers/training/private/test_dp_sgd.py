@@ -9,9 +9,9 @@ from opacus import GradSampleModule
 from opacus.optimizers import DPOptimizer
 from torch import Tensor, nn
 
-from agent.training.budget.plan import plan_for
-from agent.training.code_report_filter import CHANGES_BUFFERS, NO_ROWS, NOT_WEIGHTS, STEPS_SPENT
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.budget.plan import plan_for
+from agent.logic.training.code_report_filter import CHANGES_BUFFERS, NO_ROWS, NOT_WEIGHTS, STEPS_SPENT
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.default_loop import train_locally

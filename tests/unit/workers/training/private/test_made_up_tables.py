@@ -1,6 +1,6 @@
 import torch
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.private.made_up_tables import made_up_tables
 

@@ -1,8 +1,8 @@
 import pytest
 from torch import nn
 
-from agent.training.code_report_filter import KEEPS_STATISTICS, NOISY_CONSTANTS, TRAINED_NOT_SHARED
-from agent.training.trainer_messages import AttemptFailed
+from agent.logic.training.code_report_filter import KEEPS_STATISTICS, NOISY_CONSTANTS, TRAINED_NOT_SHARED
+from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy
 from agent.workers.training.private.model_check import check_model
 

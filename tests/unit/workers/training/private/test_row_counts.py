@@ -1,7 +1,7 @@
 import torch
 from torch import Tensor, nn
 
-from agent.bundles.code_bundle import Classes, CodeBundle
+from agent.logic.bundles.code_bundle import Classes, CodeBundle
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.answers.predict_evaluation import Predictor
 from agent.workers.training.private import row_counts

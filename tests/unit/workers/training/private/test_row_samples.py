@@ -6,9 +6,9 @@ import pytest
 import torch
 from PIL import Image
 
-from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
-from agent.training.code_report_filter import ACROSS_ROWS, KEEPS_ITERATOR, MORE_SAMPLES, ONE_ROW
-from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.training.code_report_filter import ACROSS_ROWS, KEEPS_ITERATOR, MORE_SAMPLES, ONE_ROW
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import read_for_job
 from agent.workers.training.job_code import imported_anew

@@ -3,8 +3,8 @@
 import pytest
 import torch
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.daemon.jobs.row_trials import judge_rows
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
 from agent.wire.catalog_documents import Job, Privacy
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import _merge_others

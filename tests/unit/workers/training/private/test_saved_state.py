@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.bundles.code_bundle import CodeBundle, SourceFile
+from agent.logic.bundles.code_bundle import CodeBundle, SourceFile
 from agent.workers.training.job_code import imported_anew
 from agent.workers.training.private.saved_state import SavedState
 

@@ -11,10 +11,10 @@ from sklearn.ensemble import HistGradientBoostingRegressor
 from sklearn.metrics import roc_auc_score
 
 from agent.cli.jobs.model_use import names_in
-from agent.federation.state.region import regional
 from agent.foundation.errors import Malformed
-from agent.training.code_report_filter import BELOW_MINIMUM
-from agent.training.trainer_messages import (
+from agent.logic.federation.state.region import regional
+from agent.logic.training.code_report_filter import BELOW_MINIMUM
+from agent.logic.training.trainer_messages import (
     AttemptFailed,
     CheckReply,
     CheckRequest,

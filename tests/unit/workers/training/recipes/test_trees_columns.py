@@ -10,7 +10,7 @@ import xgboost
 from scipy.special import softmax
 from sklearn.metrics import log_loss
 
-from agent.training.trainer_messages import CheckRequest, EvaluateRequest
+from agent.logic.training.trainer_messages import CheckRequest, EvaluateRequest
 from agent.workers.trees.forest import Forest
 from tests.effort import PROVES
 from tests.unit.workers.training.recipes.test_trees import sites_of, slope, tensors_of

@@ -1,0 +1,112 @@
+"""Says what a changed deployment or residency label would do, before an admin signs it."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from agent.foundation.countries import folded, is_country
+from agent.foundation.ids import SiteId
+from agent.logic.catalog.deployment_site_matching import SiteProperties, selects
+from agent.logic.catalog.replica_placement import ReplicaCandidate, holders
+from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.residency_matching import Group, is_within, stays_within
+
+CAUSES_MAX = 4
+"""Most sites or versions that are named for one model; a fleet may have a thousand."""
+
+
+@dataclass(frozen=True, slots=True)
+class Holder:
+    """A site's state for one model."""
+
+    site: SiteId
+    place: SiteProperties
+    capacity: float
+    is_alive: bool
+    serves: bool
+    """Whether any version of the model is ready there."""
+    refuses: bool
+    """Whether it cannot serve the deployed version, or has unloaded it."""
+    is_spared: bool = False
+    """See ``ReplicaCandidate``."""
+
+
+def lose(
+    present: tuple[Deployment, ModelVersion] | None,
+    wanted: tuple[Deployment, ModelVersion],
+    sites: Sequence[Holder],
+    groups: Sequence[Group],
+) -> list[str]:
+    """Return the names of sites that have or should have the model now, but not after the change.
+
+    Args:
+        present: the current deployment and its version; None: there is none.
+        wanted: the new deployment and its version.
+        sites: all known ones, including dead ones.
+        groups: groups of jurisdictions.
+    """
+    having = {one.site for one in sites if one.serves or _should_have(present, one, groups)}
+    deployment, version = wanted
+    if present is not None and deployment.is_active:
+        # A site that is handing the model over has lost it by an earlier change, unless this one stops it at once.
+        labels = deployment.jurisdictions, version.residency
+        having -= {
+            holder.site
+            for holder in sites
+            if not selects(present[0], present[1].residency, holder.place, groups)
+            and all(is_within(holder.place.jurisdiction, label, groups) for label in labels)
+        }
+    selected = [one for one in sites if selects(deployment, version.residency, one.place, groups)]
+    kept = {one.site for one in selected}
+    if deployment.replicas and not deployment.replicas_max and len(having & kept) > deployment.replicas:
+        candidates = [ReplicaCandidate(one.site, one.place.tier, one.capacity, one.is_spared) for one in selected]
+        kept = set(holders(deployment.model, deployment.replicas, candidates))
+    return sorted(one.place.name for one in sites if one.site in having - kept)
+
+
+def list_label_conflicts(
+    deployment: Deployment, version: ModelVersion, sites: Sequence[Holder], groups: Sequence[Group]
+) -> list[str]:
+    """Say which names in the labels match nothing, or else which of the named sites the residency excludes."""
+    known = {*(group.name for group in groups), *(folded(holder.place.jurisdiction) for holder in sites)}
+    undefined = [
+        f"{name} is neither a country nor a group of this cluster (atoll trust group defines one)"
+        for name in dict.fromkeys((*version.residency, *deployment.jurisdictions))
+        if known.isdisjoint((name, folded(name))) and not is_country(folded(name))
+    ]
+    excluded = [
+        f"{place.name} is in {place.jurisdiction}, outside the residency {', '.join(version.residency)}"
+        for place in (holder.place for holder in sites)
+        if place.name in deployment.sites and not is_within(place.jurisdiction, version.residency, groups)
+    ]
+    return (undefined or sorted(excluded))[:CAUSES_MAX]
+
+
+def list_shared_files(version: ModelVersion, others: Iterable[ModelVersion], groups: Sequence[Group]) -> list[str]:
+    """Warn of each version that shares a file with ``version`` under another label.
+
+    A file is stored once, wherever any of its versions allows it, so the narrower label does not hold for it.
+    """
+    warnings = []
+    for other in others:
+        if version.is_retired or other.is_retired or set(version.blobs).isdisjoint(other.blobs):
+            continue
+        for narrow, wide in ((version, other), (other, version)):
+            if not stays_within(wide.residency, narrow.residency, groups):
+                named = f"{wide.name}:{wide.version}"
+                warnings.append(
+                    f"{narrow.name}:{narrow.version} may be stored only in {', '.join(narrow.residency)}, but shares a"
+                    f" file with {named}, which may be stored {_describe_label(wide.residency)}; give {named} the"
+                    " same residency, or retire it"
+                )
+    return warnings[:CAUSES_MAX]
+
+
+def _describe_label(residency: Sequence[str]) -> str:
+    return f"in {', '.join(residency)}" if residency else "anywhere"
+
+
+def _should_have(present: tuple[Deployment, ModelVersion] | None, one: Holder, groups: Sequence[Group]) -> bool:
+    """Whether a site should have the model, but is offline or still loading it."""
+    if present is None or one.refuses or present[0].replicas:
+        return False
+    return selects(present[0], present[1].residency, one.place, groups)

@@ -1,0 +1,298 @@
+"""Decides from the catalog which model versions a site must serve.
+
+There is no coordinator: each site evaluates the same deployments. A site outside a model's residency label
+never holds it, whatever a deployment says (fail-closed: an unknown model or label means no).
+"""
+
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Protocol
+
+from agent.foundation.ids import SiteId
+from agent.logic.catalog.replica_placement import ReplicaCandidate, holders
+from agent.logic.identity.claims import Claims
+from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.gateway_control_messages import model_key
+from agent.wire.model_inventory import handover_key
+from agent.wire.residency_matching import Group, is_within
+
+NO_LLAMA_SERVER = "it has no llama-server, and forwards requests"
+LACKS_PACKAGES = "this site lacks the packages"
+SEARCHED_MAX = 32
+"""A shorter list is searched as quickly as a set."""
+SETS_MAX = 128
+"""Long lists whose sets are cached; the longest takes 0.5 MB."""
+_SETS: dict[int, tuple[tuple[str, ...], frozenset[str]]] = {}
+
+
+@dataclass(frozen=True, slots=True)
+class SiteProperties:
+    """The properties of a site that deployments select by; all but the name are from its certificate."""
+
+    name: str
+    region: str
+    tier: str
+    jurisdiction: str
+    aliases: tuple[str, ...] = ()
+
+    def is_among(self, sites: tuple[str, ...]) -> bool:
+        """As ``Claims.is_among``."""
+        names = as_set(sites)
+        return not names or self.name in names or any(one in names for one in self.aliases)
+
+
+def place_of(claims: Claims) -> SiteProperties:
+    """Return a site's place from its certificate."""
+    return SiteProperties(claims.name, claims.region, claims.tier, claims.jurisdiction, claims.aliases)
+
+
+@dataclass(frozen=True, slots=True)
+class Abilities:
+    """This machine's resources for models."""
+
+    accelerators: int = 0
+    memory_bytes: int = 0
+    power_free_w: float | None = None
+    """Unused power of its supply, smoothed (``hardware/power_meters.py``); None = unknown."""
+    upstreams: frozenset[str] = frozenset()
+    """Names of the model servers that the operator has set."""
+    has_llama_server: bool = False
+    missing_packages: tuple[tuple[str, str], ...] = ()
+    """Those of ``MODEL_PACKAGES`` that are not installed, each with how to install it here."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlacementCandidate:
+    """A site that could hold a replica."""
+
+    site: SiteId
+    place: SiteProperties
+    capacity: float
+    is_taking: bool
+    """Alive and not draining."""
+    refuses: frozenset[bytes] = frozenset()
+    """Keys of models that it cannot serve, so that other sites replace it."""
+    is_spared: bool = False
+    """See ``ReplicaCandidate``."""
+
+    def declines(self, key: bytes) -> bool:
+        """Whether another site has to serve a version in its place."""
+        return bool(self.refuses) and (key in self.refuses or handover_key(key) in self.refuses)
+
+
+def list_unknown_places(deployment: Deployment, sites: Container[str], regions: Container[str]) -> list[str]:
+    """Return what a deployment names and the cluster lacks, as texts like ``site olso``."""
+    unknown = [f"site {site}" for site in deployment.sites if site not in sites]
+    return unknown + [f"region {region}" for region in deployment.regions if region not in regions]
+
+
+@dataclass(frozen=True, slots=True)
+class Placement:
+    """What a deployment means for this site."""
+
+    deployment: Deployment
+    model: ModelVersion | None
+    """The version to serve; None: not here, see ``reason``."""
+    reason: str
+    """Why it is not served; empty if it is."""
+    holders: tuple[SiteId, ...] = ()
+    """The sites chosen for its replicas, best first; empty if all matching sites serve it."""
+    unable: str = ""
+    """Why this site cannot serve it; then another site is chosen."""
+    lacks_hardware: bool = False
+    """The model would run here, but the deployment asks for more than this machine has."""
+
+
+Rivals = Callable[[Deployment, ModelVersion], Sequence[PlacementCandidate]]
+"""Gives the other sites, or at least those that rank highest for a deployment's replicas."""
+Copies = Callable[[str], tuple[SiteId, ...]]
+"""Gives the sites that have taken a model which follows demand."""
+
+
+class ModelCatalog(Protocol):
+    """The part of the catalog that placement needs."""
+
+    def model(self, name: str, version: str) -> ModelVersion | None:
+        """Return the model version, if its document is known."""
+        ...
+
+    def of_kind(self, kind: type[Deployment]) -> list[Deployment]:
+        """Return all deployments, by model name."""
+        ...
+
+
+def placements(
+    catalog: ModelCatalog,
+    me: PlacementCandidate,
+    rivals: Rivals = lambda *_: (),
+    abilities: Abilities = Abilities(),
+    groups: Sequence[Group] = (),
+    *,
+    name: str | None = None,
+    copies: Copies = lambda _: (),
+) -> list[Placement]:
+    """Evaluate all deployments for this site, by model name; with a ``name``, only that model's."""
+    deployments = [deployment for deployment in catalog.of_kind(Deployment) if name is None or deployment.model == name]
+    return [_evaluate(deployment, catalog, me, rivals, copies, abilities, groups) for deployment in deployments]
+
+
+def unable(placed: Sequence[Placement]) -> dict[bytes, str]:
+    """Return the models that this site should but cannot serve, with the reason."""
+    return {
+        model_key(one.model.name, one.model.version): one.unable
+        for one in placed
+        if one.model is not None and one.unable
+    }
+
+
+def selects(deployment: Deployment, residency: tuple[str, ...], place: SiteProperties, groups: Sequence[Group]) -> bool:
+    """Whether a deployment of a model with this label selects a site.
+
+    Only properties that all sites know count; resources are ignored.
+    """
+    return not _why_not_selected(deployment, place, groups) and is_within(place.jurisdiction, residency, groups)
+
+
+def as_set(names: tuple[str, ...]) -> Collection[str]:
+    """Return a document's list of sites in a form that is quick to search, as that is done for each member."""
+    if len(names) < SEARCHED_MAX:
+        return names
+    # By identity: hashing the list would take as long as searching it. The cache keeps it alive, so its id stays its
+    # own.
+    if (known := _SETS.get(id(names))) is None:
+        if len(_SETS) >= SETS_MAX:
+            del _SETS[next(iter(_SETS))]
+        known = _SETS[id(names)] = names, frozenset(names)
+    return known[1]
+
+
+def why_not_here(
+    deployment: Deployment, model: ModelVersion, place: SiteProperties, abilities: Abilities, groups: Sequence[Group]
+) -> str:
+    """Return why this site may not have a copy; empty if it may."""
+    return (
+        _why_not_selected(deployment, place, groups)
+        or _why_outside(model, place, groups)
+        or _lacking(deployment, model, abilities)
+    )
+
+
+def _evaluate(
+    deployment: Deployment,
+    catalog: ModelCatalog,
+    me: PlacementCandidate,
+    rivals: Rivals,
+    copies: Copies,
+    abilities: Abilities,
+    groups: Sequence[Group],
+) -> Placement:
+    model = catalog.model(deployment.model, deployment.version)
+    holding = copies(deployment.model) if deployment.replicas_max else ()
+    reason = _why_not_selected(deployment, me.place, groups)
+    if model is None:
+        reason = reason or f"version {deployment.version} of {deployment.model} is not in the catalog"
+        return Placement(deployment, None, reason)
+    if reason := reason or _why_outside(model, me.place, groups):
+        return Placement(deployment, None, reason, tuple(site for site in holding if site != me.site))
+
+    lacking = _lacking(deployment, model, abilities)
+    if not deployment.replicas:
+        missing = "" if _lacking_hardware(deployment, abilities) else lacking_packages(model, abilities)
+        refused = Placement(deployment, model, "", (), missing)  # reported, since others cannot know what is installed
+        found = refused if missing else Placement(deployment, None if lacking else model, lacking)
+    elif not deployment.replicas_max:
+        found = _place_replicas(deployment, model, me, rivals(deployment, model), lacking, groups)
+    elif me.site in holding:
+        found = Placement(deployment, model, "", holding, lacking)
+    else:
+        found = Placement(deployment, None, lacking or "it is autoscaled, and this site has not taken it", holding)
+    if lacking and lacking == _lacking_hardware(deployment, abilities):
+        return replace(found, lacks_hardware=True)
+    return found
+
+
+def _place_replicas(
+    deployment: Deployment,
+    model: ModelVersion,
+    me: PlacementCandidate,
+    others: Sequence[PlacementCandidate],
+    lacking: str,
+    groups: Sequence[Group],
+) -> Placement:
+    chosen = tuple(chosen_among(deployment, model, (replace(me, refuses=frozenset()), *others), groups))
+    if me.site in chosen:
+        return Placement(deployment, model, "", chosen, lacking)
+    names = {other.site: other.place.name for other in others}
+    names_text = ", ".join(names[site] for site in chosen) or "nobody: no site can take it"
+    reason = f"its {deployment.replicas} replicas are at {names_text}"
+    return Placement(deployment, None, reason, chosen, lacking)
+
+
+def _why_outside(model: ModelVersion, place: SiteProperties, groups: Sequence[Group]) -> str:
+    if is_within(place.jurisdiction, model.residency, groups):
+        return ""
+    return f"its residency is {', '.join(model.residency)}; this site is in {place.jurisdiction}"
+
+
+def chosen_among(
+    deployment: Deployment, model: ModelVersion, sites: Iterable[PlacementCandidate], groups: Sequence[Group]
+) -> list[SiteId]:
+    """Choose the sites for the replicas. A chosen site that lacks resources reports a refusal and is skipped."""
+    key = model_key(model.name, model.version)
+    candidates = [
+        ReplicaCandidate(one.site, one.place.tier, one.capacity, one.is_spared)
+        for one in sites
+        if one.is_taking and not one.declines(key) and selects(deployment, model.residency, one.place, groups)
+    ]
+    return holders(deployment.model, deployment.replicas, candidates)
+
+
+def _lacking(deployment: Deployment, model: ModelVersion, abilities: Abilities) -> str:
+    """Return which required resource this machine lacks; empty if none."""
+    return lacking_software(model, abilities) or _lacking_hardware(deployment, abilities)
+
+
+def lacking_software(model: ModelVersion, abilities: Abilities) -> str:
+    """Return which server or package the model needs and this site lacks; empty if none."""
+    if model.kind.needs_upstream and model.upstream_name not in abilities.upstreams:
+        return f"this site has no [upstreams.{model.upstream_name}]"
+    if model.kind.needs_llama_server and not abilities.has_llama_server:
+        return NO_LLAMA_SERVER
+    return lacking_packages(model, abilities)
+
+
+def lacking_packages(model: ModelVersion, abilities: Abilities) -> str:
+    """Return which packages the model needs and this site lacks, and how to get them; empty if none."""
+    needed = model.packages
+    if not (missing := {name: advice for name, advice in abilities.missing_packages if name in needed}):
+        return ""
+    return "; ".join(dict.fromkeys((f"{LACKS_PACKAGES} {', '.join(missing)}", *missing.values())))
+
+
+def _lacking_hardware(deployment: Deployment, abilities: Abilities) -> str:
+    if deployment.accelerator and not abilities.accelerators:
+        return f"it asks for a {deployment.accelerator}, and this site has none"
+    if deployment.memory_bytes_min > abilities.memory_bytes:
+        wanted, there = deployment.memory_bytes_min >> 20, abilities.memory_bytes >> 20
+        return f"it asks for {wanted} MiB of memory, and this site has {there}"
+    if deployment.power_free_w_min:
+        asked = f"it asks for {deployment.power_free_w_min:g} W of free power"
+        if abilities.power_free_w is None:
+            return f"{asked}, and this site does not know how much it has ([hardware] power_supply_w)"
+        if abilities.power_free_w < deployment.power_free_w_min:
+            return f"{asked}, and this site has {abilities.power_free_w:.0f}"
+    return ""
+
+
+def _why_not_selected(deployment: Deployment, place: SiteProperties, groups: Sequence[Group]) -> str:
+    """Return why the deployment does not select a site; empty if it does."""
+    if not deployment.is_active:
+        return "the deployment was withdrawn"
+    if not place.is_among(deployment.sites):
+        return f"{place.name} is not among its sites"
+    for names, mine, what in ((deployment.tiers, place.tier, "tiers"), (deployment.regions, place.region, "regions")):
+        if names and mine not in names:
+            return f"{mine} is not among its {what}"
+    if not is_within(place.jurisdiction, deployment.jurisdictions, groups):
+        return f"{place.jurisdiction} is not among its jurisdictions"
+    return ""

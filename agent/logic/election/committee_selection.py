@@ -1,0 +1,182 @@
+"""Which sites hold a job's register: the job names the first ones, and only the register itself names later ones.
+
+Rule: no failure domain holds a majority, if that is possible. Regions are the domains (sites of one region
+share an uplink, a circuit, a landlord); within a region the steadier tier comes first. A larger committee
+survives more failures, so five sites are taken if no region then holds three, else three, else one.
+
+Hidden sites fail together with their homes, and metered sites pay for each round's parameters. Both are taken only if
+there are no others, or as the third beside two.
+"""
+
+from collections import defaultdict
+from collections.abc import Container, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+
+from agent.foundation.errors import UsageError
+from agent.foundation.ids import JobId, SiteId
+from agent.logic.election.unique_ballots import quorum_of
+from agent.wire.catalog_documents import Region
+
+SIZES = (5, 3)
+"""The possible sizes of a committee.
+
+Seven members would slow round trips and add disk commits, only to survive a third simultaneous loss. Two or four
+members tolerate no more losses than one or three.
+"""
+STEADINESS = {"core": 0, "regional": 1, "edge": 2}
+"""Lower is steadier: mains power, wired uplink, staff nearby."""
+
+STANDBYS = 2
+"""With the only member, as many copies as a committee of three has."""
+
+EVERY_REGION = "*"
+REGIONS_MAX = 64
+"""As ``Job.regions``: more would not fit a document of 32 KiB with their committees."""
+REGION_COMMITTEE_MAX = 3
+"""A region is one failure domain, however many sites it has: a larger committee would not survive more failures."""
+
+
+@dataclass(frozen=True, slots=True)
+class Seat:
+    """A site that may hold registers; region and tier are from its certificate."""
+
+    site: SiteId
+    region: str
+    tier: str
+    is_hidden: bool = False
+    """Others reach it through its homes only."""
+    is_metered: bool = False
+    is_outdated: bool = False
+    """Its release knows neither standbys nor committees that change their size."""
+
+
+def choose_committee(job: JobId, seats: Sequence[Seat], size_max: int = 5) -> tuple[SiteId, ...]:
+    """Five, three or one of ``seats``; the same for every caller with the same seats in any order.
+
+    Args:
+        job: spreads the committees of different jobs over the sites.
+        seats: live sites that may hold the job, each once; at least one.
+        size_max: largest committee wanted.
+
+    Returns:
+        The committee, in a stable order without a meaning.
+    """
+    assert seats, "somebody must hold the register"
+    # A metered hub comes before hidden sites, whose traffic would pass through it anyway.
+    best = min((seat.is_hidden, seat.is_metered) for seat in seats)
+    ranked = _spread(job, [seat for seat in seats if (seat.is_hidden, seat.is_metered) == best])
+    if len(ranked) == min(SIZES) - 1:
+        others = _spread(job, [seat for seat in seats if seat not in ranked])
+        ranked += sorted(others, key=lambda seat: seat.is_metered)[:1]
+    sizes = [size for size in SIZES if size <= min(size_max, len(ranked))]
+    for size in sizes:
+        if _largest_domain(ranked[:size]) < quorum_of(size):
+            return tuple(seat.site for seat in ranked[:size])
+    # Too few regions for that: the largest committee still survives the most single failures.
+    return tuple(seat.site for seat in ranked[: sizes[0] if sizes else 1])
+
+
+def choose_regions(job: JobId, wanted: Sequence[str], seats: Sequence[Seat]) -> tuple[Region, ...]:
+    """The regions of a job, each with the committee that holds its register.
+
+    Args:
+        job: spreads the committees of different jobs over the sites.
+        wanted: names of regions; ``*`` stands for every region with two sites.
+        seats: live sites that may hold the job.
+
+    Raises:
+        UsageError: a region has no such site, ``*`` matches none, or there are more regions than a job may have.
+    """
+    by_name: dict[str, list[Seat]] = defaultdict(list)
+    for seat in seats:
+        by_name[seat.region].append(seat)
+    names = set(wanted) - {EVERY_REGION}
+    if EVERY_REGION in wanted:
+        names |= {name for name, there in by_name.items() if len(there) > 1}
+        if not names:
+            raise UsageError(
+                "no region has two living sites that may hold the job",
+                why=f"regions = [{EVERY_REGION!r}] selects every region that has",
+                mend="name regions, or submit the job without any",
+            )
+    if missing := sorted(names - by_name.keys()):
+        raise UsageError(
+            f"no living site that may hold the job is in region {missing[0]!r}",
+            mend=f"living sites are in {', '.join(sorted(by_name))}",
+        )
+    if len(names) > REGIONS_MAX:
+        raise UsageError(f"{len(names)} regions", why=f"a job may have {REGIONS_MAX}")
+    return tuple(Region(name, choose_committee(job, by_name[name], REGION_COMMITTEE_MAX)) for name in sorted(names))
+
+
+def choose_substitute(job: JobId, kept: Sequence[Seat], seats: Sequence[Seat]) -> SiteId | None:
+    """The best of ``seats`` to join ``kept``: if possible unmetered, not hidden, from another region, and steady."""
+    regions = [seat.region for seat in kept]
+    ranked = sorted(
+        seats, key=lambda seat: (seat.is_metered, seat.is_hidden, regions.count(seat.region), *_preference(job, seat))
+    )
+    return ranked[0].site if ranked else None
+
+
+def next_committee(
+    job: JobId, members: tuple[SiteId, ...], seats: Sequence[Seat], *, may_resize: bool, is_recovered: bool = False
+) -> tuple[SiteId, ...]:
+    """The committee after one step towards what a new job would get: larger, smaller, or with one member replaced.
+
+    Args:
+        job: spreads the committees of different jobs over the sites.
+        members: the present committee. It shrinks only if one of them is lost.
+        seats: the members that are not lost, and the sites that could join them.
+        may_resize: all sites can follow a change of the size.
+        is_recovered: an only member may be a shop that has stepped in while there was no hub.
+    """
+    kept = [seat for seat in seats if seat.site in members]
+    if not kept:
+        return members
+    free = {seat.site: seat for seat in seats if seat.site not in members}
+    lost = [site for site in members if all(seat.site != site for seat in kept)]
+    ideal = choose_committee(job, seats)
+    if may_resize and lost and len(ideal) < len(members):
+        return choose_committee(job, kept, len(ideal))
+    if may_resize and not lost and len(ideal) > len(members):
+        while len(kept) < len(ideal) and (site := choose_substitute(job, kept, list(free.values()))):
+            kept.append(free.pop(site))
+        return tuple(seat.site for seat in kept)
+    if (by := choose_substitute(job, kept, list(free.values()))) is None:
+        return members
+    if not (lost or free[by].is_metered):
+        lost = [seat.site for seat in kept if seat.is_metered and seat.is_hidden >= free[by].is_hidden]
+        if is_recovered and len(members) == 1 and kept[0].is_hidden and not free[by].is_hidden:
+            lost = list(members)
+    return tuple(by if site in lost[:1] else site for site in members)
+
+
+def choose_standbys(job: JobId, seats: Sequence[Seat], alive: Container[SiteId]) -> list[Seat]:
+    """The living ``seats`` that copy the state of a committee of one; a single metered one if all are metered."""
+    unmetered = [seat for seat in seats if not seat.is_metered]
+    living = [seat for seat in unmetered or seats if seat.site in alive]
+    living.sort(key=lambda seat: (seat.is_outdated, *_preference(job, seat)))
+    return living[: STANDBYS if unmetered else 1]
+
+
+def _preference(job: JobId, seat: Seat) -> tuple[int, bytes]:
+    steadiness = STEADINESS.get(seat.tier, len(STEADINESS))
+    return steadiness, sha256(b"atoll seat\0" + job.encode() + b"\0" + seat.site).digest()
+
+
+def _spread(job: JobId, seats: Sequence[Seat]) -> list[Seat]:
+    """All seats, ordered so that every prefix is spread evenly over as many regions as possible."""
+    taken: dict[str, int] = defaultdict(int)
+    rounds: list[tuple[int, tuple[int, bytes], Seat]] = []
+    for seat in sorted(seats, key=lambda one: _preference(job, one)):
+        rounds.append((taken[seat.region], _preference(job, seat), seat))
+        taken[seat.region] += 1
+    return [seat for *_, seat in sorted(rounds, key=lambda entry: entry[:2])]
+
+
+def _largest_domain(seats: Sequence[Seat]) -> int:
+    held: dict[str, int] = defaultdict(int)
+    for seat in seats:
+        held[seat.region] += 1
+    return max(held.values())

@@ -1,0 +1,470 @@
+"""The job file, ``job.toml``: what an operator writes to start a training job.
+
+A job file is checked here and nowhere else: by the command line before it signs anything, and by the agent
+that drafts the document. Every problem is reported at once, with its line.
+"""
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, fields, replace
+from typing import Annotated, Any, Literal
+
+from agent.foundation.errors import UsageError
+from agent.foundation.ids import Digest, JobId, SiteId
+from agent.foundation.toml_reading import (
+    Between,
+    DeclaredKey,
+    Each,
+    LengthLimit,
+    Matches,
+    Problem,
+    Rule,
+    format_problem_count,
+    keys_of,
+    listed,
+    read_table,
+)
+from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
+from agent.logic.bundles.code_bundle import RANKS_MAX, RECIPE, TYPED_COLUMNS_MAX, Classes, CodeBundle, SourceFile
+from agent.logic.federation.job_spec_code_keys import (
+    IS_COLUMN,
+    IS_METRIC,
+    IS_PATTERN,
+    package_requirement,
+    problems_of_code,
+    with_classes_as_text,
+)
+from agent.logic.federation.job_spec_detector_keys import DETECTOR_CODE, problems_of_detector, with_detector_code
+from agent.logic.federation.job_spec_privacy_keys import (
+    PrivacyTable,
+    fewest_sites,
+    is_update_bits,
+    problems_of_privacy,
+    without_regions,
+)
+from agent.logic.federation.job_spec_trees_keys import (
+    TreesTable,
+    defaults_of_trees,
+    problems_of_settings,
+    problems_of_trees,
+)
+from agent.logic.training.budget.noise_shares import range_problem
+from agent.logic.training.data_statistics.request import Columns
+from agent.logic.training.trees_permission import SUBTRACTED
+from agent.wire import messagepack_codec
+from agent.wire.boosted_trees import Trees
+from agent.wire.catalog_documents import (
+    ROUNDS_MAX,
+    Correction,
+    Job,
+    OuterOptimizer,
+    Precision,
+    Region,
+    Repeat,
+    RobustRule,
+)
+
+OUTER_RATES = {"adam": 0.02, "yogi": 0.02}
+"""Default of ``outer_rate`` where it is not 1.
+
+Adam and Yogi divide each parameter's step by its usual length, so that what is left is about the rate itself. Reddi et
+al. 2021 (appendix D) find the best between 0.01 and 0.1.
+"""
+ROUND_TIMEOUT_S = 120.0
+ROUND_TIMEOUTS_MAX = 4
+"""Training is ended after so many times ``round_timeout_s``, as its author expects rounds of about that length."""
+BEGIN_WITHIN_DAYS = 7.0
+"""Default; long enough to bind data at every site."""
+DAY_S = 86_400.0
+DAYS_MAX = 3650.0
+_IS_NAME = Matches(NAME, "it must be lower-case letters, digits and . _ - (at most 64)")
+_IS_JOB_NAME = Matches(
+    re.compile(r"[a-z0-9][a-z0-9._-]{0,47}"), "it must be lower-case letters, digits and . _ - (at most 48)"
+)
+"""A job's id appends 9 characters, and its published model's version must stay a name."""
+_IS_MODEL = Matches(re.compile(f"(?:{MODEL.pattern})?"), "it must be letters, digits and . _ - (at most 64)")
+_IS_JURISDICTION = Matches(JURISDICTION, "it must be a jurisdiction, such as DE")
+_IS_REGION = Matches(re.compile(rf"\*|{MODEL.pattern}"), 'it must be a region such as north, or "*"')
+
+
+@dataclass(frozen=True, slots=True)
+class RepeatTable:
+    """``repeat``; see ``Repeat``."""
+
+    labels_new: Annotated[int, Between(0, 10**9)] = 1
+    hours_min: Annotated[float, Between(0.0, 24 * DAYS_MAX)] = 24.0
+    cycles_max: Annotated[int, Between(1, ROUNDS_MAX)] = ROUNDS_MAX
+
+
+@dataclass(frozen=True, slots=True)
+class JobSpec:
+    """A training job as asked for; the site adds the id and the committee."""
+
+    name: Annotated[str, _IS_JOB_NAME]
+    """Start of the job's id."""
+    dataset: Annotated[str, _IS_NAME]
+    """The name to which each site's operator binds local data."""
+    recipe: Literal["mnist-2nn", "mnist-cnn", "trees", "detector"] | None = None
+    """A model with its loss and local training; see ``agent.workers.training.recipes.shipped``.
+
+    Exactly one of it and ``code``. ``parse_job_spec`` turns ``detector`` into code.
+    """
+    code: str = ""
+    """The job's own code: a file or folder beside the job file; for the agent, the digest of its bundle."""
+    needs: Annotated[tuple[str, ...], LengthLimit(64), Each(package_requirement)] = ()
+    """Packages that the code needs. Wheels of those that sites may lack travel with the job."""
+    wheels: str = ""
+    """A folder beside the job file with these wheels, instead of pip's index; for the agent, their blob's digest."""
+    classes: Annotated[dict[str, Any], LengthLimit(64)] = field(default_factory=dict)
+    """The classes of each column that has some, in the order of their numbers."""
+    types: Annotated[dict[str, Any], LengthLimit(TYPED_COLUMNS_MAX)] = field(default_factory=dict)
+    """The type of each column that is not to get its default one."""
+    statistics: Columns = ()
+    """Columns whose statistics over all sites the code gets, as a file of its bundle; ``*``: all."""
+    arguments: dict[str, Any] = field(default_factory=dict)
+    """Keyword arguments of the code's ``train``."""
+    share: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_PATTERN)] = ()
+    """Patterns of the parameters that travel; empty: all."""
+    base: str = ""
+    """The fixed part of the model: a safetensors file, a model's folder, or ``hf:OWNER/NAME``.
+
+    For the agent, it is the digest of its blob.
+    """
+    processes: Annotated[int, Between(1, RANKS_MAX)] = 1
+    """Processes that train together at a site that allows so many (``torch.distributed``)."""
+    time_column: Annotated[str, IS_COLUMN] = ""
+    """For time series: the column by which rows are sorted, and the last ones held out."""
+    group_column: Annotated[str, IS_COLUMN] = ""
+    """Rows with one value in this column, such as a patient's, are all held out, or none."""
+    predict: bool | None = None
+    """Whether the code's function ``predict`` gives the model's answers; None: if it is clear from the source."""
+    best: Annotated[str, IS_METRIC] = ""
+    """The metric that selects the best round; ``-mae``: the lowest."""
+    proximal: float = 0.0
+    """FedProx: how strongly local training is drawn to the round's parameters."""
+    start: Annotated[str, LengthLimit(4096)] = ""
+    """The first parameters: a job's id, perhaps with ``:best`` or ``:final``, or a safetensors file.
+
+    The file lies beside the job file. For the agent, this is the digest of the parameters' blob.
+    """
+    evaluate_only: bool = False
+    """Evaluate the first parameters at the sites, and do not train."""
+    patience: int = 0
+    """Stop after so many rounds that are no better than the best, which is then the result; 0 = never."""
+    rounds: int = 10
+    epochs: int = 1
+    """Local epochs a round."""
+    batch: int = 32
+    learning_rate: float = 0.05
+    sites_min: int = 2
+    """A round is not committed with fewer updates. With 1, a single site's own parameters may become the mean."""
+    sites_per_round: int = 0
+    """Sites that are drawn at random for each round, of those that can train; 0 = all."""
+    publish: Annotated[str, _IS_MODEL] = ""
+    """Name under which the exported model is published; empty = do not publish."""
+    publish_as: Literal["", "language", "pipeline"] = ""
+    """The kind of that model; empty = ONNX. ``atoll job submit`` finds it out."""
+    publish_if_worse: bool = False
+    """Publish the model even if it is clearly worse than its start, or seems to be noise."""
+    inherit: bool = True
+    """Whether, in a learning loop, that model takes the served version's requests and answers in its form."""
+    residency: Annotated[tuple[str, ...], Each(_IS_JURISDICTION)] = ()
+    """Jurisdictions in which parameters and updates may be held; empty = anywhere."""
+    deploy_sites: Annotated[tuple[str, ...], Each(_IS_NAME)] = ()
+    """Sites that serve the published model; empty = every site allowed by ``residency``."""
+    seed: int | None = None
+    """Jobs with the same seed get the same random numbers at a site; None: the job has its own."""
+    round_timeout_s: float | None = None
+    """None: ``ROUND_TIMEOUT_S``, and training may take as long as it makes progress."""
+    is_float_mean: bool = False
+    """Sum updates in float32 instead of exactly: faster for large models."""
+    staleness_max: int = 0
+    """A late update counts in one of this many later rounds, with less weight."""
+    outer: OuterOptimizer = "none"
+    """Optimizer that the aggregator applies to the mean update of a round."""
+    outer_rate: float | None = None
+    """None: the default of ``outer``, see ``OUTER_RATES``."""
+    outer_momentum: float = 0.9
+    outer_second: float = 0.99
+    """Decay of the second moment (adam, yogi)."""
+    outer_floor: float = 1e-3
+    """Added to the square root of the second moment (adam, yogi)."""
+    regions: Annotated[tuple[str, ...], Each(_IS_REGION)] = ()
+    """Regions that run rounds of their own, each counted as one; ``*`` = every one with two sites."""
+    region_sites_min: int = 2
+    """A region's round is not committed with fewer updates."""
+    local_rounds_max: int = 0
+    """Rounds that a region continues alone while it is cut off."""
+    ranges: int = 1
+    """Number of sites that share the work of averaging, each for a part of the parameters."""
+    correction: Correction = "none"
+    """Correction for sites with different data."""
+    precision: Precision = "float32"
+    """Type in which the default training computes where that is safe."""
+    begin_within_days: Annotated[float, Between(0.001, DAYS_MAX)] = BEGIN_WITHIN_DAYS
+    """A job without a committed round by then fails, so that no forgotten job starts."""
+    end_within_days: Annotated[float, Between(0.0, DAYS_MAX)] = 0.0
+    """A job that is not over by then fails; 0 = it may take as long as it needs."""
+    rule: Literal["mean", RobustRule] = "mean"
+    """How a round's updates are combined; the last two withstand bad sites."""
+    bad_sites_max: int = 0
+    """Bad sites that ``rule`` withstands; 0 = a third of a round's."""
+    update_bits: Annotated[int, is_update_bits] = 32
+    """Bits of each value in a site's update: 32, 8 or 4."""
+    privacy: PrivacyTable = field(default_factory=PrivacyTable)
+    trees: TreesTable | None = None
+    repeat: RepeatTable | None = None
+    """Train again whenever the sites have new rows."""
+
+    @property
+    def trees_document(self) -> Trees | None:
+        """``trees`` as the job's document has it."""
+        keys = self.classes, self.types, self.time_column, self.group_column
+        return None if self.trees is None else self.trees.document(*keys)
+
+    @property
+    def is_protected(self) -> bool:
+        """See ``Job.is_protected``."""
+        return self.with_code(Digest(bytes(32))).job(identifier=JobId(""), committee=()).is_protected
+
+    @property
+    def protected_column(self) -> str:
+        """See ``Privacy.group_column``. The noise for a whole site needs none."""
+        return self.group_column if self.privacy.epsilon and self.privacy.unit != "site" else ""
+
+    @property
+    def controls_rounds(self) -> bool:
+        """Whether it has keys that sites of 0.1 would ignore, with a wrong result."""
+        return bool(self.patience or self.start or self.evaluate_only)
+
+    def job(self, *, identifier: JobId, committee: tuple[SiteId, ...], regions: tuple[Region, ...] = ()) -> Job:
+        """The document's body, with what only the site can add; it has no end date yet.
+
+        Raises:
+            UsageError: ``code``, ``base``, ``wheels`` or ``start`` is still a path.
+        """
+        values = {one.name: getattr(self, one.name) for one in fields(Job) if one.name in _KEYS}
+        values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0}
+        values["trees"] = trees = self.trees_document
+        if trees and trees.target_classes and not self.best:
+            values["best"] = "-loss"  # with a rare class, accuracy stands still for many trees
+        values["privacy"] = replace(self.privacy.document(), group_column=self.protected_column)
+        if repeat := self.repeat:
+            cycles_max = min(repeat.cycles_max, ROUNDS_MAX // self.rounds)
+            values["repeat"] = Repeat(repeat.labels_new, float(repeat.hours_min), cycles_max)
+        values["robust_rule"] = "" if self.rule == "mean" else self.rule
+        for name, digest in (("base", self.base), ("wheels", self.wheels), ("start", self.start)):
+            values[name] = _digest(name, digest) if digest else b""
+        if self.code:
+            values |= {"recipe": RECIPE, "code": _digest("code", self.code)}
+        if self.round_timeout_s is None:
+            values["round_timeout_s"] = ROUND_TIMEOUT_S
+        else:
+            values["round_s_max"] = self.round_timeout_s * ROUND_TIMEOUTS_MAX
+        if self.outer_rate is None:
+            values["outer_rate"] = OUTER_RATES.get(self.outer, 1.0)
+        return Job(**{**values, "id": identifier, "committee": committee, "regions": regions})
+
+    def with_code(self, bundle: Digest) -> "JobSpec":
+        """The same job with the digest of the bundle, which has the other keys of the code, and without other files."""
+        return replace(
+            self,
+            code=bundle.hex(),
+            base="",
+            start="",
+            needs=(),
+            wheels="",
+            classes={},
+            types={},
+            statistics=(),
+            arguments={},
+            share=(),
+            processes=1,
+            time_column="",
+            group_column=self.protected_column,
+            predict=None,
+        )
+
+    def bundle(self, main: str, files: tuple[SourceFile, ...]) -> CodeBundle:
+        """What the job's author signs and each site approves."""
+        classes = (Classes(column, tuple(names)) for column, names in self.classes.items())
+        arguments = json.dumps(self.arguments, sort_keys=True) if self.arguments else ""
+        return CodeBundle(
+            main,
+            files,
+            self.needs,
+            tuple(classes),
+            arguments,
+            self.share,
+            self.processes,
+            self.time_column,
+            types=tuple(self.types.items()),
+            group_column=self.group_column,
+            controls_rounds=self.controls_rounds,
+            is_detector=self.code == DETECTOR_CODE,
+        )
+
+    def dated(self, job: Job, now_s: float) -> Job:
+        """``job``, submitted at ``now_s`` (Unix time), with the dates by which it begins and ends."""
+        end_by_s = int(now_s + self.end_within_days * DAY_S) if self.end_within_days else 0
+        job = replace(job, begin_by_s=int(now_s + self.begin_within_days * DAY_S), end_by_s=end_by_s)
+        is_private = job.privacy.secure_sum or job.privacy.epsilon
+        return replace(job, submitted_ms=int(now_s * 1000)) if is_private or job.publish else job
+
+
+def _digest(key: str, text: str) -> bytes:
+    if not re.fullmatch("[0-9a-f]{64}", text):
+        raise UsageError(
+            f"{key} is {text[:80]!r}, not the digest of an uploaded file",
+            mend="upload the file with POST /1/blobs, as atoll job submit does",
+        )
+    return bytes.fromhex(text)
+
+
+_WITHOUT_TRAINING: dict[str, Any] = {
+    "rounds": 1,
+    "patience": 0,
+    "staleness_max": 0,
+    "outer": "none",
+    "correction": "none",
+    "ranges": 1,
+    "regions": (),
+    "local_rounds_max": 0,
+    "rule": "mean",
+    "bad_sites_max": 0,
+    "update_bits": 32,
+}
+"""What ``evaluate_only`` sets, so that the file of a job that has trained can be used again."""
+_OF_REGIONS = {"region_sites_min", "local_rounds_max"}
+_OF_OUTER = {"outer_rate", "outer_momentum", "outer_second", "outer_floor"}
+
+
+def _keys() -> dict[str, DeclaredKey]:
+    """The keys of a job file. Numbers and lists have the bounds of the field of ``Job`` with their name."""
+    document = keys_of(Job)
+    bounds: dict[str, list[Rule]] = {
+        name: [
+            Between(one.low, one.high) if isinstance(one, messagepack_codec.Range) else LengthLimit(one.most)
+            for one in key.notes
+            if isinstance(one, messagepack_codec.Range)
+            or (isinstance(one, messagepack_codec.AtMost) and key.kind not in {str, bytes})
+        ]
+        for name, key in document.items()
+    }
+    return {name: replace(key, notes=(*key.notes, *bounds.get(name, ()))) for name, key in keys_of(JobSpec).items()}
+
+
+_KEYS = _keys()
+
+
+def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
+    """Check every key of a job file.
+
+    Args:
+        raw: the keys, from TOML or JSON.
+        text: the file, if there is one: errors name the line.
+
+    Raises:
+        UsageError: with all problems, one a line.
+    """
+    raw = with_classes_as_text(raw)
+    of_detector, raw = [*problems_of_detector(raw)], with_detector_code(raw)
+    raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
+    raw = {**defaults_of_trees(raw), **raw, **without_regions(raw)}
+    if "repeat" in raw:  # waiting for data is what it is for
+        raw = {"begin_within_days": DAYS_MAX, **raw}
+    spec, problems = read_table(_KEYS, JobSpec, raw)
+    problems += [*of_detector, *_problems_together(raw)]
+    if spec is not None and not problems and (trees := spec.trees_document):
+        problems += problems_of_settings(
+            trees, rounds=spec.rounds, patience=spec.patience, best=spec.best, is_new=not spec.start
+        )
+    if spec is not None and not problems:
+        problems += _problems_of_noise(spec)
+        problems += _problems_of_repeat(spec)
+    if spec is None or problems:
+        raise UsageError(
+            f"the job has {format_problem_count(problems)}",
+            why=listed(problems, text),
+            mend="correct them and submit the job again",
+        )
+    if spec.evaluate_only:
+        spec = replace(spec, **_WITHOUT_TRAINING)
+    return replace(
+        spec, residency=_unique(spec.residency), deploy_sites=_unique(spec.deploy_sites), regions=_unique(spec.regions)
+    )
+
+
+def _unique(names: tuple[str, ...]) -> tuple[str, ...]:
+    """Without repetitions, in the order given."""
+    return tuple(dict.fromkeys(names))
+
+
+def _problems_of_noise(spec: JobSpec) -> Iterator[Problem]:
+    least = spec.region_sites_min if spec.regions else spec.sites_min
+    summed = replace(spec, code="", base="", wheels="", start="", sites_min=least)
+    if text := range_problem(summed.job(identifier=JobId(spec.name), committee=())):
+        yield Problem(("privacy", "change_max"), text)
+
+
+def _problems_of_repeat(spec: JobSpec) -> Iterator[Problem]:
+    if spec.repeat is None:
+        return
+    misfits = {
+        "evaluate_only, which makes no model; remove one of them": spec.evaluate_only,
+        "regions, which count rounds of their own; leave regions out": spec.regions,
+        f"secure aggregation of trees: {SUBTRACTED}; remove one of them": spec.trees and spec.privacy.secure_sum,
+    }
+    yield from (Problem(("repeat",), f"repeat does not go with {why}") for why, is_set in misfits.items() if is_set)
+    if spec.repeat.labels_new and spec.privacy.document().is_enforced:
+        text = 'must be 0 with unit = "shard" or "site", where no count of rows leaves a site; hours_min sets the pace'
+        yield Problem(("repeat",), f"repeat.labels_new {text}")
+
+
+def _problems_of_sampling(raw: Mapping[str, Any]) -> Iterator[Problem]:
+    key = "sites_per_round"
+    sampled, least = raw.get(key, 0), raw.get("sites_min", _KEYS["sites_min"].entry.default)
+    if not isinstance(sampled, int) or sampled <= 0:
+        return
+    if isinstance(least, int) and sampled < least:
+        text = f"is {sampled}, but a round needs {least} updates; raise it, or lower sites_min"
+        yield Problem((key,), f"{key} {text}")
+    if raw.get("regions"):
+        text = "does not go with regions: a region's rounds take all its sites; leave regions out"
+        yield Problem((key,), f"{key} {text}, as large rounds are averaged in groups anyway")
+    if raw.get("correction", "none") != "none":
+        text = "does not go with correction: it needs the control variates of all sites in each round"
+        yield Problem((key,), f"{key} {text}; try proximal = 0.01 instead")
+
+
+def _problems_of_evaluation(raw: Mapping[str, Any]) -> Iterator[Problem]:
+    if raw.get("evaluate_only") is not True:
+        return
+    if not raw.get("start") and not raw.get("base"):
+        text = 'would evaluate random parameters; add start = "ID" of a job, or a file'
+        yield Problem(("evaluate_only",), f"evaluate_only {text}")
+    if raw.get("publish"):
+        text = "does not go with evaluate_only, which makes no model; remove it"
+        yield Problem(("publish",), f"publish {text}")
+
+
+def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
+    """Problems of keys that do not fit together."""
+    yield from problems_of_code(raw)
+    yield from problems_of_trees(raw)
+    yield from problems_of_privacy(raw)
+    if raw.get("outer", "none") == "none" and (idle := sorted(raw.keys() & _OF_OUTER)):
+        yield Problem((idle[0],), f"{idle[0]} does nothing without outer, e.g. outer = 'momentum'")
+    if not raw.get("regions") and (idle := sorted(raw.keys() & _OF_REGIONS)):
+        yield Problem((idle[0],), f"{idle[0]} does nothing without regions, e.g. regions = ['*']")
+    if raw.get("local_rounds_max") and not raw.get("staleness_max"):
+        text = "local_rounds_max needs staleness_max: such rounds count late"
+        yield Problem(("local_rounds_max",), text)
+    yield from _problems_of_sampling(raw)
+    yield from _problems_of_evaluation(raw)
+    if raw.get("correction", "none") != "none":
+        for key in ("regions", "staleness_max"):
+            if raw.get(key):
+                text = "does not go with correction: control variates belong to one round and one site"
+                yield Problem((key,), f"{key} {text}")

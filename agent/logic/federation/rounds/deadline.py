@@ -1,0 +1,134 @@
+"""How long a round waits for sites that have not delivered their updates yet.
+
+The updates that have arrived show how long this round takes: the deadline is their median, plus a few times their
+spread (median absolute deviation, which no straggler can stretch), plus slack. A site that is known to be slow gets
+the time that it took before, so that a small board among servers is counted each time. A site that was too late once
+gets one longer chance; after a second time the round does not wait for it.
+
+A mean must not lack most of the job's data. So the aggregator asks late sites for their progress shortly before it
+would go on without them, and waits as long as sites that hold most of the data make progress. Sites of older
+versions do not report any.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from math import inf
+from statistics import median
+
+from agent.foundation.ids import SiteId
+from agent.foundation.state_machine_interface import NEVER
+from agent.logic.training.trainer_messages import SILENCE_S_MIN
+
+SPREADS = 6.0
+"""Spreads to wait: four standard deviations if arrivals were normally distributed. A later site has some other
+problem."""
+SPREAD_LEAST = 1.0
+"""Lowest spread, as a share of the median: two sites that deliver together tell little about a third."""
+SLACK_S = 2.0
+"""Time to repeat one lost offer, and to transfer an update."""
+OWN_FACTOR = 1.5
+"""Factor on the time that the site itself took for an earlier round."""
+
+ASK_BEFORE_S = 1.0
+"""Late sites are asked this long before the deadline, so that answers over slow links arrive in time."""
+ASK_EVERY_S = 5.0
+ASKED_MAX = 64
+"""If more sites are late, none is asked: no single one holds most of the data."""
+WAIT_S_MAX = 86_400.0
+"""The longest time-out that a job may ask for."""
+
+
+def patience_s(arrived_s: Sequence[float], own_s: Iterable[float] = ()) -> float:
+    """How long after its opening a round goes on without the missing updates.
+
+    Args:
+        arrived_s: when each update of this round arrived.
+        own_s: how long those still open took for an earlier round, where that is known.
+
+    Returns:
+        Seconds; infinity if nothing is known that could tell (so far only late updates have come).
+    """
+    own = [OWN_FACTOR * one + SLACK_S for one in own_s]
+    if not arrived_s:
+        return max(own, default=inf)
+    middle = median(arrived_s)
+    spread = median(abs(one - middle) for one in arrived_s)
+    common_s = middle + max(SPREADS * spread, SPREAD_LEAST * middle) + SLACK_S
+    return max([common_s, *own])
+
+
+class SitePaces:
+    """How long each site took for its rounds, as one aggregator has seen it."""
+
+    def __init__(self) -> None:
+        self._took_s: dict[SiteId, float] = {}
+        self._missed: dict[SiteId, int] = {}
+
+    def arrived(self, site: SiteId, after_s: float) -> None:
+        """Note that the site's update came in time."""
+        self._took_s[site] = after_s
+        self._missed.pop(site, None)
+
+    def closed(self, late: Iterable[SiteId], after_s: float) -> None:
+        """Note that the round goes on without the sites ``late``."""
+        for site in late:
+            self._missed[site] = self._missed.get(site, 0) + 1
+            if self._missed[site] == 1:
+                self._took_s[site] = max(after_s, self._took_s.get(site, 0.0))
+            else:
+                self._took_s.pop(site, None)
+
+    def of(self, sites: Collection[SiteId]) -> list[float]:
+        """The known round durations of ``sites``."""
+        return [self._took_s[site] for site in sites if site in self._took_s]
+
+
+@dataclass(slots=True)
+class SiteProgress:
+    """What one site has reported last."""
+
+    samples: int
+    done: float
+    moved_at: float
+    """When ``done`` changed last."""
+
+
+class TrainingProgress:
+    """Progress of sites that are late in the open round."""
+
+    def __init__(self, round_timeout_s: float) -> None:
+        """``round_timeout_s``: a site without progress for so long is not waited for (at least ``SILENCE_S_MIN``)."""
+        self._silence_s = max(round_timeout_s, SILENCE_S_MIN)
+        self._known: dict[SiteId, SiteProgress] = {}
+        self._asked_at: dict[SiteId, float] = {}
+
+    def open(self) -> None:
+        """A round begins."""
+        self._known, self._asked_at = {}, {}
+
+    def to_ask(self, late: Collection[SiteId], now: float) -> list[SiteId]:
+        """The late sites that should be asked for their progress now."""
+        if len(late) > ASKED_MAX:
+            return []
+        due = [one for one in late if now - self._asked_at.get(one, -NEVER) >= ASK_EVERY_S]
+        self._asked_at |= dict.fromkeys(due, now)
+        return due
+
+    def reported(self, site: SiteId, samples: int, done: float, now: float) -> None:
+        """Note a site's answer; ``done`` is the share of its steps that are done."""
+        known = self._known.get(site)
+        if known is None or done != known.done:
+            self._known[site] = SiteProgress(samples, done, now)
+
+    def of(self, site: SiteId) -> SiteProgress | None:
+        """What ``site`` has reported last."""
+        return self._known.get(site)
+
+    def have_most(self, late: Collection[SiteId], counted: int, opened_at: float, now: float) -> bool:
+        """Whether late sites that still make progress train on more than ``counted`` samples."""
+        at_work = [
+            known.samples
+            for site in late
+            if (known := self._known.get(site)) is not None and now - known.moved_at <= self._silence_s
+        ]
+        return sum(at_work) > counted and now - opened_at < WAIT_S_MAX

@@ -1,0 +1,517 @@
+"""A round's mean that several sites make together: in ranges of the parameters, or in groups of the updates.
+
+If a job cuts its updates (``ranges``), only the site that made an update has all of it. Each of several sites fetches
+one part of every update, averages those (``RangeWorker``), and gives the result to the aggregator, which joins the
+ranges (``RangeCoordinator``). So no link carries all updates.
+
+A round with many whole updates is averaged by a tree of two levels, by the same means. Its updates are divided into
+groups, a site of each group makes the group's mean as a single range, and the aggregator averages these means, each
+with the weight of its group. With n updates, no site fetches much more than the square root of n.
+
+Rules:
+
+- The ranges are made from exactly the updates that the round counts. Every site gets the same list, which is fixed
+  when the work begins. If one of its updates cannot be fetched or counted, all ranges are dropped, and the
+  aggregator begins again without that update.
+- Every site makes the same bytes for a range. If a site is gone, refuses or is slow, another one is asked; the
+  aggregator comes last.
+- Nothing is on disk but the blobs. If the aggregator, or its successor, asks again, a range is made again. Results
+  stay until the round is committed.
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from math import isqrt
+from typing import Literal
+
+from agent.foundation.ids import Digest, SiteId
+from agent.foundation.state_machine_interface import NEVER
+from agent.logic.federation.rounds.aggregator_watch import ENDED_HERE
+from agent.logic.federation.rounds.helper_introductions import HelperIntroductions
+from agent.logic.federation.rounds.update_weighting import CountedUpdate
+from agent.logic.federation.state.effect_queue import SOURCES_MAX, JobEnv
+from agent.logic.federation.state.events import AddMasked, AggregateRange, FetchBlob, ForgetBlob, Label, SendReply
+from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.wire.catalog_documents import RANGES_MAX
+from agent.wire.mesh_calls import Declined, RangeNotSummed, RangeSummed, Reply, Summand, SumRange
+
+UPDATES_AT_ONE_SITE = 32
+"""Larger rounds are averaged in groups. For fewer updates, the second transfer takes longer than it saves."""
+GROUP_HELPERS_MAX = 3
+"""Sites of a group that are asked for its mean before the aggregator makes it."""
+FETCHES_MAX = 8
+"""Fetches at a time: enough to keep a link busy, few enough not to overload it."""
+WORKS_MAX = RANGES_MAX
+"""Most ranges at a time: the last remaining site may have to make all ranges of a round."""
+UNWANTED_MAX = 2 * FETCHES_MAX * WORKS_MAX
+"""Most fetches that are remembered after their range was given up."""
+
+Then = Callable[[Reply, float], None]
+
+SUM_TIMEOUT_S = 20.0
+"""Time-out of a ``SumRange`` call. A site that needs longer goes on, and the next call waits for the same work."""
+TURNS_MAX = 3
+"""Times that each site is asked for one range; after that, no site can help."""
+TICK_S = 1.0
+"""A call that ends at least this long before its time-out has failed, not timed out."""
+NEXT_S = 0.01
+PAUSE_S = 0.5
+
+
+@dataclass(slots=True)
+class _Work:
+    wanted: SumRange
+    inputs: frozenset[Digest]
+    """Parts of updates, and older parameters that late updates started from."""
+    asking: list[Then]
+    to_fetch: deque[tuple[Digest, tuple[SiteId, ...]]] = field(default_factory=deque)
+    under_way: set[Digest] = field(default_factory=set)
+    missing: set[Digest] = field(default_factory=set)
+    token: int = -1
+    result: Digest | None = None
+
+
+class RangeWorker:
+    """The ranges that this site makes for one job."""
+
+    def __init__(self, env: JobEnv) -> None:
+        self._job, self._me, self._outbox, self._context = env
+        self._works: list[_Work] = []
+        self._unwanted: dict[Digest, None] = {}
+        self._value: JobValue | None = None
+        self._is_over = False
+
+    # --- what is needed --------------------------------------------------------------------------
+    def needs(self, digest: Digest) -> bool:
+        """Whether a range needs the blob."""
+        return any(digest in one.inputs or digest in (one.wanted.base, one.result) for one in self._works)
+
+    @property
+    def kept(self) -> set[Digest]:
+        """All blobs that ranges need."""
+        results = {one.result for one in self._works if one.result is not None}
+        return results.union(*(one.inputs | {one.wanted.base} for one in self._works))
+
+    # --- asked -----------------------------------------------------------------------------------
+    def called(self, call: int, sender: SiteId, wanted: SumRange, now: float) -> None:
+        """Answer the aggregator's call once the range is made."""
+        self.sum(sender, wanted, lambda reply, _: self._outbox.emit(SendReply(call, reply)), now)
+
+    def sum(self, sender: SiteId, wanted: SumRange, then: Then, now: float) -> None:
+        """Make a range; ``then`` takes ``RangeSummed``, ``RangeNotSummed`` or ``Declined``.
+
+        ``sender`` has the parameters that the round started from.
+        """
+        if reason := self._refusal(sender, wanted):
+            then(Declined(reason), now)
+            return
+        # The epoch does not matter: a new aggregator can use what the last one had made.
+        wanted = replace(wanted, epoch=0)
+        work = next((one for one in self._works if one.wanted == wanted), None)
+        if work is None:
+            if len(self._works) >= WORKS_MAX:
+                self._end(self._works[0], Declined("other ranges came"), now)
+            inputs = (blob for one in wanted.summands for blob in (one.part, one.started_from))
+            work = _Work(wanted, frozenset(blob for blob in inputs if blob is not None), [then])
+            self._works.append(work)
+            self._begin(work, sender, now)
+        elif work.result is not None:
+            self._give(work, work.result)
+            then(RangeSummed(work.result), now)
+        else:
+            # A site that asks again has given up its earlier call; at most two aggregators ask at a time.
+            work.asking = [*work.asking[-1:], then]
+
+    def _refusal(self, sender: SiteId, wanted: SumRange) -> str:
+        value = self._value
+        if self._is_over:
+            return ENDED_HERE
+        if value is None or sender != value.aggregator or wanted.epoch != value.epoch:
+            return "not the aggregator, as far as is known here"
+        if wanted.round != value.round + 1:
+            return "not the round that is open, as far as is known here"
+        if not wanted.part < wanted.parts or not wanted.summands:
+            return "there is no such part"
+        if not self._context.may_hold(self._job, self._me):
+            return "the job's residency does not allow it here"
+        return "" if self._context.can_aggregate() else "this site does not aggregate"
+
+    def _begin(self, work: _Work, sender: SiteId, now: float) -> None:
+        summands = work.wanted.summands
+        sources: dict[Digest, list[SiteId]] = {work.wanted.base: [sender]}
+        for one in summands:
+            sources.setdefault(one.part, []).append(one.site)
+            if one.started_from is not None:
+                sources.setdefault(one.started_from, []).append(one.site)
+        for digest, sites in sources.items():
+            if not self._context.is_held(digest):
+                work.to_fetch.append((digest, tuple(sites[:SOURCES_MAX])))
+        self._go_on(work, now)
+
+    def _go_on(self, work: _Work, now: float) -> None:
+        while work.to_fetch and len(work.under_way) < FETCHES_MAX:
+            digest, sites = work.to_fetch.popleft()
+            work.under_way.add(digest)
+            self._unwanted.pop(digest, None)
+            self._outbox.emit(Label(digest, self._job.residency, readers=()), FetchBlob(digest, sites))
+        if work.to_fetch or work.under_way:
+            return
+        if work.missing:
+            self._end(work, self._missing_reply(work), now)
+            return
+        wanted, work.token = work.wanted, self._outbox.number()
+        if self._job.is_masked:
+            parts = tuple(one.part for one in wanted.summands)
+            self._outbox.emit(AddMasked(work.token, self._job, wanted.round, parts))
+            return
+        part = (wanted.part, wanted.parts)
+        self._outbox.emit(AggregateRange(work.token, self._job, wanted.round, wanted.base, wanted.summands, part))
+
+    def _missing_reply(self, work: _Work) -> Reply:
+        parts = tuple(
+            one.part for one in work.wanted.summands if one.part in work.missing or one.started_from in work.missing
+        )
+        if not parts:
+            return Declined("the parameters of the round could not be fetched")
+        return RangeNotSummed(parts, (), "parts of updates could not be fetched")
+
+    # --- blobs and work --------------------------------------------------------------------------
+    def blob_arrived(self, digest: Digest, now: float) -> None:
+        """Go on with the ranges that waited for the blob."""
+        for work in tuple(self._works):
+            if digest in work.under_way:
+                work.under_way.discard(digest)
+                self._go_on(work, now)
+        if digest in self._unwanted:
+            del self._unwanted[digest]
+            self._outbox.emit(ForgetBlob(digest))
+
+    def blob_missing(self, digest: Digest, now: float) -> None:
+        """Note that a part is missing; the aggregator decides what becomes of its update."""
+        self._unwanted.pop(digest, None)
+        for work in tuple(self._works):
+            if digest in work.under_way:
+                work.under_way.discard(digest)
+                work.missing.add(digest)
+                self._go_on(work, now)
+
+    def work_done(self, token: int, digest: Digest, now: float) -> bool:
+        """Answer with the range; return False if it is not wanted."""
+        work = self._by_token(token)
+        if work is None:
+            return False
+        work.token, work.result = -1, digest
+        self._give(work, digest)
+        self._answer(work, RangeSummed(digest), now)
+        return True
+
+    def _give(self, work: _Work, result: Digest) -> None:
+        """Let only the aggregator fetch a result, because it may be the mean of only a few updates."""
+        assert self._value is not None, "only the aggregator's calls are taken"
+        # The mean of a single update is that update, which has its label.
+        if result not in work.inputs:
+            readers = (self._value.aggregator,)
+            self._outbox.emit(Label(result, self._job.residency, readers=readers))
+
+    def work_failed(self, token: int, reason: str, culprits: tuple[Digest, ...], now: float) -> None:
+        """Answer that the range cannot be made."""
+        work = self._by_token(token)
+        if work is not None:
+            spoiled = RangeNotSummed((), culprits, reason[:400])
+            self._end(work, spoiled if culprits else Declined(reason[:400]), now)
+
+    def _by_token(self, token: int) -> _Work | None:
+        return next((one for one in self._works if one.token == token), None)
+
+    # --- given up --------------------------------------------------------------------------------
+    def moved(self, value: JobValue, now: float) -> None:
+        """Drop the ranges of earlier rounds: the register holds ``value``."""
+        self._value = value
+        for work in tuple(self._works):
+            if work.wanted.round <= value.round or value.state != "running":
+                self._end(work, Declined("the job has moved on"), now)
+
+    def end(self, now: float) -> None:
+        """The job is over."""
+        self._is_over = True
+        for work in tuple(self._works):
+            self._end(work, Declined(ENDED_HERE), now)
+
+    def _end(self, work: _Work, reply: Reply, now: float) -> None:
+        self._works.remove(work)
+        self._answer(work, reply, now)
+        gone = {*work.inputs, *(() if work.result is None else (work.result,))} - work.under_way
+        held = (digest for digest in sorted(gone) if self._context.is_held(digest))
+        self._outbox.emit(*(ForgetBlob(digest) for digest in held))
+        if len(self._unwanted) < UNWANTED_MAX:
+            self._unwanted.update(dict.fromkeys(sorted(work.under_way)))
+
+    def _answer(self, work: _Work, reply: Reply, now: float) -> None:
+        asking, work.asking = work.asking, []
+        for then in asking:
+            then(reply, now)
+
+
+@dataclass(frozen=True, slots=True)
+class RangesEnded:
+    """The outcome of a mean that is made in ranges."""
+
+    ranges: tuple[Digest, ...]
+    """All ranges of the mean, in their order, on this site's disk; empty if it failed."""
+    missing: frozenset[Digest] = frozenset()
+    """Updates that could not be fetched just now."""
+    spoiled: frozenset[Digest] = frozenset()
+    """Updates that cannot be counted."""
+    reason: str = ""
+    is_ours: bool = True
+    """True if this site found the failure itself; False if another site reported it."""
+    groups: tuple[Summand, ...] = ()
+    """If ``ranges`` are the means of several groups: each with its weight."""
+
+
+def groups_of(counted: Sequence[CountedUpdate]) -> list[tuple[CountedUpdate, ...]]:
+    """Divide a round's updates into groups, alike at every aggregator.
+
+    A site's id decides its group, so that the other groups keep their means if one update drops out.
+    """
+    count = min(isqrt(len(counted)), WORKS_MAX) if len(counted) > UPDATES_AT_ONE_SITE else 1
+    groups: list[list[CountedUpdate]] = [[] for _ in range(count)]
+    for one in counted:
+        groups[int.from_bytes(one.site[:8], "big") % count].append(one)
+    return [tuple(group) for group in groups if group]
+
+
+@dataclass(slots=True, eq=False)
+class _Range:
+    part: int | None
+    """None: whole updates."""
+    counted: tuple[CountedUpdate, ...]
+    order: tuple[SiteId, ...]
+    """The sites that are asked for it, in turn."""
+    site: SiteId | None = None
+    asks: int = 0
+    """Sites that were asked for it so far."""
+    joins: int = 0
+    began_at: float = 0.0
+    """When the present site was asked first."""
+    asked_at: float = 0.0
+    again_at: float = NEVER
+    result: Digest | None = None
+    state: Literal["open", "asked", "fetching", "here"] = "open"
+
+    @property
+    def summands(self) -> tuple[Summand, ...]:
+        return tuple(one.summand(self.part) for one in self.counted)
+
+
+class RangeCoordinator:
+    """Has several sites compute the ranges of one round's mean."""
+
+    def __init__(
+        self,
+        env: JobEnv,
+        range_worker: RangeWorker,
+        borrow: Callable[[Digest], None],
+        ended: Callable[[RangesEnded, float], None],
+    ) -> None:
+        """``range_worker``: this site's own; ``borrow`` keeps a range until the round is over here.
+
+        ``ended`` is called once for each ``begin`` that is not stopped.
+        """
+        self._borrow, self._env = borrow, env
+        self._introductions = HelperIntroductions(env)
+        self._job, self._me, self._outbox, self._context = env
+        self._range_worker, self._ended = range_worker, ended
+        self._ranges: list[_Range] = []
+        self._wanted: SumRange | None = None
+        self._number = 0
+        """Number of calls of ``begin`` and ``stop``: replies to earlier requests are ignored."""
+
+    def begin(
+        self,
+        round_: int,
+        epoch: int,
+        base: Digest,
+        counted: Sequence[CountedUpdate],
+        now: float,
+        *,
+        is_alone: bool = False,
+    ) -> None:
+        """Have the mean of ``counted`` made; all these updates have equally many parts, or none.
+
+        ``is_alone``: this site makes every range itself.
+        """
+        self.stop()
+        # The same order everywhere, since it changes a sum of floats.
+        counted = tuple(sorted(counted, key=lambda one: one.offer.update))
+        parts = len(counted[0].offer.parts)
+        self._wanted = SumRange(self._job.id, epoch, round_, base, 0, parts or 1, ())
+        # This site comes last, as its link receives all results.
+        if parts:
+            order = (*(() if is_alone else self._helpers(counted, round_)), self._me)
+            self._ranges = [_Range(part, counted, order) for part in range(parts)]
+            self._introductions.tell(counted, order[:parts])  # one call for all ranges
+        else:
+            groups, alive = groups_of(counted), self._context.alive()
+            for group in groups:
+                helpers = [] if is_alone or len(groups) == 1 else self._helpers(group, round_)
+                helpers.sort(key=lambda site: -alive.get(site, 0.0))
+                self._ranges.append(_Range(None, group, (*helpers[:GROUP_HELPERS_MAX], self._me)))
+        number = self._number
+        for one in self._ranges:
+            # A range that this site had made earlier may have ended the work already.
+            if number == self._number:
+                self._assign(one, now)
+
+    def _helpers(self, counted: Sequence[CountedUpdate], round_: int) -> list[SiteId]:
+        """Return the other unmetered sites that have made these updates; each round starts with a different site."""
+        others = sorted({one.site for one in counted} - {self._me})
+        turn = round_ % max(1, len(others))
+        turned = (*others[turn:], *others[:turn])
+        return [
+            site for site in turned if self._context.may_hold(self._job, site) and not self._context.is_metered(site)
+        ]
+
+    def stop(self) -> None:
+        """Drop all ranges."""
+        self._number += 1
+        self._ranges, self._wanted = [], None
+        self._introductions = HelperIntroductions(self._env)
+
+    @property
+    def waiting_for(self) -> str:
+        """What is missing, for people."""
+        left = sum(one.state != "here" for one in self._ranges)
+        if not left:
+            return ""
+        what = "means of groups" if self._ranges[0].part is None else "ranges of the mean"
+        return f"{left} of {len(self._ranges)} {what}"
+
+    # --- asking ----------------------------------------------------------------------------------
+    def _assign(self, one: _Range, now: float) -> None:
+        """Ask the next living site for the range."""
+        one.again_at, one.result, one.joins = NEVER, None, 0
+        alive = self._context.alive()
+        for _ in one.order:
+            if one.asks >= TURNS_MAX * len(one.order):
+                what = "a group's mean" if one.part is None else f"range {one.part} of the mean"
+                self._fail(RangesEnded((), reason=f"no site makes {what}"), now)
+                return
+            site = one.order[((one.part or 0) + one.asks) % len(one.order)]
+            one.asks += 1
+            if site == self._me or site in alive:
+                one.began_at = now
+                self._ask(one, site, now)
+                return
+
+    def _ask(self, one: _Range, site: SiteId, now: float) -> None:
+        assert self._wanted is not None, "begun"
+        one.site, one.state = site, "asked"
+        wanted = replace(self._wanted, part=one.part or 0, summands=one.summands)
+        number, asks = self._number, (one.asks, one.joins)
+
+        def is_current() -> bool:
+            return number == self._number and asks == (one.asks, one.joins) and one.state == "asked"
+
+        def answered(reply: Reply | None, at: float) -> None:
+            if is_current():
+                self._answered(one, site, reply, at)
+
+        def call(at: float) -> None:
+            if is_current():
+                one.asked_at = at
+                self._outbox.ask(site, wanted, SUM_TIMEOUT_S, answered)
+
+        if site == self._me:
+            self._range_worker.sum(self._me, wanted, answered, now)
+        else:
+            self._introductions.tell(one.counted, (site,))
+            self._introductions.when_told(one.counted, call, now)
+
+    def _answered(self, one: _Range, site: SiteId, reply: Reply | None, now: float) -> None:
+        match reply:
+            case RangeSummed(digest):
+                one.result = digest
+                self._borrow(digest)
+                if self._context.is_held(digest):
+                    one.state = "here"
+                    self._end_if_all_here(now)
+                else:
+                    one.state = "fetching"
+                    self._outbox.emit(FetchBlob(digest, (site,)))
+            case RangeNotSummed() if one.part is None and site != self._me:
+                one.order, one.asks = (self._me,), 0  # that site may be cut off, or may lie
+                self._put_off(one, now)
+            case RangeNotSummed(missing, spoiled, reason) if self._updates_of(one, missing, spoiled):
+                self._fail(
+                    RangesEnded(
+                        (), self._updates_of(one, missing), self._updates_of(one, spoiled), reason, site == self._me
+                    ),
+                    now,
+                )
+            case None if (
+                now - one.asked_at >= SUM_TIMEOUT_S - TICK_S
+                and site in self._context.alive()
+                and now - one.began_at < max(self._job.round_timeout_s - SUM_TIMEOUT_S, SUM_TIMEOUT_S)
+            ):
+                one.joins += 1
+                self._ask(one, site, now)
+            case _:
+                self._put_off(one, now)
+
+    def _updates_of(self, one: _Range, *parts: tuple[Digest, ...]) -> frozenset[Digest]:
+        """The updates to which these parts belong; unknown digests are ignored."""
+        updates = {counted.summand(one.part).part: counted.offer.update for counted in one.counted}
+        return frozenset(updates[part] for some in parts for part in some if part in updates)
+
+    def _put_off(self, one: _Range, now: float) -> None:
+        """Ask the next site soon; pause after each turn, as all may fail for the same reason."""
+        one.state, one.site = "open", None
+        one.again_at = now + (NEXT_S if one.asks < len(one.order) else PAUSE_S)
+
+    def _fail(self, ended: RangesEnded, now: float) -> None:
+        self.stop()
+        self._ended(ended, now)
+
+    def _end_if_all_here(self, now: float) -> None:
+        if self._ranges and all(one.state == "here" for one in self._ranges):
+            ranges = tuple(one.result for one in self._ranges if one.result is not None)
+            groups = tuple(
+                Summand(mean, self._me, sum(summand.weight for summand in one.summands), None)
+                for one, mean in zip(self._ranges, ranges, strict=True)
+                if one.part is None and len(ranges) > 1
+            )
+            self.stop()
+            self._ended(RangesEnded(ranges, groups=groups), now)
+
+    # --- news ------------------------------------------------------------------------------------
+    def blob_arrived(self, digest: Digest, now: float) -> None:
+        """Note a range that is here; end when all are."""
+        for one in self._ranges:
+            if one.state == "fetching" and one.result == digest:
+                one.state = "here"
+        self._end_if_all_here(now)
+
+    def blob_missing(self, digest: Digest, now: float) -> None:
+        """Have the range made again: the site that made it may be gone."""
+        for one in tuple(self._ranges):
+            if one.state == "fetching" and one.result == digest:
+                self._put_off(one, now)
+
+    def view_changed(self, now: float) -> None:
+        """Ask other sites for the ranges of sites that are gone."""
+        alive = self._context.alive()
+        for one in tuple(self._ranges):
+            if one.state == "asked" and one.site != self._me and one.site not in alive:
+                self._put_off(one, now)
+
+    def woke(self, now: float) -> None:
+        """Ask again what is due."""
+        for one in tuple(self._ranges):
+            if now >= one.again_at and one in self._ranges:
+                self._assign(one, now)
+
+    def wake_at(self) -> float:
+        """When a range is to be asked for again."""
+        return min((one.again_at for one in self._ranges), default=NEVER)

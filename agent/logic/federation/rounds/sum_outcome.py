@@ -1,0 +1,81 @@
+"""What a secure sum tells the round that it is for: its cohort, and how it has ended."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from agent.foundation.ids import SiteId
+from agent.logic.federation.state.events import Unmasked
+from agent.logic.federation.state.job_register_transitions import (
+    LEFT_OUT_MAX,
+    Contribution,
+    LeftOut,
+    Metrics,
+    blob_digest,
+)
+from agent.logic.federation.state.metric_averaging import combine_metrics, finite
+from agent.logic.training.built_in_metrics import metrics_from
+from agent.wire.data_report import DataCheck
+from agent.wire.mesh_calls import MetricCounts
+from agent.wire.messagepack_codec import AtMost
+from agent.wire.secure_sum_messages import SumCohort
+
+METRICS_MAX = 16
+"""As ``agent.wire.mesh_calls.Metrics``."""
+
+
+@dataclass(frozen=True, slots=True)
+class CohortRecord:
+    """A cohort, and what else its aggregator knew of the round; a blob that the register names."""
+
+    cohort: SumCohort
+    left_out: Annotated[tuple[LeftOut, ...], AtMost(LEFT_OUT_MAX)] = ()
+    data: DataCheck | None = None
+    is_personal: bool = False
+    """The final metrics depend on tensors that stay at the sites."""
+
+
+@dataclass(frozen=True, slots=True)
+class SumOutcome:
+    """A sum that is opened, or one that is given up and has no survivors."""
+
+    record: CohortRecord
+    survivors: tuple[SiteId, ...] = ()
+    result: Unmasked | None = None
+    dropouts: tuple[LeftOut, ...] = ()
+
+    @property
+    def entries(self) -> tuple[Contribution, ...]:
+        """What a round says of its survivors: a key stands for each update."""
+        counted = (one for one in self.record.cohort.keys if one.site in self.survivors)
+        return tuple(Contribution(one.site, blob_digest(one.key), one.weight) for one in counted)
+
+    @property
+    def left_out(self) -> tuple[LeftOut, ...]:
+        """Sites that took part and are not counted."""
+        return (*self.dropouts, *self.record.left_out)[:LEFT_OUT_MAX]
+
+    @property
+    def counts(self) -> MetricCounts | None:
+        """The counts behind the built-in metrics."""
+        return None if self.result is None else self.result.counts
+
+    @property
+    def metrics(self) -> Metrics:
+        """Of all survivors together."""
+        own = () if self.result is None else finite(self.result.metrics)
+        found = combine_metrics([(0, dict(own), False)], metrics_from(self.counts)).metrics
+        return found[:METRICS_MAX]
+
+
+@dataclass(frozen=True, slots=True)
+class Stall:
+    """A sum lacks sites, and has waited for them."""
+
+    reason: str
+    is_hopeless: bool
+    """The sum will never have enough sites."""
+    given_up: SumOutcome
+    is_unopened: bool
+    """No survivors are named, so no aggregator has asked for shares."""
+    is_repeated: bool
+    """A recovery has gone back to a sum that may have been opened."""

@@ -1,0 +1,710 @@
+"""Events and effects of a job's state machine."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from agent.foundation.database_write_requests import Write
+from agent.foundation.ids import Digest, JobId, SiteId
+from agent.foundation.state_machine_interface import Woke
+from agent.logic.bundles.answer_checks import AnswerForm, CheckedRows, Reaction
+from agent.logic.bundles.error_summary import Cause
+from agent.logic.federation.state.job_register_transitions import Evaluation, JobValue
+from agent.wire.catalog_documents import Job
+from agent.wire.data_report import ColumnInfo, DataReport
+from agent.wire.limits import BLOB_BYTES_MAX
+from agent.wire.mesh_calls import Call, MetricCounts, Reply, Summand
+from agent.wire.secure_sum_messages import MaskedVector, SumCohort
+
+Metrics = tuple[tuple[str, float], ...]
+
+
+# --- events --------------------------------------------------------------------------------------
+@dataclass(frozen=True, slots=True)
+class Called:
+    """Another site calls about this job; answer with ``SendReply(call, ...)``."""
+
+    call: int
+    sender: SiteId
+    message: Call
+
+
+@dataclass(frozen=True, slots=True)
+class Replied:
+    """The reply to our ``Ask``; None if none came (the other site may have acted on the call all the same)."""
+
+    call: int
+    reply: Reply | None
+
+
+@dataclass(frozen=True, slots=True)
+class ViewChanged:
+    """The set of sites that seem alive has changed."""
+
+
+@dataclass(frozen=True, slots=True)
+class BlobStored:
+    """The blob is complete on this site's disk."""
+
+    digest: Digest
+
+
+@dataclass(frozen=True, slots=True)
+class BlobFailed:
+    """The blob could not be fetched or read."""
+
+    digest: Digest
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class BlobLoaded:
+    """The bytes of a small blob asked for with ``ReadBlob``."""
+
+    digest: Digest
+    data: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Trained:
+    """The attempt for ``round`` ended with an update (stored as a blob)."""
+
+    round: int
+    base: Digest
+    update: Digest
+    samples: int
+    metrics: Metrics
+    parts: tuple[Digest, ...] = ()
+    """The parts that ``update`` names, if it is cut."""
+    counts: MetricCounts | None = None
+    data: DataReport | None = None
+    key: bytes = b""
+    """In a job with secure sums: the public key of the update, which the driver keeps with its metrics until ``Mask``.
+    ``update`` and ``parts`` are then ignored."""
+
+
+@dataclass(frozen=True, slots=True)
+class Advanced:
+    """Progress of the attempt for ``round``."""
+
+    round: int
+    done: float
+    """Share of its steps that are done, 0 to 1."""
+    samples: int
+    """Number of samples that it trains on."""
+    is_guess: bool = False
+    """``done`` only says that the trainer is at work."""
+    is_queued: bool = False
+    """The site waits for its engine to provide hosts."""
+
+
+@dataclass(frozen=True, slots=True)
+class AttemptEnded:
+    """The attempt for ``round`` ended without an update."""
+
+    round: int
+    reason: str
+    """Full text, for people at this site."""
+    summary: str = ""
+    """Short form that other sites may see."""
+    is_final: bool = False
+    """Another attempt would end the same way."""
+    cause: Cause = ""
+    data: DataReport | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Evaluated:
+    """The parameters were evaluated on this site's hold-out; without metrics if that was not possible."""
+
+    parameters: Digest
+    metrics: Metrics
+    counts: MetricCounts | None = None
+    is_personal: bool = False
+    """The metrics depend on tensors that stay at this site."""
+    key: bytes = b""
+    """As in ``Trained``; empty if there are no metrics."""
+
+
+Verdict = Literal["", "agrees", "differs", "failed"]
+
+
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """The exported model was evaluated on this site's hold-out, or that has failed."""
+
+    model: Digest
+    verdict: Verdict
+    reason: str = ""
+    """How it differs, or why it has failed; other sites may see it."""
+    fallback: AnswerForm = ""
+    rows: CheckedRows = ""
+    """``fallback`` and ``rows`` are as in ``NoticeReply``."""
+
+
+@dataclass(frozen=True, slots=True)
+class WorkDone:
+    """The result (stored as a blob) of Initialise, Aggregate, AggregateRange, Join or Export with this token.
+
+    Also that of AddMasked, JoinMasked and AddEnvelopes.
+    """
+
+    token: int
+    digest: Digest
+    bytes: int = 0
+    carried: Digest | None = None
+    """State of the job's outer optimizer for the next round (a blob)."""
+    outliers: tuple[Digest, ...] = ()
+    """The updates that a robust rule found far from most others."""
+    answers: AnswerForm = ""
+    """What an exported model takes and gives."""
+    rows: CheckedRows = ""
+    """The kind of rows on which an export has checked its answers itself."""
+    reaction: Reaction = ""
+    """How an exported model reacts to its input."""
+
+
+@dataclass(frozen=True, slots=True)
+class WorkFailed:
+    """The work with this token gave no result; ``culprits``: the updates, or parts, that made it fail."""
+
+    token: int
+    reason: str
+    """Other sites may see it."""
+    culprits: tuple[Digest, ...] = ()
+    cause: Cause = ""
+    text: str = ""
+    """Full text, for people at this site."""
+
+
+@dataclass(frozen=True, slots=True)
+class Masked:
+    """The result of ``Mask``; its blobs are stored."""
+
+    token: int
+    vector: MaskedVector
+
+
+@dataclass(frozen=True, slots=True)
+class SharesOpened:
+    """The result of ``OpenShares``."""
+
+    token: int
+    shares: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Unmasked:
+    """The result of ``Unmask``."""
+
+    token: int
+    parameters: Digest | None
+    """What ``Aggregate`` makes of the survivors' mean (a blob); None if only metrics were summed."""
+    bytes: int = 0
+    carried: Digest | None = None
+    metrics: Metrics = ()
+    """The metrics of all survivors together.
+
+    These are weighted means of the job's own metrics and of ``chance``, and the total ``holdout``.
+    """
+    counts: MetricCounts | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RowsCounted:
+    """The result of ``CountRows``."""
+
+    cycle: int
+    rows: int = 0
+    reason: str = ""
+    """Why this site could not train in that cycle; empty if it could."""
+    is_spent: bool = False
+    """The reason is its privacy budget."""
+    text: str = ""
+    """What is wrong with the data; for this site's operator only."""
+
+
+@dataclass(frozen=True, slots=True)
+class Persisted:
+    """The rows of the ``Persist`` with this token are durable."""
+
+    token: int
+
+
+@dataclass(frozen=True, slots=True)
+class Cancelled:
+    """The job's document says it is cancelled."""
+
+
+@dataclass(frozen=True, slots=True)
+class Paused:
+    """The job's document says that it is paused, or that it goes on."""
+
+    is_paused: bool
+    begin_by_s: int = 0
+    """The document's date by which the job has to begin; it may be later after a pause."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaceMember:
+    """An operator replaces the committee member ``gone``, which does not come back, by ``by``."""
+
+    gone: SiteId
+    by: SiteId
+
+
+@dataclass(frozen=True, slots=True)
+class RecoverRegister:
+    """An operator says that only ``survivors`` of the committee are left; ``members`` are the new one."""
+
+    survivors: tuple[SiteId, ...]
+    members: tuple[SiteId, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class FromWhole:
+    """Tells a region's machine the state of the whole job, as far as the region's delegate knows it."""
+
+    value: JobValue | None
+    """The newest value of its register that was read."""
+    settled_until: int
+    """The region's last round that is known to be counted; 0 if that is not known."""
+    silent_since: float | None
+    """When the register became unreadable; None if it can be read."""
+    sources: tuple[SiteId, ...] = ()
+    """Sites that may have the parameters of the whole job."""
+    is_over: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class FromRegion:
+    """Tells the whole job's machine what this site's region has made."""
+
+    value: JobValue | None
+    speaks: bool
+    """True if this site is the region's aggregator, and therefore offers its updates."""
+    is_here: bool
+    """The update that may be offered is on this site's disk."""
+    metrics: Metrics = ()
+    """Metrics of the whole job's parameters that the region's rounds started from, averaged over the region's sites."""
+    counts: MetricCounts | None = None
+    data: DataReport | None = None
+    """The columns that the region's sites agree on."""
+    gave_up_because: str = ""
+    """Why the region's round cannot succeed; empty if it can."""
+
+
+@dataclass(frozen=True, slots=True)
+class LookAgain:
+    """Makes the whole job's machine read the register: the region has lost its aggregator, and the job may be over."""
+
+    has_new_settings: bool = False
+    """The operator has changed what the job may use here, so training that has failed is tried again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """An operator at this site looks at the job, which this site may not follow."""
+
+    age_s: float = 0.0
+    """A value that was read this long ago will do."""
+    wants_rounds: bool = False
+    """All rounds are wanted, not only the last."""
+    is_watching: bool = False
+    """The operator waits for changes; this is repeated for as long as that is so."""
+
+
+JobEvent = (
+    Called
+    | Replied
+    | ViewChanged
+    | BlobStored
+    | BlobFailed
+    | BlobLoaded
+    | Trained
+    | Advanced
+    | AttemptEnded
+    | Evaluated
+    | Checked
+    | RowsCounted
+    | WorkDone
+    | WorkFailed
+    | Persisted
+    | Cancelled
+    | Paused
+    | ReplaceMember
+    | Masked
+    | SharesOpened
+    | Unmasked
+    | RecoverRegister
+    | FromWhole
+    | FromRegion
+    | LookAgain
+    | Observed
+    | Woke
+)
+
+
+# --- effects -------------------------------------------------------------------------------------
+@dataclass(frozen=True, slots=True)
+class Persist:
+    """Make these rows durable before any later effect; ``Persisted(token)`` follows if one is given."""
+
+    writes: tuple[Write, ...]
+    token: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Ask:
+    """Call another site; the outcome comes back as ``Replied(call, ...)``."""
+
+    call: int
+    site: SiteId
+    message: Call
+    timeout_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class SendReply:
+    """Answer the call with this number."""
+
+    call: int
+    reply: Reply
+
+
+@dataclass(frozen=True, slots=True)
+class FetchBlob:
+    """Fetch the blob to this site: ``BlobStored`` or ``BlobFailed`` follows."""
+
+    digest: Digest
+    sources: tuple[SiteId, ...]
+    bytes_max: int = BLOB_BYTES_MAX
+    submitted_with: Job | None = None
+    """If the blob came with this job, the site looks for it itself, also beyond ``sources``."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReadBlob:
+    """Read a small held blob: ``BlobLoaded`` or ``BlobFailed`` follows."""
+
+    digest: Digest
+    is_start: bool = False
+    """The blob may be large, and its start is enough."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoreBytes:
+    """Store these bytes as a blob; ``digest`` is the blob's."""
+
+    digest: Digest
+    data: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Label:
+    """Let members that the job's residency allows fetch the blob."""
+
+    digest: Digest
+    residency: tuple[str, ...]
+    is_own: bool = False
+    """True if the blob was made here without input from other sites. Two jobs may make the same bytes from one seed,
+    and each may then label them."""
+    readers: tuple[SiteId, ...] | None = None
+    """For a site's update: only these, and the readers of its earlier labels, may fetch it.
+
+    A blob that any label without readers names is no secret, such as an update that has become the job's parameters.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetBlob:
+    """The job no longer needs the blob: it may be removed."""
+
+    digest: Digest
+
+
+@dataclass(frozen=True, slots=True)
+class Train:
+    """Start an attempt: ``Trained`` or ``AttemptEnded`` follows."""
+
+    job: Job
+    round: int
+    base: Digest
+    carried: Digest | None = None
+    """Control variates of the round before, if the job corrects the sites' steps by them."""
+    whole_round: int = 0
+    """In a region, which counts its own rounds: the whole job's round that the update is for."""
+
+
+@dataclass(frozen=True, slots=True)
+class CountRows:
+    """Count the rows that would be new in this cycle of a standing job: ``RowsCounted`` follows."""
+
+    job: Job
+    cycle: int
+
+
+@dataclass(frozen=True, slots=True)
+class CarryRemainder:
+    """This site's quantized update for ``round`` was counted: add what its rounding left over to the next one."""
+
+    job: Job
+    round: int
+
+
+@dataclass(frozen=True, slots=True)
+class Evaluate:
+    """Evaluate the parameters on this site's hold-out: ``Evaluated`` follows."""
+
+    job: Job
+    parameters: Digest
+    regional: Job | None = None
+    """The region's job, if this site trains for that: its trainer has the tensors that stay here."""
+    round: int = 0
+    """In a job with secure sums: the round of the sum that these metrics are for, which follows the last one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """Evaluate the export of the parameters on this site's hold-out: ``Checked`` follows."""
+
+    job: Job
+    parameters: Digest
+    model: Digest
+    regional: Job | None = None
+    """As in ``Evaluate``."""
+
+
+@dataclass(frozen=True, slots=True)
+class Initialise:
+    """Make the first parameters: ``WorkDone`` or ``WorkFailed`` follows."""
+
+    token: int
+    job: Job
+
+
+@dataclass(frozen=True, slots=True)
+class Aggregate:
+    """Average whole updates in proportion to their weights; each needs the same tensors as ``base``."""
+
+    token: int
+    job: Job
+    round: int
+    base: Digest
+    updates: tuple[Summand, ...]
+    carried: Digest | None = None
+    """State of the outer optimizer after the round before; None in the first round, or without one."""
+
+
+@dataclass(frozen=True, slots=True)
+class AggregateRange:
+    """Average one part of each update, without the outer optimizer."""
+
+    token: int
+    job: Job
+    round: int
+    base: Digest
+    updates: tuple[Summand, ...]
+    part: tuple[int, int]
+    """Index of the part, and number of parts."""
+
+
+@dataclass(frozen=True, slots=True)
+class Join:
+    """Join the ranges of a mean, in their order, into what ``Aggregate`` would have made."""
+
+    token: int
+    job: Job
+    round: int
+    base: Digest
+    ranges: tuple[Digest, ...]
+    carried: Digest | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    """Export the parameters to ONNX and check the result against PyTorch."""
+
+    token: int
+    job: Job
+    parameters: Digest
+    columns: tuple[ColumnInfo, ...] = ()
+    """The columns that the sites have trained on, which this site need not have; empty: not known."""
+    fallback: AnswerForm = ""
+    """What the model is limited to, because sites have refuted the names of an earlier export."""
+
+
+@dataclass(frozen=True, slots=True)
+class Mask:
+    """Mask the vector that was kept with ``key``: ``Masked`` or ``WorkFailed`` follows.
+
+    If this is repeated, also after a restart, the bytes are the same.
+    A failure with a ``cause`` is final, as when the secret key is not on this disk. That also holds for ``OpenShares``.
+    """
+
+    token: int
+    job: Job
+    cohort: SumCohort
+    key: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class AddMasked:
+    """Add the same part of several masked vectors."""
+
+    token: int
+    job: Job
+    round: int
+    parts: tuple[Digest, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class JoinMasked:
+    """Join the sums of several parts, in their order, into the masked sum."""
+
+    token: int
+    job: Job
+    round: int
+    ranges: tuple[Digest, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class AddEnvelopes:
+    """Make the tally: the sum of the masked values in the survivors' envelopes, and all their sealed shares."""
+
+    token: int
+    job: Job
+    cohort: SumCohort
+    envelopes: tuple[tuple[SiteId, Digest], ...]
+    """In the order of the sites' ids."""
+
+
+@dataclass(frozen=True, slots=True)
+class OpenShares:
+    """Open this site's shares in ``tally`` that unmask the survivors' sum: ``SharesOpened`` or ``WorkFailed`` follows.
+
+    This site is in the cohort, but it need not be a survivor, nor have masked.
+    """
+
+    token: int
+    job: Job
+    cohort: SumCohort
+    key: bytes
+    survivors: tuple[SiteId, ...]
+    tally: Digest
+
+
+@dataclass(frozen=True, slots=True)
+class Unmask:
+    """Unmask the survivors' sum, and apply it to the cohort's base: ``Unmasked`` or ``WorkFailed`` follows."""
+
+    token: int
+    job: Job
+    cohort: SumCohort
+    survivors: tuple[SiteId, ...]
+    masked: Digest | None
+    """The masked sum of all parts; None if only metrics are summed."""
+    tally: Digest
+    shares: tuple[tuple[SiteId, bytes], ...]
+    """The shares of at least the threshold of the cohort's sites."""
+    carried: Digest | None = None
+    """As in ``Aggregate``."""
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetSecrets:
+    """Delete the secret keys and plain vectors of the job's rounds up to ``until``."""
+
+    job: Job
+    until: int
+
+
+@dataclass(frozen=True, slots=True)
+class ReleaseTrainer:
+    """End the job's trainer."""
+
+    job: Job
+    is_paused: bool = False
+    """The trainer's folder stays, as the job will go on."""
+
+
+@dataclass(frozen=True, slots=True)
+class Progressed:
+    """The job's state as shown to operators has changed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Doubt:
+    """Probe the site at once: a round waits for it, and goes on if it is gone."""
+
+    site: SiteId
+
+
+@dataclass(frozen=True, slots=True)
+class Tell:
+    """Give ``event`` to the machine of another job at this site: a region's, or the whole job's."""
+
+    job: JobId
+    event: FromWhole | FromRegion | LookAgain
+
+
+@dataclass(frozen=True, slots=True)
+class Recovered:
+    """This site has set up the job's register anew, by itself or for an operator."""
+
+    job: JobId
+    round: int
+
+
+@dataclass(frozen=True, slots=True)
+class VersionsChanged:
+    """A standing job has published a version."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finished:
+    """The job is over (finished, failed or cancelled); ``exported`` is published if given."""
+
+    job: Job
+    exported: Digest | None
+    exported_bytes: int
+    round: int
+    final: Evaluation | None = None
+    """Evaluation of the last parameters."""
+
+
+Work = Initialise | Aggregate | AggregateRange | Join | Export
+"""Effects that end in ``WorkDone`` or ``WorkFailed``."""
+SumWork = AddMasked | JoinMasked | AddEnvelopes
+"""Effects of a secure sum that end in ``WorkDone`` or ``WorkFailed``."""
+SumEffect = Mask | SumWork | OpenShares | Unmask | ForgetSecrets
+JobEffect = (
+    Persist
+    | Ask
+    | SendReply
+    | FetchBlob
+    | ReadBlob
+    | StoreBytes
+    | Label
+    | ForgetBlob
+    | Train
+    | Evaluate
+    | Check
+    | CountRows
+    | CarryRemainder
+    | Work
+    | ReleaseTrainer
+    | Progressed
+    | Doubt
+    | Tell
+    | Recovered
+    | VersionsChanged
+    | Finished
+    | SumEffect
+)
+
+
+def finished(job: Job, value: JobValue | None) -> Finished:
+    """The effect that ends a job whose register holds ``value``."""
+    if value is None:
+        return Finished(job, None, 0, 0)
+    return Finished(job, value.exported, value.exported_bytes, value.round, value.final)

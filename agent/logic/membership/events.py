@@ -1,0 +1,246 @@
+"""Events and effects of the membership machine.
+
+Effects are carried out in list order. None has to be durable before the next, because membership
+makes no promises.
+"""
+
+from dataclasses import dataclass, field
+from typing import Literal
+
+from agent.foundation.ids import SiteId
+from agent.foundation.state_machine_interface import Woke
+from agent.logic.membership.member import State
+from agent.wire.catalog_documents import Document
+from agent.wire.gossip import GossipMessage
+from agent.wire.membership_records import Address, Endpoint, RolloutProgress, Served, Signed, SiteRecord
+
+
+# --- events --------------------------------------------------------------------------------------
+@dataclass(frozen=True, slots=True)
+class Heard:
+    """An authenticated gossip packet came from ``sender``."""
+
+    sender: SiteId
+    message: GossipMessage
+    waited_s: float = 0.0
+    """How long it has waited at this machine to be read."""
+
+
+@dataclass(frozen=True, slots=True)
+class Introduced:
+    """Statements that came with a join, a state sync or from the peer book; the signer knows their keys."""
+
+    signed: tuple[Signed, ...]
+    is_from_book: bool = False
+    """They come from the peer book; the members they describe may be starting at this moment."""
+    is_by_sync: bool = False
+    """They come from a running sync; if this site started it, ``SyncEnded`` follows."""
+    is_caller: bool = False
+    """It is the record of a member that started a sync with this site. It is news to others even
+    before this site has joined, because this site may be everybody's seed."""
+
+
+@dataclass(frozen=True, slots=True)
+class SendFailed:
+    """The operating system refused to send to ``target`` (no route, no permission); not the target's fault."""
+
+    target: SiteId
+
+
+@dataclass(frozen=True, slots=True)
+class PortRefused:
+    """ICMP reports that nothing listens at ``target``'s port: its host is up, its process is not."""
+
+    target: SiteId
+
+
+@dataclass(frozen=True, slots=True)
+class Doubted:
+    """Somebody waits for an answer from ``target``: probe it now and not when its turn comes."""
+
+    target: SiteId
+
+
+@dataclass(frozen=True, slots=True)
+class LoopLagged:
+    """This process was stalled for ``lag_s`` seconds, so missing answers prove nothing."""
+
+    lag_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class LocalChanged:
+    """New values for this site's record and vitals; None means unchanged."""
+
+    status: Literal["alive", "draining"] | None = None
+    endpoint: Endpoint | None = None
+    load: float | None = None
+    capacity: float | None = None
+    serving: tuple[Served, ...] | None = None
+    catalog: bytes | None = None
+    trials: tuple[RolloutProgress, ...] | None = None
+    closed: int | None = None
+    addresses: tuple[Address, ...] | None = None
+    homes: tuple[SiteId, ...] | None = None
+    sends_alerts: bool | None = None
+    settings: bytes | None = None
+    is_restarting: bool = False
+    link_ms: int | None = None
+    relay_in: tuple[str, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CatalogGrew:
+    """The catalog or the trust log has news for other sites; it follows the ``LocalChanged`` with their digest."""
+
+    documents: tuple[Document, ...] = ()
+    """The new documents; empty if the trust log has changed."""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadHeard:
+    """A member told its load in a state sync."""
+
+    site: SiteId
+    load_percent: int
+
+
+@dataclass(frozen=True, slots=True)
+class SyncEnded:
+    """A sync requested by ``SyncWith`` has ended, after its ``Introduced``."""
+
+    target: SiteId
+    succeeded: bool
+
+
+@dataclass(frozen=True, slots=True)
+class InventoryTold:
+    """A member's model list, which its record only names by digest."""
+
+    site: SiteId
+    packed: bytes
+    is_its_own: bool
+    """The member itself sent it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Revoked:
+    """These keys were revoked: remove their members."""
+
+    sites: tuple[SiteId, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Refute:
+    """Spread a record with a new incarnation, because members may hold one that a copy of this site has made."""
+
+
+@dataclass(frozen=True, slots=True)
+class Leave:
+    """This site leaves for good: call ``step`` once, carry out the effects, then stop."""
+
+
+SwimEvent = (
+    Heard
+    | Introduced
+    | SendFailed
+    | PortRefused
+    | Doubted
+    | LoopLagged
+    | LocalChanged
+    | CatalogGrew
+    | LoadHeard
+    | SyncEnded
+    | InventoryTold
+    | Revoked
+    | Refute
+    | Leave
+    | Woke
+)
+
+
+# --- effects -------------------------------------------------------------------------------------
+@dataclass(frozen=True, slots=True)
+class SendGossip:
+    """Encrypt ``message`` for ``target`` and send it to ``endpoint``'s mesh port; it fits one packet."""
+
+    target: SiteId
+    endpoint: Endpoint
+    message: GossipMessage
+
+
+@dataclass(frozen=True, slots=True)
+class MemberChanged:
+    """A member is new (``before`` None) or changed state."""
+
+    site: SiteId
+    before: State | None
+    after: State
+
+
+@dataclass(frozen=True, slots=True)
+class RecordChanged:
+    """A newer record of ``site``, which may be this site."""
+
+    site: SiteId
+    record: SiteRecord
+    has_moved: bool = False
+    """Its address changed."""
+
+
+@dataclass(frozen=True, slots=True)
+class RememberPeer:
+    """Store ``site`` in the peer book, because its address or boot epoch changed, or it left or returned."""
+
+    site: SiteId
+    signed: Signed
+
+
+@dataclass(frozen=True, slots=True)
+class RememberPlace:
+    """Store this site's coordinate for the next start; at most once a minute."""
+
+    coordinate: bytes
+
+
+CATALOG_DIFFERS = "catalog differs"
+"""Reason of a sync that is only needed for documents."""
+VIEWS_DIFFER = "views differ"
+"""Reason of a sync that brings what rumors have missed."""
+PERIODIC = "periodic"
+
+
+@dataclass(frozen=True, slots=True)
+class SyncWith:
+    """Run a state sync over TLS and report its end with ``SyncEnded``."""
+
+    site: SiteId
+    endpoint: Endpoint
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class IsolationChanged:
+    """Whether this site gets no answer from any member."""
+
+    is_isolated: bool
+
+
+@dataclass(frozen=True, slots=True)
+class IdentityCloned:
+    """A record signed with our key is newer than ours: a second copy runs, or our state is an old backup."""
+
+    sequence: int
+    record: SiteRecord | None = field(default=None, compare=False)
+
+
+SwimEffect = (
+    SendGossip
+    | MemberChanged
+    | RecordChanged
+    | RememberPeer
+    | RememberPlace
+    | SyncWith
+    | IsolationChanged
+    | IdentityCloned
+)

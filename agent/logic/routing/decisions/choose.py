@@ -1,0 +1,20 @@
+"""The one function that decides what to do next with a request."""
+
+from agent.logic.routing.decisions.attempt_log import AttemptLog, Step
+from agent.logic.routing.decisions.fallback_rules import choose_model
+from agent.logic.routing.decisions.site_rules import choose_site
+from agent.logic.routing.decisions.situation import Request, Situation
+
+
+def choose(request: Request, log: AttemptLog, situation: Situation, now: float) -> Step:
+    """Return the next step. Ask at the start, when an attempt ends or has a piece, and at each step's ``look_at``.
+
+    It does no I/O, and changes neither the request, nor the log, nor any budget. ``bookkeeping.record`` does the latter
+    two for each step that is carried out.
+
+    Raises:
+        NotFound: the model has left the catalog.
+    """
+    if log.models is None:
+        return choose_site(request, log, situation, now)
+    return choose_model(request, log, log.models, situation, now)

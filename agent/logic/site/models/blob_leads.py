@@ -1,0 +1,120 @@
+"""What catalog, jobs and members' records say about the places of a published file (``site/models/blob_search.py``)."""
+
+from collections.abc import Iterator
+from functools import partial
+
+from agent.foundation.ids import Digest, SiteId
+from agent.logic.catalog.catalog import Catalog
+from agent.logic.catalog.deployment_site_matching import place_of, selects
+from agent.logic.catalog.rollout import in_order
+from agent.logic.identity.known_identities import KnownIdentities
+from agent.logic.membership.swim import Swim
+from agent.logic.serving.named.model_names import load_version
+from agent.logic.site.jobs import SiteJobs
+from agent.logic.site.models.blob_search import Leads
+from agent.logic.site.models.trained_versions import version_names
+from agent.logic.site.models.version_selection import ModelVersions
+from agent.wire.catalog_documents import Deployment, Job, ModelVersion
+from agent.wire.gateway_control_messages import model_key
+
+
+class BlobLeads:
+    """Reads catalog, jobs and members; changes nothing."""
+
+    def __init__(
+        self, catalog: Catalog, swim: Swim, identities: KnownIdentities, site_jobs: SiteJobs, versions: ModelVersions
+    ) -> None:
+        """``versions`` says where replicas are placed."""
+        self._catalog, self._swim, self._identities = catalog, swim, identities
+        self._site_jobs, self._versions = site_jobs, versions
+
+    def of_model(self, version: ModelVersion, *, is_alone: bool = False) -> Leads:
+        """For the files of a model. Sites fetch in the order of a rollout, so that each has earlier waves in front.
+
+        ``is_alone``: this site does not take its place in that order.
+        """
+        job = self._publisher(version)
+        origins = (*_named(version.origin), *(() if job is None else self._keepers(job)))
+        fetchers = [] if is_alone else in_order(f"{version.name}:{version.version}", self._wanting(version, job))
+        holders = partial(self._serving, model_key(version.name, version.version))
+        return Leads(version.residency, origins, holders, fetchers, partial(self._guesses, version))
+
+    def of_job(self, job: Job) -> Leads:
+        """For the files that were submitted with a job, perhaps at a site outside of its residency."""
+        machine = self._site_jobs.machines.get(job.id)
+        has_begun = machine is not None and machine.value is not None
+        origins = (*_named(job.origin), *(self._keepers(job) if has_begun else ()))
+        fetchers = in_order(job.id, self._selected(Deployment("", "", ()), job.residency))
+        return Leads((), origins, fetchers=fetchers, guesses=self._publishing_sites)
+
+    def of_blob(self, digest: Digest, residency: tuple[str, ...]) -> Leads:
+        """For any blob that only this site looks for."""
+        for version in self._versions.all_versions().values():
+            if digest in version.blobs:
+                found = self.of_model(version)
+                return Leads(residency, found.origins, found.holders, guesses=found.guesses)
+        machines = self._site_jobs.machines.values()
+        keepers = [site for one in machines if one.needs(digest) for site in self._keepers(one.job)]
+        return Leads(residency, guesses=lambda: keepers)
+
+    def _publisher(self, version: ModelVersion) -> Job | None:
+        """The job that has published a version, if one has."""
+        jobs = (one for one in self._catalog.of_kind(Job) if one.publish == version.name)
+        named = ((one, name) for one in jobs for name in version_names(one, self._site_jobs))
+        return next((one for one, name in named if version.version in (name, load_version(name))), None)
+
+    def _keepers(self, job: Job) -> tuple[SiteId, ...]:
+        """The sites that store a job's files: its aggregator and its committee."""
+        machine = self._site_jobs.machines.get(job.id)
+        if machine is None or machine.value is None:
+            return job.committee
+        return (machine.value.aggregator, *machine.holders)
+
+    def _wanting(self, version: ModelVersion, job: Job | None) -> list[SiteId]:
+        """The sites that are to serve a version; none if only an operator has loaded it here."""
+        for placed in self._versions.placements(as_written=True, name=version.name):
+            deployment = placed.deployment
+            if deployment.replicas_max:
+                return [self._swim.record.site]  # no other is known to fetch it now
+            if deployment.version == version.version:
+                return list(placed.holders) or self._selected(deployment, version.residency)
+        if job is None:
+            return []
+        return self._selected(Deployment("", "", job.deploy_sites), version.residency)
+
+    def _selected(self, deployment: Deployment, residency: tuple[str, ...]) -> list[SiteId]:
+        """This site, and the living members that a deployment selects."""
+        groups, identity_of = self._identities.groups, self._identities.get
+        return [
+            self._swim.record.site,
+            *(
+                site
+                for site, member in self._swim.members().items()
+                if member.state == "alive"
+                and (identity := identity_of(site)) is not None
+                and selects(deployment, residency, place_of(identity.claims), groups)
+            ),
+        ]
+
+    def _serving(self, *keys: bytes) -> list[SiteId]:
+        members = self._swim.members().values()
+        return [one.site for one in members if not one.ready.isdisjoint(keys)]
+
+    def _guesses(self, version: ModelVersion) -> Iterator[SiteId]:
+        """Yield sites that may have the version's files.
+
+        These are the sites that refuse this version or serve any version of the model; without such sites, the sites
+        where models were pushed.
+        """
+        key = model_key(version.name, version.version)
+        others = (one for one in self._catalog.of_kind(ModelVersion) if one.name == version.name)
+        found = self._serving(*(model_key(one.name, one.version) for one in others))
+        found += [one.site for one in self._swim.members().values() if key in one.refused]
+        yield from found or self._publishing_sites()
+
+    def _publishing_sites(self) -> list[SiteId]:
+        return [SiteId(one.origin) for one in self._catalog.of_kind(ModelVersion) if one.origin]
+
+
+def _named(origin: bytes) -> tuple[SiteId, ...]:
+    return (SiteId(origin),) if origin else ()

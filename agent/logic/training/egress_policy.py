@@ -1,0 +1,115 @@
+"""Decides which of the things derived from a site's rows may leave the site.
+
+This is the only place that knows the data set's floor, the least protection that its operator demands.
+
+=========================  =========================================  ==============================================
+what                       any job                                    under a floor, or in a protected job
+=========================  =========================================  ==============================================
+an error                   its summary; the text stays (``withhold``)  the same
+names of columns           those of a line that is no row             only those that are no cell, each by itself
+warnings about formats     yes                                        not with noise
+new rows (standing jobs)   their number                               in steps of ten or more, up to what is asked
+an update                  as the trainer wrote it                    through the gate
+first parameters, exports  made beside the rows                       made by a process that has no row
+the check of an export     with the site's figures                    yes or no under secure sums; none with noise
+=========================  =========================================  ==============================================
+
+``agent.drivers.training.processes`` applies it to all that trainers answer, and the statistics to their names.
+"""
+
+from collections.abc import Container, Sequence
+from dataclasses import dataclass
+from typing import Self
+
+from agent.logic.bundles.column_kinds import DATES, EMPTY, NUMBERS, TEXT
+from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.export_verdict import Verdict
+from agent.logic.training.trainer_messages import AttemptFailed, LocalData
+from agent.wire.catalog_documents import Job
+from agent.wire.data_report import ColumnInfo
+
+SEE_LOG = "`atoll job logs` at that site says more"
+ROW_STEP_MIN = 10
+NUMBERED_MIN = 2
+"""A row may well have the cells 0 and 1."""
+_FROM_CELLS = (NUMBERS, DATES, TEXT, EMPTY)
+"""The kinds of columns whose names may be cells of the data. A column of another kind gets its name from Atoll, as in a
+folder of images, or from the job's ``classes``.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class EgressPolicy:
+    """The rules for one use of one data set."""
+
+    is_guarded: bool = True
+    """The data set has a floor, or the job is protected."""
+    has_noise: bool = False
+    """Whether the job adds noise, so that no exact information may depend on a single cell."""
+    has_secure_sum: bool = False
+    """Whether the job uses secure sums, so that no figure about this site's rows may leave except in a sum."""
+
+    @classmethod
+    def of(cls, job: Job, data: LocalData | None) -> Self:
+        """The rules for a job at a site with these data."""
+        has_floor = data is not None and data.has_floor
+        return cls(job.is_protected or has_floor, bool(job.privacy.epsilon), job.privacy.secure_sum)
+
+    def told_verdict(self, verdict: Verdict) -> Verdict:
+        """Return what may leave of the check of an export on this site's rows."""
+        if self.has_secure_sum and verdict.difference and not verdict.rows:  # it names a metric
+            return Verdict("other results than the model that was evaluated")
+        return verdict
+
+    def told_new_rows(self, rows: int, wanted: int) -> int:
+        """Return what may leave of the number of new rows; frequent exact counts would tell when each row came."""
+        step = max(ROW_STEP_MIN, wanted // 10)
+        return min(rows - rows % step, wanted) if self.is_guarded else rows
+
+    def told_names(
+        self, columns: Sequence[ColumnInfo], named: Container[str], *, are_all_allowed: bool = False
+    ) -> set[str]:
+        """Return the names of columns that may leave.
+
+        A file without a header has its first row as names, also after it was converted to another format. So a name
+        leaves only if the asker knows it already, or if it is evidently no cell.
+
+        Args:
+            columns: all columns of the data.
+            named: names that stand in the job's code, in the request or in the site's settings.
+            are_all_allowed: the operator has opened the columns, so the asker need not name one.
+        """
+        known = {one.name for one in columns if one.name in named or one.kind not in _FROM_CELLS}
+        headings = {one.name for one in columns if one.kind in (NUMBERS, DATES) and not one.is_like_cell}
+        # A text that the code names proves nothing: it may be a value, such as "male".
+        is_confirmed = bool(headings & known) or any(one.kind not in _FROM_CELLS for one in columns)
+        has_values = any(one.is_like_cell for one in columns)
+        is_header = is_confirmed or (bool(headings) and not has_values)
+        digits = {one.name for one in columns if one.name.isdigit()}
+        if len(digits) > NUMBERED_MIN and digits == {*map(str, range(len(digits)))}:
+            known |= digits  # as pandas numbers columns
+        if not self.is_guarded:
+            others = headings if are_all_allowed else set()
+            return {one.name for one in columns} if is_header else known | others
+        return known | headings if is_header and (known or are_all_allowed) else known
+
+
+PLAIN, GUARDED = EgressPolicy(is_guarded=False), EgressPolicy()
+
+
+def withhold(error: AttemptFailed) -> None:
+    """Reduce the message of an error from a process that has read rows to its summary.
+
+    No caller can then pass on a cell of the data.
+
+    ``mend`` stays, because only the control process writes it. The operator finds the rest in ``full_text``.
+    """
+    error.summary = summary_of(error)
+    if (error.what, error.why) != (error.summary, "") and not error.withheld:
+        error.withheld, error.what, error.why = str(error), error.summary, ""
+        error.args = ("; ".join(filter(None, (error.what, error.mend, SEE_LOG))),)
+
+
+def full_text(error: Exception) -> str:
+    """Return an error's message with what was withheld; only for the operator, at the admin socket."""
+    return getattr(error, "withheld", "") or str(error)

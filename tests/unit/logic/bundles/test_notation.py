@@ -1,0 +1,145 @@
+"""The notation of the sites' files travels through their reports into the model, and decides what requests mean."""
+
+from dataclasses import replace
+
+import pytest
+
+from agent.foundation.errors import UsageError
+from agent.logic.bundles.notation import Notation, parse_notation
+from agent.logic.serving.named.model_names import Column, ModelNames
+from agent.logic.serving.named.questions import read_question
+from agent.logic.streams.window_requests import bindings
+from agent.logic.training.data_report_filter import data_report
+from agent.logic.training.egress_policy import GUARDED, EgressPolicy
+from agent.logic.training.trainer_messages import LocalData, UseReply
+from agent.wire.data_report import DataReport
+from agent.wire.messagepack_codec import pack, unpack
+from agent.workers.data.local_data import read_local_data
+from agent.workers.training.column_notations import add_notations
+from tests.unit.logic.federation.federated_site import ANNA, BERT
+from tests.unit.logic.federation.rounds.test_data_comparison import Rounds
+from tests.unit.logic.serving.named.test_questions import CURL, model
+
+GERMAN = "x;y\n12.500;1\n1.250.000;2"
+SMALL_GERMAN = "x;y\n1,5;1\n2;2"
+ENGLISH = "x,y\n12.5,1\n3,2"
+SWISS = ENGLISH.replace(",", ";")
+WHOLE = "x;y\n1;1\n2;2"
+
+
+@pytest.fixture
+def report(tmp_path):
+    def report_file(text, policy=GUARDED, decimal=""):
+        path = tmp_path / "table.csv"
+        path.write_text(text)
+        table, _ = read_local_data(LocalData(str(path), notation=parse_notation(decimal)), {})
+        return unpack(DataReport, pack(data_report(table.infos, UseReply((0, 1), (0, 1)), None, policy)))
+
+    return report_file
+
+
+def train(*reports, column_type="number"):
+    """Each site takes part in one round."""
+    rounds = Rounds()
+    columns = ()
+    for site, report in zip((ANNA, BERT), reports, strict=False):
+        assert rounds.offer(site, report) == {site}
+        columns = rounds.commit().columns
+    return model(add_notations(ModelNames((Column("x", column_type), Column("y", "number")), code="ab"), columns))
+
+
+def ask(signature, body, content_type=CURL):
+    try:
+        return read_question(body.encode(), content_type, signature).rows[0]["x"]
+    except UsageError as error:
+        if "two meanings" not in error.what:
+            raise
+        return None
+
+
+@pytest.mark.parametrize(
+    ("files", "body", "value"),
+    [
+        ([GERMAN], "x;y\n12.500;1", 12500),
+        ([GERMAN], "x\ty\n12.500\t1", 12500),
+        ([GERMAN], "x;y\n12,500;1", 12.5),
+        ([GERMAN], "x,y\n12.500,1", 12.5),
+        ([GERMAN], "x;y\n12.500;1\n0.5;1", 12.5),
+        ([GERMAN], "x;y\n12.500;0.5", None),
+        ([GERMAN], 'x,y\n"12,500",1', None),
+        ([GERMAN], "x=12.500&y=1", None),
+        ([GERMAN], '{"x": 12.500, "y": 1}', 12.5),
+        ([GERMAN.replace(";", ",")], "x,y\n12.500,1", None),
+        ([SMALL_GERMAN], "x=12.500&y=1", 12.5),
+        ([SMALL_GERMAN], "x;y\n12.500;1", None),
+        ([ENGLISH], "x;y\n12.500;1", 12.5),
+        ([WHOLE], "x;y\n12.500;1", 12.5),
+        ([GERMAN], "x\ty\n50,000\t1", None),
+        ([SWISS], "x;y\n12.500;1", 12.5),
+        ([GERMAN, WHOLE], "x;y\n12.500;1", 12500),
+        ([GERMAN, SWISS], "x;y\n12.500;1", None),
+        ([GERMAN, SWISS], "x;y\n12.500;0,5", 12500),
+        ([GERMAN, ENGLISH], "x,y\n12.500,1", 12.5),
+        ([], "x;y\n12.500;1", 12.5),
+        ([], "x;y\n12.500;0.5", 12.5),
+    ],
+)
+def test_a_request_is_read_like_the_training_data_or_refused(files, body, value, report):
+    assert ask(train(*map(report, files)), body) == value
+
+
+def test_a_model_that_was_pushed_with_rows_refuses_an_open_point():
+    names = ModelNames((Column("x", "number"), Column("y", "number")), code="ab", keeps_digits=True)
+    assert ask(model(names), "x;y\n12.500;1") is None
+
+
+def test_the_clients_word_comes_before_the_training_data(report):
+    assert ask(train(report(GERMAN)), "x=12.500&y=1", f"{CURL}; decimal=point") == 12.5
+
+
+def test_a_model_remembers_the_order_of_day_and_month(report):
+    signature = train(report("x,y\n1/13/1970,1\n1/2/1970,2"), column_type="date")
+    assert ask(signature, "x,y\n1/2/1970,2") == 1
+    assert ask(signature, "x,y\n1/2/1970,2", "text/csv; dates=dmy") == 31
+
+
+def test_an_older_site_may_have_had_another_notation(report):
+    older = DataReport(tuple(replace(column, notation=0) for column in report(SWISS).columns))
+    assert ask(train(older, report(GERMAN)), "x;y\n12.500;1") is None
+
+
+@pytest.mark.parametrize("policy", [EgressPolicy(has_noise=True), EgressPolicy(has_secure_sum=True)])
+def test_a_private_job_learns_only_the_notation_in_the_settings(policy, report):
+    assert report(GERMAN, policy) == report(WHOLE, policy)
+    assert report(GERMAN, policy, "comma") == report(WHOLE, policy, "comma")
+    assert ask(train(report(SWISS, policy)), "x;y\n12.500;1") == 12.5
+    assert ask(train(report(GERMAN, policy)), "x;y\n12.500;1\n850;1") is None
+    assert ask(train(report(GERMAN, policy, "comma")), "x;y\n12.500;1") == 12500
+
+
+def test_a_sensors_text_is_not_read_against_the_training_data(report):
+    for text, values in (GERMAN, [None, 12.5]), (SMALL_GERMAN, [12.5, 12.5]):
+        binding, _ = bindings(train(report(text)), {"x", "y"}, ())
+        assert [binding.converted("12.500"), binding.converted("12.5")] == values
+        assert [*map(binding.converted, ("1958,45", "0,195", "ON", "n/a"))] == [1958.45, 0.195, 1, None]
+
+
+def test_a_sensors_text_is_no_fraction_where_the_pushed_rows_had_thousands():
+    names = ModelNames((Column("x", "number", notation=int(Notation.LARGE_INTEGERS)),), code="ab")
+    (binding,) = bindings(model(names), {"x"}, ())
+    assert [*map(binding.converted, ("167.732", "167732"))] == [None, 167732]
+
+
+def test_a_single_sum_below_a_column_gets_no_answer():
+    names = ModelNames((Column("x", "number"), Column("y", "number", may_be_missing=True)), code="ab")
+    signature = model(replace(names, keeps_digits=True))
+    rows = "x,y\n101,1\n202,2\n303,3\n"
+    assert ask(signature, rows + "606,4") == ask(signature, rows + "607,") == 101
+    with pytest.raises(UsageError, match="line 5 of the CSV has the sums"):
+        ask(signature, rows + "606,")
+    assert ask(model(names), rows + "606,") == 101, "a model without rows answers as in 0.4"
+
+
+def test_the_error_of_a_formula_is_an_unseen_category_for_a_model_without_rows():
+    columns = (Column("x", "class", classes=("a", "*"), is_exact=True), Column("y", "number"))
+    assert ask(model(ModelNames(columns, code="ab")), "x,y\n#REF!,1") == 1

@@ -1,0 +1,53 @@
+"""The history of rounds after a recovery, and reports of members that lie."""
+
+from random import Random
+
+from agent.logic.election.committee_reconfiguration import CommitteeRoster
+from agent.logic.federation.rounds.update_weighting import late_by
+from agent.logic.federation.state.effect_queue import JobEnv
+from agent.logic.federation.state.events import FetchBlob
+from agent.logic.federation.state.history import CommittedRound, RoundHistory
+from agent.logic.federation.state.job_register import Register
+from agent.logic.federation.state.job_register_transitions import Contribution
+from tests.unit.logic.federation.federated_site import (
+    ANNA,
+    BERT,
+    CARL,
+    ME,
+    Around,
+    contributions,
+    digest,
+    job,
+    new_outbox,
+    of,
+    site_id,
+    value,
+)
+
+
+def test_a_round_that_was_lost_is_not_taken_for_the_one_made_anew() -> None:
+    """This site has read round 1 and was away during the recovery and round 1 anew, which counts ANNA's update.
+
+    It aggregates round 2, and has not fetched round 1's contributions yet; ANNA offers hers again.
+    """
+    of_anna, of_bert = Contribution(ANNA, digest("a1"), 5), Contribution(BERT, digest("b1"), 5)
+    lost, _, content = contributions(1, None, of_bert)
+    anew, _, _ = contributions(1, None, of_anna, of_bert)
+    out, around = new_outbox(), Around(ANNA)
+    history = RoundHistory(JobEnv(job(), ME, out, around), lambda: (ANNA,), lambda _: None)
+    history.restore(CommittedRound(lost, content))
+    history.follow(value(round=1, contributions=lost))
+    history.follow(value(round=1, epoch=2**20, recoveries=1, contributions=anew))
+    assert [one.digest for one in of(out.take(), FetchBlob)] == [anew]
+    assert late_by(ANNA, 1, digest("p0"), 2, 2, history.content) is None, "round 2 counts it again"
+
+
+def test_one_member_that_tells_ever_new_tales_does_not_drown_what_two_say() -> None:
+    register = Register(job(committee=(ME, BERT, CARL)), ME, 1, new_outbox(), Random(1), None)
+    true = CommitteeRoster(2, (ANNA, ME, BERT), ())
+    register.hear(ANNA, true, 0.0)
+    liar = site_id("liar")
+    for n in range(9):
+        register.hear(liar, CommitteeRoster(4 + 2 * n, (liar, ME, BERT), ()), 0.0)
+    register.hear(BERT, true, 0.0)
+    assert register.roster == true

@@ -1,0 +1,110 @@
+"""Rows in CSV mean the same as in JSON."""
+
+import json
+from dataclasses import replace
+
+import pytest
+from urllib3 import encode_multipart_formdata
+
+from agent.foundation.errors import AtollError
+from agent.logic.learning.request_keys import keys_in
+from agent.logic.serving.named.model_names import Column, ModelNames, Term
+from agent.logic.serving.named.questions import read_question
+from tests.unit.logic.serving.named.test_questions import CURL, ROW, TEXTS, model, numbers
+
+TABLE = 'Ward,age,bmi,day\r\n"east",61,,1970-01-03\r\n1,2,3.5,1970-01-04\r\n\r\n'
+
+
+@pytest.mark.parametrize("content_type", ["text/csv; charset=utf-8", CURL, ""])
+@pytest.mark.parametrize(("separator", "encoding"), [(",", "utf-8"), (";", "utf-8-sig"), ("\t", "utf-16")])
+def test_csv_gives_the_rows_and_persons_that_json_gives(content_type, separator, encoding):
+    body = TABLE.replace(",", separator).encode(encoding)
+    rows = [ROW | {"bmi": None, "day": "1970-01-03"}, {"ward": 1, "age": 2, "bmi": 3.5, "day": "1970-01-04"}]
+    assert numbers(body, content_type) == numbers(json.dumps(rows).encode())
+    assert keys_in(body, content_type, None, "ward") == ["east", "1"]
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        (TABLE.replace("3.5", "3,5"), "line 3 of the CSV has 5 cells"),
+        (TABLE.replace("3.5", "x"), "row 2: column 'bmi'"),
+        (TABLE.replace("bmi", "age"), "twice"),
+        (TABLE + '"', "cannot be read"),
+        (TABLE.replace("\r\n", ""), "--data-binary"),
+        pytest.param(TABLE * 6000, "too large", id="long"),
+    ],
+)
+def test_a_wrong_table_is_refused_with_its_cause(text, reason):
+    with pytest.raises(AtollError, match=reason):
+        numbers(text.encode(), "text/csv")
+
+
+def test_an_uploaded_file_gives_its_rows_and_persons():
+    body, content_type = encode_multipart_formdata({"file": ("rows.csv", TABLE)})
+    assert numbers(body, content_type) == numbers(TABLE.encode())
+    assert keys_in(body, content_type, None, "ward") == ["east", "1"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        ",ward,age,bmi,day\n0,east,61,,1970-01-03\n1,1,2,3.5,1970-01-04",
+        "ward;age;bmi;day\neast;61,000;;1970-01-03\n1,0;2;3,5;1970-01-04",
+        '{"age": [61, 2], "ward": ["east", 1], "bmi": [null, 3.5], "day": ["1970-01-03", "1970-01-04"]}',
+    ],
+)
+def test_tables_as_pandas_and_excel_write_them(text):
+    assert numbers(text.encode()) == numbers(TABLE.encode())
+
+
+def test_a_stored_model_refuses_an_open_comma_and_still_reads_an_open_point():
+    start = b"ward;day;age;bmi\n1;1970-01-01;"
+    assert numbers(start + b"1.234;5") == numbers(start + b"1.2340;5")
+    with pytest.raises(AtollError, match=r"'age'.*two meanings.*decimal=comma"):
+        numbers(start + b"1,234;5")
+
+
+@pytest.mark.parametrize("title", ["Visits\r\n\r\n", "sep=,\n", "\n"])
+def test_a_table_below_a_title_needs_no_content_type(title):
+    body = (title + TABLE).encode()
+    assert numbers(body) == numbers(TABLE.encode())
+    assert keys_in(body, CURL, None, "ward") == ["east", "1"]
+
+
+def test_blanks_around_a_category_count_only_if_the_model_knows_them():
+    column = Column("a", "class", classes=("x", " x", "y", "*"), is_exact=True)
+    names = ModelNames((column,), terms={"x": (Term("a", by_class=(0, 1, 2, 3)),)})
+    assert [row["a"] for row in read_question(b"a\nx\n x\n y \nY", CURL, model(names)).rows] == [0, 1, 2, 3]
+
+
+def test_empty_rows_between_others_and_sums_by_chance_get_answers():
+    names = ModelNames(tuple(Column(name, "number", may_be_missing=True) for name in "ab"), code="ab")
+    assert len(read_question(b"a,b\n1,2\n,\n3,4\n,\n", CURL, model(names)).rows) == 3
+    assert len(read_question(b"a,b\n1,10\n2,20\n3,30\n6,60", CURL, model(names)).rows) == 4
+    with pytest.raises(AtollError, match="line 5 of the CSV has the sums"):
+        read_question(b"a,b\n1,10\n2,20.5\n3,30\n6,60.5", CURL, model(names))
+
+
+def test_long_whole_numbers_keep_their_digits():
+    names = ModelNames((Column("a", "integer"),), code="ab")
+    assert read_question(b"a\n%d" % (2**62 + 1), CURL, model(names)).rows == [{"a": 2**62 + 1}]
+
+
+def test_exact_classes_are_missing_where_pandas_reads_them_so():
+    column = Column("a", "class", classes=("NA", "", "*"), is_exact=True)
+    names = ModelNames((column,), terms={"x": (Term("a", by_class=(0, 1, 2)),)})
+    assert [row["a"] for row in read_question(b"a\nNA\nNULL\n?\nna", CURL, model(names)).rows] == [0, 1, 2, 2]
+
+
+def test_a_vectorizer_takes_a_column_of_texts_up_to_its_limits():
+    words = model(replace(TEXTS, code="", terms={"x": (Term("text", text_steps=("word",)),)}, rows_max=2))
+    for content_type, signature in (CURL, words), ("text/csv", model(TEXTS)):
+        assert read_question(b"Text\na\nb", content_type, signature).rows == [{"text": "a"}, {"text": "b"}]
+    for body, reason in (b"text\na\nb\nc", "too many"), (b"a" * 1_000_001, "too long"):
+        with pytest.raises(AtollError, match=reason):
+            read_question(body, "", words)
+
+
+def test_lines_stay_one_text_for_a_model_of_texts():
+    assert read_question(b"text\nmore", CURL, model(TEXTS)).rows == [{"text": "text\nmore"}]

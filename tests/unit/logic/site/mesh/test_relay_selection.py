@@ -1,0 +1,30 @@
+"""All sites choose the same relays for a site that they cannot reach."""
+
+from agent.logic.site.mesh.relay_selection import relays
+from agent.wire.membership_records import Closed
+from tests.unit.logic.membership.hubs_and_shops import hub, members
+from tests.unit.logic.membership.mesh_of_statements import site
+
+
+def ordered(target, records, places=None, **states):
+    return relays(site(target), members(*records, **states), lambda one: (places or {}).get(one, "DE"))
+
+
+def test_their_order_depends_on_nothing_but_who_lives() -> None:
+    every = [hub(str(number)) for number in range(1, 40)]
+    found = ordered("1", every)
+    assert set(found) == {one.site for one in every[1:]}
+    assert ordered("1", every[::-1]) == found
+    assert ordered("2", every)[:6] != found[:6]
+    assert ordered("1", [one for one in every if one.site != found[0]]) == found[1:]
+
+
+def test_who_is_dead_or_cannot_be_called_connects_nobody() -> None:
+    three = [hub("a"), hub("b"), hub("c", closed=Closed.DATA)]
+    assert ordered("s", three, a="dead", b="suspect") == ()
+
+
+def test_relays_in_the_sites_own_jurisdiction_come_first() -> None:
+    for near in "abc":
+        places = {site("s"): "FR", site(near): "FR"}
+        assert ordered("s", map(hub, "abc"), places)[0] == site(near)
