@@ -27,7 +27,7 @@ from preloaded import preloaded
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.logic.federation.job_spec import parse_job_spec
 from agent.logic.federation.state.job_register_transitions import blob_digest
-from tests.tidy.examples import PLACEHOLDERS, Example, commands, examples, filled
+from tests.tidy.examples import BETWEEN_SITES, PLACEHOLDERS, Example, commands, examples, filled
 from tests.unit.workers.small_decoder import language_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -309,7 +309,7 @@ def test_requests_are_answered(session: Session) -> None:
     wrong = []
     for one in EXAMPLES:
         method, _, path = re.sub(r"/M\b", f"/{PLACEHOLDERS['M']}", one.text).partition(" ")
-        if one.language == "http" and path.startswith("/v2"):
+        if one.language == "http" and path.startswith("/v2") and one.page != BETWEEN_SITES:
             headers = {"Authorization": f"Bearer {token}"} if path in WITH_A_TOKEN else {}
             with contextlib.closing(HTTPConnection(f"{session.host}1", 8000, timeout=60)) as connection:
                 connection.request(method, path, b"{}" if method == "POST" else None, headers)

@@ -14,6 +14,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+BETWEEN_SITES = "docs/design/protocol.md"
+"""The page of the calls that sites make to each other, on a port that applications cannot use."""
 SHOWN = {"text", "mermaid"}
 """Languages of blocks that are read by people only: diagrams, messages, layouts of bytes."""
 COMMANDS = re.compile(r"^((atoll|curl|make|systemctl|pip|python|git|export) |[A-Z]+=)", re.MULTILINE)

@@ -25,15 +25,13 @@ from agent.logic.hardware.machine_type_profiles import parse_profile
 from agent.logic.routing.policy_test_cases import read as read_cases
 from agent.wire.documents.file_tables import golden_question
 from tests.gateway_routes import ROUTES
-from tests.tidy.examples import ROOT, SHOWN, Example, commands, examples
+from tests.tidy.examples import BETWEEN_SITES, ROOT, SHOWN, Example, commands, examples
 
 EXAMPLES = examples()
 JOB = {"name": "digits", "recipe": "mnist-2nn", "dataset": "digits"}
 """The keys that every job file needs; examples leave them out."""
 SETTINGS = {section.name for section in fields(SiteSettings)}
 PATHS = {**document(ROUTES, is_token_required=False)["paths"], **openai_document(ROUTES)["paths"]}
-BETWEEN_SITES = "docs/design/protocol.md"
-"""The page of the calls that sites make to each other, which have no OpenAPI document."""
 PARSER = build(is_asking=True)
 
 
