@@ -51,6 +51,7 @@ from agent.workers.upstream.exchanges import (
     stats_of_failure,
 )
 from agent.workers.upstream.idle_connections import IdleConnections
+from agent.workers.upstream.llama_server_mistakes import find_mistake
 from agent.workers.upstream.llama_server_slots import Lease, LlamaServerSlots
 from agent.workers.upstream.model_server_answers import NOT_TAKEN, PATHS, ServerAnswers, status_for_client
 from agent.workers.upstream.progress import is_at_work, start_probe
@@ -387,7 +388,7 @@ class ServerRequests:
         if may_have_several(content):
             reading.several = SeveralChoices(content)
         body = orjson.dumps(content)
-        attempt.sent = ServerRequest(path, body)
+        attempt.sent = sent = ServerRequest(path, body)
         is_stream = stop.is_stream if stop is not None else content.get("stream") is True
         assembly = AnswerAssembly() if stop is not None and not is_stream else None
         if attempt.software in FEW_SLOTS and path == CHAT and not is_count and is_plain_chat(content):
@@ -403,6 +404,8 @@ class ServerRequests:
                 self._pass_on(exchange, response, stop)
                 return True
             error = read_error_response(response.status, text or response.read(ERROR_BYTES_MAX))
+            if attempt.software is Software.LLAMA_CPP:
+                error = find_mistake(attempt.server, self._model, sent, error)
             self._refuse(exchange, error, response.headers.get("retry-after", ""), is_count=is_count)
             return True
 
