@@ -7,6 +7,7 @@ Source: OpenAI API reference, "Models"; RFC 1918 and RFC 4193 (private addresses
 ``internal/modelref`` (cloud models).
 """
 
+import errno
 import os
 import re
 import select
@@ -58,6 +59,10 @@ _NEAR: Final = tuple(
 
 class LacksModel(Unreachable):
     """The server answers, but does not list the model."""
+
+
+class NoResponse(Unreachable):
+    """The server has neither responded nor refused: it is slow or frozen, or its machine is gone."""
 
 
 class RemoteModel(Unreachable):
@@ -216,6 +221,14 @@ class ModelServer(NamedTuple):
         """
         return self._list(timeout_s).models
 
+    def responds(self, timeout_s: float) -> bool:
+        """Whether asking for the models has any result in time. An error and a refused connection count too."""
+        try:
+            self._get("/models", timeout_s)
+        except AtollError as error:
+            return not isinstance(error, NoResponse)
+        return True
+
     def _get(self, path: str, timeout_s: float, *, is_beside: bool = False) -> tuple[ResponseReader, bytes]:
         with self.connect(timeout_s) as connection:
             response = connection.ask("GET", path, is_beside=is_beside)
@@ -334,7 +347,9 @@ class ModelServer(NamedTuple):
                 mend="its log may say why; ask again",
             )
         why = (error.strerror if isinstance(error, OSError) else "") or str(error)
-        return Unreachable(f"the model server at {self.label} cannot be reached", why=why or type(error).__name__)
+        is_silent = isinstance(error, TimeoutError) or getattr(error, "errno", 0) == errno.EHOSTUNREACH
+        kind = NoResponse if is_silent else Unreachable
+        return kind(f"the model server at {self.label} cannot be reached", why=why or type(error).__name__)
 
 
 class ServerConnection:

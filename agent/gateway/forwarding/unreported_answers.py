@@ -25,6 +25,7 @@ class UnreportedAnswers:
     def __init__(self, request: InferenceRequest) -> None:
         self._request = request
         self._reading: AnswerReading | None = None
+        self._content: dict[str, Any] = {}
         self._estimated_prompt = 0
 
     def complete(self, answer: InferenceResponse) -> InferenceResponse:
@@ -54,7 +55,7 @@ class UnreportedAnswers:
                 ran,
                 prompt_tokens=reading.prompt_tokens if reading.has_usage else self._estimated_prompt,
                 cached_tokens=reading.cached_tokens,
-                answer_tokens=reading.answer_tokens,
+                answer_tokens=reading.count_answer(self._content),
                 is_estimate=not reading.has_usage or reading.unreported_tokens > 0,
             )
         return replace(answer, ran_elsewhere=ran) if ran.is_text else answer
@@ -62,6 +63,7 @@ class UnreportedAnswers:
     def _begin(self, *, is_passed_on: bool) -> AnswerReading:
         request = self._request
         content = _read_element(request.body, header_length(request.header, len(request.body)), "inputs")
+        self._content = content
         self._estimated_prompt = max(1, estimate_prompt(content))
         self._reading = AnswerReading()
         if is_passed_on and may_have_several(content):

@@ -11,6 +11,7 @@ from agent.foundation.errors import AtollError, Unreachable
 from agent.logic.serving.error_responses import status_of
 from agent.logic.serving.language.answer_reading import AnswerReading
 from agent.logic.serving.language.server_errors import ServerError
+from agent.logic.serving.language.server_liveness import ServerLiveness
 from agent.logic.serving.language.token_cost import ANSWER_TOKEN_COST
 from agent.logic.serving.language.token_estimates import estimate_prompt
 from agent.logic.serving.request import InferRequest
@@ -89,6 +90,7 @@ class ServerActivity:
     """It gets no probe before this time."""
     probed_beside: int = 0
     """The most requests beside which it has answered a probe."""
+    liveness: ServerLiveness = field(default_factory=ServerLiveness)
 
     def note_progress(self, now: float) -> None:
         """Note a token or an answer."""
@@ -168,7 +170,7 @@ def measure_exchange(exchange: Exchange, answer_tokens_min: int = 0) -> RunStats
     run_us = max(1, round(((work.ended_at or time.monotonic()) - work.run_at) * 1e6))
     reading = exchange.reading
     prompt = reading.prompt_tokens
-    answer = max(reading.answer_tokens, answer_tokens_min)
+    answer = max(reading.count_answer(exchange.content), answer_tokens_min)
     lacks_prompt = not reading.has_usage and (answer > 0 or exchange.is_encoded)
     if lacks_prompt:
         prompt = exchange.estimate_prompt()

@@ -18,6 +18,8 @@ may have to wait for another request         at least the limit of that one
 A server shows nothing of a whole answer before its end. If no other request shows that it is at work, it gets a
 *probe*: a request for one token. A server that answers it is taken to be writing the whole answer too, which is then
 not hedged.
+
+No request waits for its limit at a server that is frozen (``agent.logic.serving.language.server_liveness``).
 """
 
 import math
@@ -28,13 +30,15 @@ from typing import Any, Final
 
 import orjson
 
-from agent.drivers.network.model_server_client import OK
+from agent.drivers.network.model_server_client import OK, ModelServer, Software
 from agent.foundation.errors import AtollError
-from agent.logic.serving.language.answer_reading import AnswerReading, read_count
+from agent.logic.serving.language.answer_reading import AnswerReading
+from agent.logic.serving.language.server_liveness import FROZEN_S
+from agent.logic.serving.language.token_estimates import read_tokens_max
 from agent.logic.serving.request_endings import Ending, ending_of
 from agent.wire.worker_settings import ServerTimeouts
 from agent.workers.runtime.control_channel import start_thread
-from agent.workers.upstream.exchanges import Exchange
+from agent.workers.upstream.exchanges import Exchange, ServerActivity
 from agent.workers.upstream.stream_usage import PROBE_BYTES_MAX, make_probe
 
 QUICK_S: Final = 1.0
@@ -49,7 +53,6 @@ PROBE_PAUSE_S: Final = 600.0
 UNSEEN_S: Final = 240.0
 """Servers hold a tool call back until it is complete, and some hide reasoning. This is 2,000 tokens on a CPU."""
 UNSEEN_FIELDS: Final = ("tools", "functions", "reasoning", "reasoning_effort", "thinking", "include_reasoning")
-TOKEN_LIMITS: Final = ("max_completion_tokens", "max_tokens", "max_output_tokens")
 TOKEN_S_MAX: Final = 1.0
 """The slowest pace at which a whole answer is expected to be written."""
 BUSY_FACTOR: Final = 5
@@ -70,9 +73,38 @@ def is_at_work(exchange: Exchange, now: float) -> bool:
 
 
 def is_at_stalled_server(exchange: Exchange) -> bool:
-    """Whether another request has shown that the server hangs, so that this one need not wait for its own limit."""
+    """Whether the server is known to hang, so that the request need not wait for its own limit."""
     activity = exchange.activity
-    return not exchange.reading.has_text and activity.stalled_at > max(activity.progress_at, exchange.begun_at)
+    silent_since = max(activity.progress_at, exchange.begun_at)
+    if activity.liveness.frozen_at > silent_since:
+        return True
+    return not exchange.reading.has_text and activity.stalled_at > silent_since
+
+
+def check_liveness(exchange: Exchange, timeouts: ServerTimeouts, now: float) -> None:
+    """Find out whether the server of a silent request is frozen."""
+    activity, attempt = exchange.activity, exchange.attempt
+    liveness = activity.liveness
+    if attempt.software is not Software.OTHER:
+        liveness.is_concurrent = True
+    elif exchange.is_generation and not exchange.is_stream:
+        liveness.note_writing(exchange.begun_at, now)
+    limit_s = max(FROZEN_S, timeouts.between_tokens_s)
+    liveness.check(activity.progress_at, limit_s, now)
+    if liveness.take_probe(now):
+        try:
+            start_thread("liveness", _await_response, attempt.server, activity, limit_s)
+        except RuntimeError:  # the process may start no more threads
+            liveness.end_probe(now)
+
+
+def _await_response(server: ModelServer, activity: ServerActivity, timeout_s: float) -> None:
+    """A frozen server's backlog fills up, and connecting then times out early. So ask for as long as requests wait."""
+    try:
+        while activity.running and not server.responds(timeout_s):
+            time.sleep(QUICK_S)
+    finally:
+        activity.liveness.end_probe(time.monotonic())
 
 
 def find_timeout_at(exchange: Exchange, timeouts: ServerTimeouts, now: float) -> float:
@@ -113,8 +145,7 @@ def _find_unseen_s(exchange: Exchange, timeouts: ServerTimeouts) -> float:
     """Return for how long the server may write this answer without showing it."""
     if not exchange.is_generation:
         return 0.0
-    content = exchange.content
-    tokens_max = max(read_count(content, name) for name in TOKEN_LIMITS) or math.inf
+    tokens_max = read_tokens_max(exchange.content) or math.inf
     writing_s = min(timeouts.whole_answer_s, tokens_max * TOKEN_S_MAX)
     if exchange.is_stream or exchange.assembly is not None:
         return min(writing_s, UNSEEN_S) if _may_hold_back(exchange) else 0.0

@@ -10,7 +10,8 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Final, NoReturn
 
-from agent.drivers.network.model_server_client import ModelServer, Software
+from agent.drivers.network.model_server_client import ModelServer, NoResponse, Software
+from agent.foundation.errors import AtollError
 from agent.logic.serving.language.translation.answer_blocks import KEEPALIVE
 from agent.wire.worker_settings import DEFAULT_TIMEOUTS
 from agent.workers.runtime.exceptions import Terminated
@@ -19,6 +20,7 @@ from agent.workers.upstream.idle_connections import IdleConnections
 from agent.workers.upstream.model_server_answers import ServerAnswers
 from agent.workers.upstream.progress import (
     QUICK_S,
+    check_liveness,
     find_timeout_at,
     is_at_stalled_server,
     is_at_work,
@@ -64,6 +66,7 @@ class RequestWatch:
 
     def remove(self, exchange: Exchange) -> None:
         """Stop watching a request. Its slot is free to be written afterwards."""
+        exchange.activity.liveness.note_request_ended(time.monotonic())
         exchange.activity.running.remove(exchange)
         with exchange.writing:
             self._running.remove(exchange)
@@ -104,6 +107,7 @@ class RequestWatch:
     def _check_silence(self, exchange: Exchange, now: float) -> None:
         if needs_probe(exchange, self._pool.places, now) and exchange.attempt.software not in FEW_SLOTS:
             start_probe(exchange, self._model)
+        check_liveness(exchange, self.timeouts, now)
         activity = exchange.activity
         if not is_at_stalled_server(exchange):
             if now >= exchange.timeout_at:
@@ -132,9 +136,12 @@ class RequestWatch:
             exchange.hedge = copy
             exchange.hedge_at = now + HEDGE_BACKOFF * (now - attempt.turn.begun_at)
 
-    def end_silent(self, server: ModelServer, since: float) -> None:
+    def end_silent(self, server: ModelServer, since: float, fault: AtollError) -> None:
         """End a server's connections so that their requests move on, except those that have had tokens since then."""
-        for exchange in tuple(self.activity(server).running):
+        activity = self.activity(server)
+        if isinstance(fault, NoResponse) and activity.progress_at >= since:
+            return  # it is at work, and only slow to list its models
+        for exchange in tuple(activity.running):
             is_flowing = exchange.reading.has_text and (exchange.progress_at >= since or exchange.work.is_paused)
             if not is_flowing:
                 exchange.connection.end()

@@ -37,6 +37,8 @@ SILENT_S: Final = 10.0
 ``SILENT_S``, another server takes its requests: llama-server, for one, may keep them forever after SIGTERM."""
 
 Turn = Attempt[ModelServer]
+OnSilent = Callable[[ModelServer, float, AtollError], None]
+"""Gets a server that stays down while others serve, a recent time, and why its check has failed."""
 
 
 class ServerPool:
@@ -54,10 +56,10 @@ class ServerPool:
         self._listings: dict[ModelServer, Listing] = {}
         """From each watched server's latest check that has passed."""
         self._model = ""
-        self._on_silent: Callable[[ModelServer, float], None] = lambda _server, _since: None
+        self._on_silent: OnSilent = lambda _server, _since, _fault: None
 
-    def watch(self, model: str, on_silent: Callable[[ModelServer, float], None]) -> None:
-        """Begin the checks. ``on_silent`` gets a server that stays down while others serve, and a recent time."""
+    def watch(self, model: str, on_silent: OnSilent) -> None:
+        """Begin the checks."""
         with self._lock:
             self._model, self._on_silent = model, on_silent
             self._follow()
@@ -192,8 +194,8 @@ class ServerPool:
             begun = time.monotonic()
             fault = self._check(server, SILENT_S if is_several else LIST_TIMEOUT_S) if is_used else None
             down_at = math.inf if fault is None or isinstance(fault, LacksModel) else min(down_at, begun)
-            if down_at <= (since := time.monotonic() - SILENT_S) and self.has_other((server,)):
-                self._on_silent(server, since)
+            if fault and down_at <= (since := time.monotonic() - SILENT_S) and self.has_other((server,)):
+                self._on_silent(server, since, fault)
             wake.wait(RETRY_EVERY_S if fault else SEVERAL_EVERY_S if is_several else CHECK_EVERY_S)
 
     def _check(self, server: ModelServer, timeout_s: float) -> AtollError | None:

@@ -25,6 +25,9 @@ class SmallModelServer:
         self.pause = threading.Event()
         """Cleared: every answer stops after its first word."""
         self.pause.set()
+        self.listing = threading.Event()
+        """Cleared: requests for the list of models wait."""
+        self.listing.set()
         self.left = threading.Event()
         """Set when a client has gone before the end of its answer."""
         self.refusal = None
@@ -56,6 +59,7 @@ class SmallModelServer:
 
     def __exit__(self, *_):
         self.pause.set()
+        self.listing.set()
         self.stop()
 
 
@@ -71,6 +75,7 @@ class Handler(BaseHTTPRequestHandler):
         return self.server.socket.fileno() >= 0 and super().parse_request()
 
     def do_GET(self):
+        self.server.small.listing.wait()
         if self.path == "/api/tags" and self.server.small.tags is not None:
             self.answer(200, {"models": self.server.small.tags})
             return

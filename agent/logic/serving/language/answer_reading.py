@@ -11,8 +11,8 @@ import orjson
 
 from agent.logic.serving.error_responses import ERROR_CHARS_MAX, SERVER_ERROR
 from agent.logic.serving.language.server_errors import ServerError, read_error
-from agent.logic.serving.language.several_choices import SeveralChoices
-from agent.logic.serving.language.token_estimates import TOKEN_BYTES_MAX, estimate_piece
+from agent.logic.serving.language.several_choices import SeveralChoices, count_choices
+from agent.logic.serving.language.token_estimates import TOKEN_BYTES_MAX, estimate_piece, read_tokens_max
 
 TOKENS_MAX: Final = 1 << 30
 """Larger numbers are nonsense."""
@@ -74,11 +74,24 @@ class AnswerReading:
         self._reported_tokens = 0
         self.unreported_tokens = 0
         """An estimate of what the server has written since its last report."""
+        self._guessed_tokens = 0
+        """The part of that estimate beyond one token for each event of a stream."""
 
     @property
     def answer_tokens(self) -> int:
         """Tokens written so far; none before real content or the end, whatever the server has reported."""
         return self._reported_tokens + self.unreported_tokens if self.has_text or self._is_finished else 0
+
+    def count_answer(self, request: dict[str, Any]) -> int:
+        """Return ``answer_tokens`` for the bill: an estimate for a stream stays within the request's limit.
+
+        Some servers ignore the limit, which must not make their answers free. More events than it allows show that.
+        """
+        tokens = self.answer_tokens
+        if not self._guessed_tokens or self.whole:
+            return tokens
+        limit = read_tokens_max(request) * count_choices(request)
+        return min(tokens, limit) if limit and tokens - self._guessed_tokens <= limit else tokens
 
     @property
     def _is_finished(self) -> bool:
@@ -134,6 +147,7 @@ class AnswerReading:
                 return True
         unreported = self.unreported_tokens
         is_shown = self._parse_event(event)
+        self._guessed_tokens += max(0, self.unreported_tokens - unreported - 1)
         if self._has_new_error:
             self._has_new_error = False
             self.error_events.append(event)
@@ -233,6 +247,7 @@ class AnswerReading:
         if answer:
             self._reported_tokens = answer
             self.unreported_tokens = 0
+            self._guessed_tokens = 0
 
     def _note_error(self, content: dict[str, Any], text: bytes = b"") -> None:
         self.has_end = True

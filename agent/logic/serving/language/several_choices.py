@@ -13,13 +13,25 @@ def may_have_several(request: dict[str, Any]) -> bool:
     return request.get("n_cmpl", request.get("n")) not in (None, 1) or isinstance(request.get("prompt"), list)
 
 
+def count_choices(request: dict[str, Any]) -> int:
+    """Return how many answers a request asks for, for all of its prompts."""
+    each = request.get("n_cmpl", request.get("n"))
+    return len(_list_prompts(request)) * (max(each, 1) if isinstance(each, int) else 1)
+
+
+def _list_prompts(request: dict[str, Any]) -> list[Any]:
+    """A list of numbers is one prompt, given as the ids of its tokens."""
+    prompt = request.get("prompt")
+    if isinstance(prompt, list) and prompt and not any(isinstance(part, int) for part in prompt):
+        return prompt
+    return [prompt]
+
+
 class SeveralChoices:
     """The sums of one request. A prompt counts once, however many answers it has."""
 
     def __init__(self, request: dict[str, Any]) -> None:
-        prompt = request.get("prompt")
-        is_list = isinstance(prompt, list) and not any(isinstance(part, int) for part in prompt)
-        self._prompts: list[Any] = request["prompt"] if is_list and prompt else [prompt]
+        self._prompts = _list_prompts(request)
         self._tokens_max = request.get("max_completion_tokens") or request.get("max_tokens")
         self._reports = 0
         self._prompt_sum = 0

@@ -21,6 +21,12 @@ TEXT_KEYS: Final = frozenset(
     | {"tool_calls", "function", "name", "arguments", "partial_json"}
 )
 """The keys below which messages and answers have text. Sounds and files have others, and do not count."""
+TOKEN_LIMITS: Final = ("max_completion_tokens", "max_tokens", "max_output_tokens")
+
+
+def read_tokens_max(request: dict[str, Any]) -> int:
+    """Return the most tokens that a request allows for each of its answers; 0 if it sets no limit."""
+    return max([0, *(limit for name in TOKEN_LIMITS if isinstance(limit := request.get(name), int))])
 
 
 def estimate_prompt(request: dict[str, Any]) -> int:

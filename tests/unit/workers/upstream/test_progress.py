@@ -3,11 +3,13 @@
 import asyncio
 import json
 import threading
+import time
 from contextlib import aclosing, asynccontextmanager, suppress
 from queue import SimpleQueue
 
 import pytest
 
+from agent.drivers.network.model_server_client import ModelServer
 from agent.wire.worker_settings import ServerTimeouts
 from agent.workers.runtime.request_state import Work
 from agent.workers.upstream import request_watch
@@ -150,6 +152,74 @@ async def test_a_whole_answer_leaves_a_server_at_which_a_stream_has_stalled(serv
         assert whole.done() != is_answering
         server.slow[1].put("")
         assert (await whole)[-1].status == (200 if is_answering else 503)
+
+
+@pytest.mark.parametrize("request_", [chat(), chat(tools=[{}], stream=True)])
+@pytest.mark.parametrize("owner", ["vllm", "llamacpp"])
+async def test_a_frozen_server_loses_its_requests_after_a_minute(server, wait, owner, request_):
+    server.owner = owner
+    async with running(server, request_) as (_, replies, task):
+        server.listing.clear()
+        await wait(1, 57)
+        assert not task.done()
+        await wait(4)
+        await until(task.done)
+    last = replies[-1]
+    assert (last.status, last.ran.error_status, "hangs" in content(last)["error"]) == (503, 502, True)
+
+
+@pytest.mark.parametrize("has_listed_meanwhile", [False, True])
+async def test_an_unknown_server_is_frozen_only_if_it_has_listed_its_models_during_an_answer(
+    server, wait, has_listed_meanwhile
+):
+    async with running(server, chat()) as (_, replies, task):
+        if has_listed_meanwhile:
+            await wait(1.1, 0, 0, 0, 1.1)
+        server.listing.clear()
+        await wait(6, 61, 0)
+        if not has_listed_meanwhile:
+            await wait(600)
+            server.send("")
+        await task
+    assert replies[-1].status == (503 if has_listed_meanwhile else 200)
+
+
+@pytest.mark.parametrize("answers_others", [False, True])
+async def test_a_server_that_is_slow_to_list_its_models_keeps_its_long_answer(server, wait, answers_others):
+    server.owner = "vllm"
+    async with running(server, chat()) as (worker, replies, task):
+        for _ in range(4):
+            server.listing.clear()
+            await wait(6, 45)
+            if answers_others:
+                await worker.answer(**chat("hello"))
+            else:
+                server.listing.set()
+                await wait(0, 0)
+        server.send("")
+        await task
+    assert (replies[-1].status, len(server.slow)) == (200, 1)
+
+
+@pytest.mark.parametrize(("error", "status"), [(TimeoutError(), 200), (ConnectionRefusedError(), 503)])
+async def test_a_server_that_answers_others_keeps_its_requests_if_its_checks_only_time_out(server, wait, error, status):
+    async with running(server, chat()) as (worker, replies, task):
+        since = time.monotonic()
+        await worker.answer(**chat("hello"))
+        listed = ModelServer(server.url)
+        worker.pool._on_silent(listed, since, listed.unreachable(error))
+        await wait()
+        server.send("")
+        await task
+    assert replies[-1].status == status
+
+
+async def test_the_estimate_of_a_stream_stays_within_max_tokens(server):
+    long_token = '{"choices": [{"delta": {"content": "Donaudampfschifffahrt"}}]}'
+    async with running(server, chat(stream=True, max_tokens=4)) as (_, replies, _):
+        server.send(long_token, long_token)
+        await until(lambda: "".join(content(reply)["written"] for reply in replies).count("Donau") == 2)
+    assert (replies[-1].ran.answer_tokens, replies[-1].ran.is_estimate) == (4, True)
 
 
 async def test_the_timeouts_are_settings(server, wait):

@@ -105,3 +105,29 @@ def test_an_event_that_resembles_the_former_one_counts_as_if_parsed(text, tokens
 )
 def test_answer_tokens_rise_only_with_content(event, is_token):
     assert read(event).answer_tokens == is_token
+
+
+@pytest.mark.parametrize(
+    ("request_", "tokens"),
+    [
+        ({}, 30),
+        ({"max_tokens": -1}, 30),
+        ({"max_tokens": 100}, 30),
+        ({"max_tokens": 5}, 5),
+        ({"max_output_tokens": 3}, 3),
+        ({"max_completion_tokens": 5, "n": 2}, 10),
+        ({"max_tokens": 5, "n": 2, "prompt": ["a", "b"]}, 20),
+        ({"max_tokens": 5, "prompt": [1, 2]}, 5),
+        ({"max_tokens": 2}, 30),  # three events show that the server ignores the limit
+    ],
+)
+def test_the_estimate_of_a_stream_stays_within_the_limit_that_its_server_keeps(request_, tokens):
+    ten_tokens = {"choices": [{"delta": {"content": "four" * 10}}]}
+    assert read(ten_tokens, ten_tokens, ten_tokens).count_answer(request_) == tokens
+
+
+def test_max_tokens_lowers_neither_a_report_nor_the_estimate_of_a_whole_answer():
+    ten_tokens = {"choices": [{"message": {"content": "four" * 10}}]}
+    reported = read(ten_tokens, {"usage": {"prompt_tokens": 1, "completion_tokens": 7}})
+    whole = read(json.dumps(ten_tokens))
+    assert [reading.count_answer({"max_tokens": 2}) for reading in (reported, whole)] == [7, 10]
