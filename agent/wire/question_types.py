@@ -320,6 +320,8 @@ class SiteDownloads(TypedDict):
     """A row for each model or package that the site is fetching."""
 
     downloads: list[Json]
+    unserved: NotRequired[list[Json]]
+    """The models that wait for their model server, and why. Not sent by 0.5 or earlier."""
 
 
 class SiteDemand(TypedDict):

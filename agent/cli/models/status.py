@@ -23,6 +23,9 @@ def status(args: argparse.Namespace) -> int:
         key = model["name"], model["version"]
         downloads = {row["site"]: row for row in found["downloads"] if (row["name"], row["version"]) == key}
         states = dict.fromkeys(downloads, ("fetching", ""))
+        # Gossip says nothing of a model that waits for its server.
+        unserved = [row for row in found.get("unserved", ()) if (row["name"], row["version"]) == key]
+        states |= {row["site"]: ("loading", row["reason"]) for row in unserved}
         states |= {site["name"]: (site["state"], site["reason"]) for site in model["sites"]}
         for site in downloads:
             if states[site][0] == "refused":  # gossip has no other word for a download that is stuck

@@ -1,6 +1,6 @@
-"""How far each site has downloaded its models, or the package of an upgrade.
+"""How far each site has downloaded its models, or the package of an upgrade, and which models wait for their server.
 
-Sites are asked only while somebody looks, so progress costs no gossip.
+Sites are asked only while somebody looks, so this costs no gossip.
 """
 
 import asyncio
@@ -35,6 +35,7 @@ from agent.wire.questions import DOWNLOADS, NOTHING
 FRESH_S, SITES_PER_S = 2.0, 20
 """Answers are used again for this time, or for longer if there are many, since a page reads them every second."""
 _TYPES = {"kind": str, "name": str, "version": str, "bytes": int, "total_bytes": int, "waits_for_hours": str}
+_UNSERVED_TYPES = {"name": str, "version": str, "reason": str}
 
 
 class Downloads:
@@ -44,14 +45,14 @@ class Downloads:
         self._site = site
         self._blobs = blobs
         self._questions = questions
-        self._heard = FleetAnswers[list[Json]]()
+        self._heard = FleetAnswers[SiteDownloads]()
         self._fresh_until = 0.0
         self._asking = asyncio.Lock()
 
     async def answer(self, _: Mapping[str, Any], by: str) -> SiteDownloads:  # noqa: ARG002 - the same for all
         """Answer with ``downloads``, which have the keys of ``_TYPES``; ``waits_for_hours`` is empty unless paused.
 
-        A paused model also has ``resumes_in_s``.
+        A paused model also has ``resumes_in_s``. The rows of ``unserved`` have the keys of ``_UNSERVED_TYPES``.
         """
         site = self._site
         rows = []
@@ -70,10 +71,15 @@ class Downloads:
         if missing := site.upgrade.missing_package(monotonic_s()):
             release, build, waits = missing
             await add(release.kind, release.name, release.version, [build.manifest], build.bytes, waits=waits)
-        return {"downloads": rows}
+        unserved = [
+            {"name": item.version.name, "version": item.version.version, "reason": item.reason}
+            for item in site.site_models.items.values()
+            if item.is_delayed and (item.version.kind.needs_upstream or item.version.kind.needs_llama_server)
+        ]
+        return {"downloads": rows, "unserved": unserved[:MODELS_TOLD_MAX]}
 
     async def of_fleet(self, kind: str, name: str) -> Json:
-        """Keys: downloads (as in ``answer``, with site), silent [site names], not_asked (number of sites).
+        """Keys: downloads and unserved (as in ``answer``, with site), silent [site names], not_asked (a number).
 
         ``unanswered`` names all of these and the offline sites; see ``FleetAnswers``.
         """
@@ -86,9 +92,11 @@ class Downloads:
         async with self._asking:
             await self._ask(asked, offline)
         found = self._heard.select(sites + offline)
-        rows = [row for downloads in found.answers.values() for row in downloads if row["kind"] == kind]
+        rows = [row for told in found.answers.values() for row in told["downloads"] if row["kind"] == kind]
+        unserved = [row for told in found.answers.values() for row in told["unserved"] if kind == "model"]
         return {
             "downloads": sorted((row for row in rows if name in ("", row["name"])), key=itemgetter("site")),
+            "unserved": sorted((row for row in unserved if name in ("", row["name"])), key=itemgetter("site")),
             "silent": [site for site in asked if site not in found.answers],
             "not_asked": len(sites) - len(asked),
             "unanswered": found.list_unanswered(),
@@ -115,9 +123,12 @@ class Downloads:
             self._fresh_until = began_at + max(FRESH_S, len(sites) / SITES_PER_S)
         tried = {*self._heard.answers, *self._heard.failures, *self._heard.not_asked}
 
-        async def ask(site: str) -> list[Json]:
+        async def ask(site: str) -> SiteDownloads:
             reply = await self._questions.ask(site, DOWNLOADS, NOTHING)
-            return [row | {"site": site} for row in reply["downloads"][: MODELS_TOLD_MAX + 1] if _is_download(row)]
+            return {
+                "downloads": _read_rows(reply["downloads"], _TYPES, site),
+                "unserved": _read_rows(reply.get("unserved", []), _UNSERVED_TYPES, site),
+            }
 
         untried = [site for site in sites if site not in tried]
         found = await ask_fleet(untried, ask, offline=set(offline) - tried, wait_s=WAIT_S)
@@ -146,5 +157,10 @@ def bytes_here(blobs: BlobStore, files: Iterable[Digest]) -> int:
     return total
 
 
-def _is_download(row: object) -> bool:
-    return isinstance(row, dict) and all(type(row.get(key)) is kind for key, kind in _TYPES.items())
+def _read_rows(rows: list[Json], types: Mapping[str, type], site: str) -> list[Json]:
+    """Return the well-formed rows of another site's answer, with its name."""
+    return [
+        row | {"site": site}
+        for row in rows[: MODELS_TOLD_MAX + 1]
+        if isinstance(row, dict) and all(type(row.get(key)) is kind for key, kind in types.items())
+    ]

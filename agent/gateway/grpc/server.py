@@ -31,6 +31,7 @@ from agent.gateway.core.peer_calls import DEADLINE_HEADER, ID_HEADER, PRIORITY_H
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.forwarding.forwarding import ForwardDeclined
 from agent.gateway.grpc.client_proxy import CONNECTIONS_MAX, SCHEME, ClientProxy
 from agent.gateway.grpc.message_classes import METHODS, SERVICE, message
 from agent.gateway.grpc.rest_conversion import FIELDS_MAX, body_of, has_too_many_fields, response_of
@@ -95,6 +96,9 @@ FINAL = "triton_final_response"
 (triton-inference-server/server ``docs/user_guide/decoupled_models.md``)."""
 EMPTY_FINAL = "triton_enable_empty_final_response"
 """Parameter of requests whose client wants the last response also if it has no outputs."""
+STATUS = "atoll_status"
+RETRY_AFTER = "atoll_retry_after"
+"""Parameters of an error in a stream, which has no status code: its HTTP status, and a model's ``Retry-After``."""
 
 _log = logging.getLogger(__name__)
 _CODES = {
@@ -137,9 +141,10 @@ Method = Callable[[Any, Context], Awaitable[Any]]
 class _Failed(AtollError):
     """A response with an error status, as an exception."""
 
-    def __init__(self, status: int, text: str) -> None:
-        super().__init__(text)
-        self.status = status
+    def __init__(self, response: InferenceResponse) -> None:
+        super().__init__(error_message(response.body))
+        self.status = response.status
+        self.retry_after = response.retry_after_for_client
 
 
 class _Oversized(TooLarge):
@@ -422,15 +427,13 @@ class GrpcServer:
             ):
                 await write(await self._models.respond(converted, outcome, respond))
         except AtollError as error:
-            text = error_text(str(error))
+            failure = _stream_error(request.id, error)
         except Exception:  # noqa: BLE001 - as for a single request: see _handle_call
             _log.exception("request failed: ModelStreamInfer")
-            text = INTERNAL_ERROR
+            failure = _stream_error(request.id, AtollError(INTERNAL_ERROR))
         else:
             return
-        response = message("ModelInferResponse")(id=request.id)
-        response.parameters[FINAL].bool_param = True
-        await _write(context, wrap(error_message=text, infer_response=response))
+        await _write(context, failure)
 
     @contextmanager
     def _received(
@@ -562,6 +565,18 @@ def _failure(error: AtollError) -> tuple[grpc.StatusCode, str]:
     return code, error_text(str(error))
 
 
+def _stream_error(request_id: str, error: AtollError) -> Any:
+    """Return the message of a stream that ends one of its requests with an error."""
+    if isinstance(error, ForwardDeclined) and error.is_from_server:
+        error = _Failed(error.response)
+    response = message("ModelInferResponse")(id=request_id)
+    response.parameters[FINAL].bool_param = True
+    response.parameters[STATUS].int64_param = error.status if isinstance(error, _Failed) else status_of(error)
+    if isinstance(error, _Failed) and error.retry_after:
+        response.parameters[RETRY_AFTER].string_param = error.retry_after
+    return message("ModelStreamInferResponse")(error_message=error_text(str(error)), infer_response=response)
+
+
 def _parameters(request: Any) -> dict[str, Any]:
     """Return the parameters of a load or unload as plain values."""
     return {
@@ -574,7 +589,7 @@ def _response(answered: InferenceResponse) -> Any:
     if answered.status >= CLIENT_ERROR:
         if answered.is_call_limited:
             raise OverLimit(error_message(answered.body), mend="", headers={})
-        raise _Failed(answered.status, error_message(answered.body))
+        raise _Failed(answered)
     return response_of(answered.body, answered.json_bytes)
 
 

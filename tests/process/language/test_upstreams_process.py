@@ -5,9 +5,11 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
+import grpc
 import pytest
 from daemon_cluster import Daemon, that_met, wait_for
 
+from agent.gateway.grpc.message_classes import message
 from tests.unit.drivers.small_model_server import SmallModelServer
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -64,6 +66,9 @@ def test_any_site_answers_with_the_nearest_server_that_works(servers: dict[str, 
         assert text.count("data: ") == 5
         wait_for(lambda: ready(munich) == {"munich"}, 10, of=sites)
         assert "Connection refused" in berlin.cli("status").stdout
+        rows = json.loads(munich.cli("model", "status", "llama", "--json").stdout)["sites"]
+        assert [(row["site"], row["state"]) for row in rows] == [("berlin", "loading"), ("munich", "ready")]
+        assert "Connection refused" in rows[0]["reason"]
 
         servers["berlin"].start()
         wait_for(lambda: ready(munich) == {"berlin", "munich"}, 10, of=sites)
@@ -79,3 +84,25 @@ def test_any_site_answers_with_the_nearest_server_that_works(servers: dict[str, 
             assert (status, "127.0.0.1" in text) == (503, False), text
         for server in servers.values():
             server.start()
+
+
+def test_a_grpc_client_can_tell_an_upstreams_overload_at_any_site(servers: dict[str, SmallModelServer]) -> None:
+    def settings(site: Daemon) -> None:
+        upstream = f'[upstreams.big]\nurl = "{servers["berlin"].url}"' if site.name == "berlin" else ""
+        site.configure(upstream, listen="grpc_port = 8001")
+
+    question = json.dumps({"messages": [{"role": "user", "content": "one two"}]}).encode()
+    tensor = {"name": "request", "datatype": "BYTES", "shape": [1], "contents": {"bytes_contents": [question]}}
+    request = message("ModelInferRequest")(model_name="llama", inputs=[tensor]).SerializeToString()
+    with that_met({"berlin": "DE", "munich": "DE"}, settings) as sites:
+        sites[0].cli("model", "push", MODEL, "--upstream", "big", "--name", "llama")
+        for site in sites:
+            wait_for(lambda site=site: ask(site)[0] == 200, 30, of=sites)
+        servers["berlin"].refusal = 429, {"error": {"message": "slow down"}}, [("Retry-After", "7")]
+        for site in sites:
+            with grpc.insecure_channel(f"{site.host}:8001", [("grpc.enable_http_proxy", 0)]) as channel:
+                (streamed,) = channel.stream_stream("/inference.GRPCInferenceService/ModelStreamInfer")(iter([request]))
+            response = message("ModelStreamInferResponse").FromString(streamed)
+            parameters = response.infer_response.parameters
+            assert response.error_message == "slow down"
+            assert (parameters["atoll_status"].int64_param, parameters["atoll_retry_after"].string_param) == (429, "7")
