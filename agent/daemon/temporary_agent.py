@@ -21,14 +21,14 @@ from agent.daemon.startup import open_core
 from agent.daemon.trust.feature import wire_trust
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy
-from agent.logic.site.mesh.peer_candidate_addresses import RETRY_MAX_S
+from agent.logic.site.mesh.peer_candidate_addresses import HELLO_RETRY
 from agent.logic.site.site_events_and_effects import DrainRequested, SyncRequested
 from agent.wire.questions import CHALLENGE, NOTHING
 
 T = TypeVar("T")
 Renew = Callable[[Core, bytes], Awaitable[bytes]]
 
-STRAGGLERS_S: Final = RETRY_MAX_S + 15.0
+STRAGGLERS_S: Final = HELLO_RETRY.max_s + 15.0
 """Within this time, every running site has tried this machine's address again."""
 PAUSE_S: Final = 1.0
 SYNCED_MAX: Final = 3

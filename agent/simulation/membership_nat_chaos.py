@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from agent.foundation.ids import SiteId
 from agent.logic.membership.settings import Settings
-from agent.logic.site.mesh.peer_candidate_addresses import RETRY_MAX_S
+from agent.logic.site.mesh.peer_candidate_addresses import HELLO_RETRY
 from agent.simulation.membership_chaos import (
     AGREED_WITHIN_S,
     TROUBLE_S,
@@ -68,7 +68,7 @@ class NatChaos(Chaos):
     """The faults of ``Chaos``, and those of routers and home connections."""
 
     world: NatWorld
-    agreed_within_s = AGREED_WITHIN_S + RETRY_MAX_S
+    agreed_within_s = AGREED_WITHIN_S + HELLO_RETRY.max_s
     """Return the time to agree. Sites that were cut off from all hubs together find a hub again as a seed."""
 
     def __init__(self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest) -> None:

@@ -32,7 +32,7 @@ from agent.logic.membership.gossip_paths import GossipPaths, Hop
 from agent.logic.membership.home_selection import HomeSelection
 from agent.logic.site.mesh.connection_planning import ConnectionPlanner, Way
 from agent.logic.site.mesh.inbound_reachability import InboundReachability
-from agent.logic.site.mesh.peer_candidate_addresses import RETRY_MAX_S
+from agent.logic.site.mesh.peer_candidate_addresses import HELLO_RETRY
 from agent.logic.site.site_events_and_effects import CallEnded, Then
 from agent.simulation.membership_encrypted_world import Datagram, SealedWorld
 from agent.simulation.membership_world import IP_UDP_BYTES, SYNC_TIMEOUT_S, MembershipSite
@@ -179,14 +179,14 @@ class NatWorld(SealedWorld):
         selection = HomeSelection(rng, is_metered=site.is_metered)
         self.networks[site.id] = SiteNetwork(paths, planner, selection, inbound)
         self._look_soon(site, REST_S)
-        self._later(site, RETRY_MAX_S, self._call_seeds, site)
+        self._later(site, HELLO_RETRY.max_s, self._call_seeds, site)
 
     def _call_seeds(self, site: MembershipSite) -> None:
         """Sync with the hubs that are gone, as discovery does with seeds and the peer book."""
         for one in list(self.swim(site.id).members().values()):
             if one.state != "alive" and not self.lan(one.site):
                 self._dial(site, SyncWith(one.site, one.record.endpoint, "seed"))
-        self._later(site, RETRY_MAX_S * self.rng.uniform(0.7, 1.0), self._call_seeds, site)
+        self._later(site, HELLO_RETRY.max_s * self.rng.uniform(0.7, 1.0), self._call_seeds, site)
 
     def _stop(self, site: MembershipSite) -> None:
         super()._stop(site)

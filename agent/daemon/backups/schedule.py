@@ -28,6 +28,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.drivers.blobs.backup_folder import StoredBackup
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.disk_errors import as_store_fault
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused, StoreFault
 from agent.foundation.ids import SiteId
 from agent.logic.distribution.backup_plan import Holder, find_period, rank_holders, select_surplus
@@ -42,8 +43,7 @@ FOLDER_CHECK_S: Final = 60.0
 SITES_CHECK_S: Final = 6 * 3600.0
 """A check costs some 30 kB for each holder. A holder that goes or comes back causes one at once."""
 REREAD_S: Final = 6 * 3600.0
-RETRY_S_MIN: Final = 10.0
-RETRY_S_MAX: Final = 3600.0
+RETRY: Final = Backoff(first_s=10.0, max_s=3600.0)
 HOLDERS_REMEMBERED_MAX: Final = 32
 """More only come together if holders keep leaving for good."""
 
@@ -65,7 +65,7 @@ class BackupSchedule:
         self._circumstances: object = None
         self._started_at = monotonic_s()
         self._next_at = 0.0
-        self._retry_s = RETRY_S_MIN
+        self._retry_s = RETRY.first_s
         self._reread_at = -math.inf
         self._has_searched = False
 
@@ -130,7 +130,7 @@ class BackupSchedule:
         wait_s = FOLDER_CHECK_S if self._core.settings.backups.folder else SITES_CHECK_S
         if outcome.failures:
             wait_s = self._retry_s
-        self._retry_s = min(2 * self._retry_s, RETRY_S_MAX) if outcome.failures else RETRY_S_MIN
+        self._retry_s = RETRY.next_s(self._retry_s) if outcome.failures else RETRY.first_s
         self._next_at = monotonic_s() + wait_s
         return outcome
 

@@ -28,6 +28,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.link_timeouts import link_timeout
+from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Malformed, Refused
 from agent.foundation.ids import SiteId, short
@@ -423,7 +424,8 @@ class SealedNotes:
         except (AtollError, OSError) as error:
             _log.info("will retry witness %s: %s", short(member.site), error)
             contact.failed_at = monotonic_s()
-            contact.retry_s = min(2 * contact.retry_s, PATIENCE_S if self.is_waiting else RETRY_S_MAX)
+            longest_s = PATIENCE_S if self.is_waiting else RETRY_S_MAX
+            contact.retry_s = Backoff(RETRY_S_MIN, longest_s).next_s(contact.retry_s)
         else:
             contact.failed_at = -inf
             contact.retry_s = RETRY_S_MIN

@@ -11,6 +11,7 @@ from agent.daemon.core.site_names import living_names
 from agent.daemon.limits.exchange import Exchange
 from agent.daemon.usage.fleet_report import FleetUsage
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import SiteId
 from agent.logic.limits.coordinator import Coordinator, StoredUsage
@@ -92,7 +93,7 @@ class Recount:
         for name in sites.values():
             _, pause_s = self._missing.pop(name, (0.0, 0.0))
             if name in failed:
-                pause_s = min(RETRY_S_MAX, 2 * pause_s or RETRY_S)
+                pause_s = Backoff(RETRY_S, RETRY_S_MAX).next_s(pause_s)
                 self._missing[name] = (monotonic_s() + pause_s, pause_s)
 
     async def _read_all(

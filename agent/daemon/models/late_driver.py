@@ -15,11 +15,11 @@ from agent.daemon.models.worker_process import WorkerProcess
 from agent.drivers.processes.child_process import bare_environment
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
+from agent.foundation.backoff import Backoff
 from agent.wire.worker_messages import DriverStep
 from agent.wire.worker_settings import GPU_START_S_MAX
 
-PAUSE_MIN_S: Final = 2.0
-PAUSE_MAX_S: Final = 30.0
+PAUSE: Final = Backoff(first_s=2.0, max_s=30.0)
 FUTILE_MAX: Final = 3
 """If the driver works at the first try this often in a row, the workers fail for another reason, and are left alone."""
 
@@ -82,11 +82,11 @@ class LateDriver:
     async def _wait_for_driver(self, probe: Probe) -> bool:
         """Wait until the step works; return whether new workers are worth trying."""
         self._futile[probe] += 1
-        pause_s = PAUSE_MIN_S
+        pause_s = PAUSE.first_s
         await asyncio.sleep(pause_s)
         while not await try_driver(probe):
             self._futile[probe] = 0
-            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+            pause_s = PAUSE.next_s(pause_s)
             await asyncio.sleep(pause_s)
         return self._futile[probe] <= FUTILE_MAX
 

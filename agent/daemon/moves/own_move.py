@@ -23,6 +23,7 @@ from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, ConfigError, Refused, UsageError
 from agent.logic.audit.admin_commands import move_decision
 from agent.logic.identity.admin_names import admin_title
@@ -36,7 +37,7 @@ from agent.wire.question_types import MoveEffects
 from agent.wire.residency_matching import is_within
 
 CONSENT_FILE = "move-consent"
-RETRY_MIN_S, RETRY_MAX_S = 1.0, 60.0
+RETRY = Backoff(first_s=1.0, max_s=60.0)
 
 _log = logging.getLogger("atoll.move")
 
@@ -59,9 +60,9 @@ class OwnMove:
 
     async def run(self) -> None:
         """Try a pending move until it is made or cancelled."""
-        pause_s = RETRY_MIN_S
+        pause_s = RETRY.first_s
         while not self._core.lifecycle.is_stopping:
-            pause_s = RETRY_MIN_S if self._woken.is_set() else min(2 * pause_s, RETRY_MAX_S)
+            pause_s = RETRY.first_s if self._woken.is_set() else RETRY.next_s(pause_s)
             self._woken.clear()
             move = self._pending(self._site.identity)
             self._waits_for = [] if move is None else await self._try(move)

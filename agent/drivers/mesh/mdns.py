@@ -35,6 +35,7 @@ from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 from agent.drivers.mesh.mdns_packet_filter import FilteredProtocol, PacketFilter
 from agent.drivers.network.interfaces import Choice, choose_interfaces, read_interfaces
 from agent.drivers.network.virtual_interfaces import BRIDGES
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
 from agent.wire.mdns_advert import Advert, read_advert
@@ -56,7 +57,7 @@ KNOWN_MAX = 32
 """Known answers in a query, whose sites need not answer; more would need a second packet."""
 ASK_FIRST_S = (0.02, 0.12)
 """Random delay of the first query (RFC 6762, section 5.2), since hosts may start together."""
-ASK_AGAIN_S, ASK_AGAIN_MAX_S = 1.0, 3600.0
+ASK_AGAIN = Backoff(first_s=1.0, max_s=3600.0)
 """Queries are repeated after 1, 2, 4 ... seconds (same section) ..."""
 ASK_FLOODED_S = 1.5
 """... and at this interval while packets are dropped, so that each answer gets a chance."""
@@ -365,17 +366,17 @@ class Mdns:
     def _ask_series(self) -> None:
         self._cancel_timer()
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(self._rng.uniform(*ASK_FIRST_S), self._ask, ASK_AGAIN_S)
+        self._timer = loop.call_later(self._rng.uniform(*ASK_FIRST_S), self._ask, ASK_AGAIN.first_s)
 
     def _ask(self, again_s: float) -> None:
         loop = asyncio.get_running_loop()
         is_flooded = self.gate.excess > self._excess
         self._excess = self.gate.excess
-        if is_flooded and again_s > ASK_AGAIN_S:
+        if is_flooded and again_s > ASK_AGAIN.first_s:
             again_s = ASK_FLOODED_S
-        self._timer = loop.call_later(again_s, self._ask, min(2 * again_s, ASK_AGAIN_MAX_S))
+        self._timer = loop.call_later(again_s, self._ask, ASK_AGAIN.next_s(again_s))
         if self._zeroconf is not None:
-            _query(self._zeroconf.zeroconf, self._listener, is_first=again_s == ASK_AGAIN_S)
+            _query(self._zeroconf.zeroconf, self._listener, is_first=again_s == ASK_AGAIN.first_s)
 
     async def stop(self) -> None:
         """Withdraw the announcement, so that others forget it at once; takes about 0.3 s.
@@ -434,7 +435,7 @@ async def browse_once(
             # Ask for multicast answers: the kernel delivers a unicast answer to only one of the
             # host's mDNS programs.
             _query(zeroconf.zeroconf, listener, is_first=False)
-            await asyncio.sleep(min(left_s, ASK_AGAIN_S))
+            await asyncio.sleep(min(left_s, ASK_AGAIN.first_s))
     finally:
         listener.stop()
         await zeroconf.async_close()

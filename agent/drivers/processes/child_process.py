@@ -22,10 +22,11 @@ from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.system.python_command import code_path, module_command
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError
 from agent.foundation.hang_criteria import IDLE_LOOKS, Liveness
 
-BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 10.0
+RESTART = Backoff(first_s=0.1, max_s=10.0)
 STEADY_S = 30.0
 """After running this long, the back-off starts over."""
 UNSTEADY_S = 60.0
@@ -132,14 +133,14 @@ class ChildProcess:
 
     async def run(self) -> None:
         """Keep it running until ``stop``."""
-        delay_s = BACKOFF_MIN_S
+        delay_s = RESTART.first_s
         while not self._is_stopping:
             began = monotonic_s()
             reason = await self._run_once()
             if self._is_ended():
                 break
             if monotonic_s() - began > STEADY_S:
-                delay_s = BACKOFF_MIN_S
+                delay_s = RESTART.first_s
             self.state = f"restarting: {reason}"
             if not self._is_renewing:
                 self._last_end = reason
@@ -147,12 +148,12 @@ class ChildProcess:
             self._is_renewing = False
             self._callbacks.gone(reason)
             if self._skips_backoff:
-                self._skips_backoff, delay_s = False, BACKOFF_MIN_S
+                self._skips_backoff, delay_s = False, RESTART.first_s
             _log.warning("%s ended (%s); it is started again in %.1f s", self.name, reason, delay_s)
             if self._callbacks.before_restart is not None:
                 await self._callbacks.before_restart()
             await asyncio.sleep(delay_s)
-            delay_s = min(delay_s * 2, BACKOFF_MAX_S)
+            delay_s = RESTART.next_s(delay_s)
             self.restarts += 1
         self.state = "stopped"
 

@@ -28,6 +28,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, Literal, assert_never
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.link_limits import link_limit_s
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import Woke
@@ -64,8 +65,7 @@ METERED_AFTER_FAILURES: Final = 2
 METERED_AFTER_S: Final = 20.0
 """Metered sources take over from a source that has failed so often in a row, or when no chunk has come for so long."""
 
-BACK_OFF_S: Final = 0.25
-BACK_OFF_S_MAX: Final = 4.0
+RETRY: Final = Backoff(first_s=0.25, max_s=4.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,7 +284,7 @@ class Fetch:
         source.part = self._part(event.readers, event.place)
         pause_s = ASK_INTERVALS_S[min(source.answers, len(ASK_INTERVALS_S) - 1)]
         if not source.chunks:
-            pause_s = min(EMPTY_INTERVAL_S_MAX, pause_s * 2 ** min(source.answers, 8))
+            pause_s = Backoff(pause_s, EMPTY_INTERVAL_S_MAX).pause_s(source.answers)
         source.answers += 1
         source.ask_at = now + pause_s * self._rng.uniform(0.5, 1.0)
 
@@ -328,7 +328,7 @@ class Fetch:
     def _failed(self, source: _Source, reason: str, now: float) -> None:
         source.failures += 1
         source.in_flight_max = 1
-        rest_s = min(BACK_OFF_S_MAX, BACK_OFF_S * 2**source.failures)
+        rest_s = RETRY.pause_s(source.failures)
         source.retry_at = now + rest_s * self._rng.uniform(0.5, 1.0)
         if source.failures >= FAILURES_MAX:
             source.dropped = reason or "does not respond"
@@ -358,7 +358,7 @@ class Fetch:
         # Partial sources first, to spare those with the complete blob; among equals the least busy.
         for source in sorted(usable, key=lambda one: (one.is_whole, len(one.in_flight))):
             if source.retry_at <= now and not self._missing & self._allowed(source, now):
-                source.retry_at = now + BACK_OFF_S  # even the question about its chunks costs money
+                source.retry_at = now + RETRY.first_s  # even the question about its chunks costs money
             if source.retry_at <= now:
                 source.retry_at = -inf
                 if source.ask_at <= now:

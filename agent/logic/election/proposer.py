@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol, assert_never
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -323,7 +324,7 @@ class Proposer:
             self._may_learn = False
             return self._prepare()
         first_s = self._rtt_s * BACKOFF_ROUND_TRIPS
-        longest_s = min(first_s * 2.0**self._backoffs, max(BACKOFF_CEILING_S, first_s))
+        longest_s = Backoff(first_s, max(BACKOFF_CEILING_S, first_s)).pause_s(self._backoffs)
         self._backoffs += 1
         self._phase = "waiting"
         self._wake_at = self._now + self._rng.uniform(0.0, longest_s)

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -37,8 +38,7 @@ from agent.logic.federation.state.job_register_transitions import (
 from agent.wire.mesh_calls import Done, Keep, Read, ReadReply, Reply
 
 READ_TIMEOUT_S = 5.0
-RETRY_S = 1.0
-RETRY_MAX_S = 60.0
+RETRY = Backoff(first_s=1.0, max_s=60.0)
 BALLOTS_PER_RECOVERY = 4 * EPOCH_JUMP
 """A member that is restored twice from one backup finds no trace of its ballots, but the count of recoveries."""
 
@@ -74,7 +74,7 @@ class CommitteeChange:
         self._wanted: MemberReplacement | None = None
         self._is_busy = self._is_over = False
         self._retry_at = NEVER
-        self._pause_s = RETRY_S
+        self._pause_s = RETRY.first_s
         self._again: Callable[[float], None] | None = None
         self._sought: set[Digest] = set()
         """Blobs that a recovery fetches before it goes on with ``_then``."""
@@ -89,7 +89,7 @@ class CommitteeChange:
     # --- replacing -------------------------------------------------------------------------------
     def replace(self, swap: MemberReplacement, value: JobValue, now: float) -> None:
         """Replace a member that does not come back, as an operator wants it."""
-        self._wanted, self.trouble, self._pause_s = swap, "", RETRY_S
+        self._wanted, self.trouble, self._pause_s = swap, "", RETRY.first_s
         self._retry_at, self._again = NEVER, None
         self.consider(value, now, is_aggregator=False)
 
@@ -331,7 +331,7 @@ class CommitteeChange:
             self._is_busy = False
             if isinstance(outcome, Committed):
                 self.trouble = "" if outcome.is_ours else "the job state has moved on meanwhile"
-                self._pause_s = RETRY_S
+                self._pause_s = RETRY.first_s
                 if outcome.value is not None:
                     if holders is not None and outcome.is_ours:
                         self._outbox.emit(Recovered(self._job.id, outcome.value.round))
@@ -344,7 +344,7 @@ class CommitteeChange:
 
     def _later(self, why: str, now: float) -> None:
         self.trouble, self._retry_at = why, NEVER if self._is_over else now + self._pause_s
-        self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
+        self._pause_s = RETRY.next_s(self._pause_s)
 
     def stop(self) -> None:
         """Stop the change, as the job is over."""

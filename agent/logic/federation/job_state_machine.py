@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import assert_never
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -561,7 +562,7 @@ class JobMachine:
             return
         if not isinstance(outcome, Committed) and outcome.reason == UNSETTLED:
             doublings = min(self.register.sightings, SIGHTINGS_OF_OTHERS)
-            pause_s = max(self.register.round_trip_s, READ_PAUSE_S) * 2**doublings
+            pause_s = Backoff(max(self.register.round_trip_s, READ_PAUSE_S)).pause_s(doublings)
             self._look(now, pause_s * self._rng.uniform(0.5, 1.0))
         elif not isinstance(outcome, Committed):
             self.read_at, self._vacant_since = began_at, min(self._vacant_since, began_at)

@@ -7,6 +7,7 @@ read in two seconds.
 
 from random import Random
 
+from agent.foundation.backoff import Backoff
 from agent.logic.election.round_trips import TIMEOUT_MIN_S
 from agent.logic.federation.job_following import Role
 from agent.logic.federation.state.effect_queue import JobContext
@@ -65,7 +66,7 @@ class ReadSchedule:
             longest_s = max(RETRY_MAX_S, BYSTANDER_RETRY_S_PER_SITE * self._sites)
         elif role == "follower":
             longest_s = min(max(QUIET_S, RETRY_S_PER_SITE * self._sites), RETRY_MAX_S)
-        pause_s = min(QUIET_S * 2.0 ** min(self.failures - 1, 16), longest_s)
+        pause_s = Backoff(QUIET_S, longest_s).pause_s(self.failures - 1)
         if role != "member":  # leave an overloaded committee time to elect
             pause_s = max(pause_s, took_s - TIMEOUT_MIN_S)
         return pause_s * self._rng.uniform(1.0, 2.0)

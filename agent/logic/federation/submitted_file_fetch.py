@@ -12,6 +12,7 @@ from collections.abc import Callable
 from random import Random
 from typing import ClassVar
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.magic_numbers import ZIP
@@ -23,8 +24,7 @@ from agent.logic.federation.state.events import FetchBlob, Label, ReadBlob
 from agent.logic.training import safetensors_header
 from agent.wire.catalog_documents import Job
 
-RETRY_S = 1.0
-RETRY_MAX_S = 30.0
+RETRY = Backoff(first_s=1.0, max_s=30.0)
 
 
 class SubmittedCopy(ABC):
@@ -75,7 +75,7 @@ class SubmittedCopy(ABC):
             self._outbox.emit(FetchBlob(self.digest, self._sources(), self.bytes_max, self._job))
             self._is_sought = True
         else:  # check again: the operator's approval or the groups in the job's residency may change
-            self._retry_at = now + RETRY_MAX_S
+            self._retry_at = now + RETRY.max_s
 
     def end(self) -> None:
         """The job is over: fetch the file no more, but go on giving it to others, who may need it for an export."""
@@ -91,8 +91,8 @@ class SubmittedCopy(ABC):
         """Try again after a growing pause."""
         if digest == self.digest and not self._was_read and not self._is_over:
             self._is_sought = False
-            pause_s = min(RETRY_S * 2**self._tries, RETRY_MAX_S)
-            self._tries += pause_s < RETRY_MAX_S
+            pause_s = RETRY.pause_s(self._tries)
+            self._tries += 1
             self._retry_at = now + pause_s * self._rng.uniform(0.5, 1.0)
 
     def blob_read(self, digest: Digest, data: bytes, now: float) -> None:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from agent.foundation.backoff import Backoff
 from agent.logic.hardware.sysfs_facts import children, number, text_of
 
 RAIL: Final = "VDD_IN"
@@ -27,8 +28,7 @@ ZONES: Final = "intel-rapl:*"
 PLATFORM: Final = "psys"
 DRAW_W_MAX: Final = 100_000.0
 """A meter that shows more is broken."""
-RISE_S: Final = 60.0
-RISE_S_MAX: Final = 3600.0
+RISE: Final = Backoff(first_s=60.0, max_s=3600.0)
 UNKNOWN_S: Final = 30.0
 """Free power is unknown after so long without a reading; a single one may fail."""
 STEP: Final = 0.05
@@ -98,7 +98,7 @@ class FreePower:
         """The lowest of the higher readings so far."""
         self._more_since = 0.0
         self._known_at = float("-inf")
-        self._rise_s = RISE_S
+        self._rise_s = RISE.first_s
         self._rose_at = float("-inf")
 
     def drawn(self, draw_w: float | None, now: float) -> bool:
@@ -112,7 +112,7 @@ class FreePower:
             return self._set(free_w)
         if free_w < former_w - STEP * self._supply_w:
             is_soon = now - self._rose_at < 10 * self._rise_s
-            self._rise_s = min(RISE_S_MAX, 2 * self._rise_s) if is_soon else RISE_S
+            self._rise_s = RISE.next_s(self._rise_s) if is_soon else RISE.first_s
             return self._set(free_w)
         if free_w <= former_w + STEP * self._supply_w:
             self._least_w = None

@@ -21,6 +21,7 @@ from datetime import UTC, datetime
 from random import Random
 from typing import assert_never
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -31,8 +32,7 @@ from agent.wire.membership_records import Endpoint
 
 JITTER_SHARE = 1 / 12
 """Largest random delay as a share of the lifetime, so that sites installed together do not renew together."""
-RETRY_MIN_S = 5.0
-RETRY_MAX_S = 3600.0
+RETRY = Backoff(first_s=5.0, max_s=3600.0)
 RETRY_ENDED_MAX_S = 60.0
 """Short, because without a valid certificate the site is cut off from the mesh."""
 LEFT_SHARE = 8
@@ -244,7 +244,7 @@ class RenewalPlan:
     def _granted(self, identity: Identity, now: float) -> list[PlanEffect]:
         self._identity = identity
         self.due_at = self._due_time()
-        self._retry_at = now + RETRY_MIN_S  # an issuer may grant one that is due again at once
+        self._retry_at = now + RETRY.first_s  # an issuer may grant one that is due again at once
         self._queue, self._failures, self.attempts = None, 0, []
         return [RoundEnded("")]
 
@@ -263,12 +263,12 @@ class RenewalPlan:
     def _failed(self, now: float) -> list[PlanEffect]:
         self._queue = None
         self._failures += 1
-        wait_s = min(RETRY_MIN_S * 2.0 ** min(self._failures - 1, 12), RETRY_MAX_S)
+        wait_s = RETRY.pause_s(self._failures - 1)
         left_s = self._left_s(now)
         longest_s = left_s / LEFT_SHARE if left_s > 0 else RETRY_ENDED_MAX_S
         if self._is_retired(self._identity.issuer):
             longest_s = min(longest_s, RETRY_ENDED_MAX_S)
-        wait_s = min(wait_s, max(longest_s, RETRY_MIN_S))
+        wait_s = min(wait_s, max(longest_s, RETRY.first_s))
         self._retry_at = now + wait_s * self._rng.uniform(0.7, 1.0)
         return [RoundEnded("; ".join(self.attempts) or "no other site is known to ask")]
 

@@ -9,6 +9,7 @@ from datetime import tzinfo
 from random import Random
 from typing import Final
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.limits.meter import Meter
 from agent.logic.limits.terms import DAY_S, MINUTE_S, QUOTAS, find_end, find_period, share_places
@@ -332,7 +333,7 @@ class Allowance:
         """Return the next report. It replaces one that has not been answered."""
         self.advance(now)
         if self._unanswered is not None:
-            self._retry_s = min(2 * self._retry_s, self.pace.steady_s)
+            self._retry_s = Backoff(FIRST_RETRY_S, self.pace.steady_s).next_s(self._retry_s)
         self._unanswered_since = min(self._unanswered_since, now)
         self._number += 1
         self._unanswered = LimitReport(

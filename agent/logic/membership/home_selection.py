@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
@@ -97,7 +98,7 @@ class HomeSelection:
         """The connection to a home has ended, or could not be made."""
         was_stable = now - self._chosen.pop(site, now) >= STABLE_S
         last = None if was_stable else self._retries.get(site)
-        pause_s = RETRY_MIN_S if last is None else min(2 * last.pause_s, RETRY_MAX_S * self._factor)
+        pause_s = Backoff(RETRY_MIN_S, RETRY_MAX_S * self._factor).next_s(0.0 if last is None else last.pause_s)
         self._retries[site] = _Failure(now, pause_s, self._rng.uniform(0.25, 1.0))
 
     def retry_now(self) -> None:

@@ -6,6 +6,7 @@ are tried faster for a short time, because those that were lost together probabl
 
 from collections.abc import Callable
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.membership.member import Peer
@@ -66,7 +67,7 @@ class LostMemberRetry:
             cap_s = settings.retry_cap_s(self._roster.sites)
             if peer.state == "left" or peer.record.is_metered:
                 cap_s = settings.retry_left_cap_s
-            peer.retry_delay_s = min(cap_s, max(1.0, 2 * peer.retry_delay_s))
+            peer.retry_delay_s = Backoff(first_s=1.0, max_s=cap_s).next_s(peer.retry_delay_s)
             peer.retry_at = now + peer.retry_delay_s * self._rng.uniform(0.75, 1.0)
             if is_isolated or not self._is_tried_seldom(peer, now):
                 self._attempt(peer, True, now)

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
@@ -272,7 +273,8 @@ class SyncPlan:
             self._repair_at = now + self._rng.uniform(*REPEAT_S)
             return
         self._repair_free_at = now + self._repair_pause_s
-        self._repair_pause_s = min(2 * self._repair_pause_s, self._settings.sync_period_s(sites))
+        backoff = Backoff(RUMORS_TAKE_S[0], self._settings.sync_period_s(sites))
+        self._repair_pause_s = backoff.next_s(self._repair_pause_s)
 
     # --- catalog ---------------------------------------------------------------------------------
     def catalog_differs(self, site: SiteId, digest: bytes, at: float) -> None:
@@ -304,5 +306,5 @@ class SyncPlan:
         _, pause_s = self._tried.pop(digest, (now, self._settings.catalog_spacing_s))
         if len(self._tried) >= DIGESTS_TRIED_MAX:
             del self._tried[next(iter(self._tried))]
-        longer_s = min(2 * pause_s, self._settings.catalog_backoff_max_s)
+        longer_s = Backoff(self._settings.catalog_spacing_s, self._settings.catalog_backoff_max_s).next_s(pause_s)
         self._tried[digest] = now + pause_s * self._rng.uniform(1.0, 1.5), longer_s

@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
@@ -239,7 +240,7 @@ class HealthCheckSchedule:
             return
         is_costly = path.remote.is_metered or path.is_idle_and_distant(now_s)
         pause_s_max = METERED_RETRY_S_MAX if is_costly else RETRY_S_MAX
-        path.pause_s = min(path.pause_s * 2, max(pause_s_max, len(self._paths) * NEW_S))
+        path.pause_s = Backoff(RETRY_S, max(pause_s_max, len(self._paths) * NEW_S)).next_s(path.pause_s)
 
     def _path(self, remote: RemoteSite) -> _Path | None:
         """The site's entry; None if it has left or moved since, as its old address says nothing about the new one."""

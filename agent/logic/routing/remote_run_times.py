@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.logic.routing.retry_budget import Budget
 from agent.logic.routing.site_eligibility import Eligibility
@@ -109,7 +110,7 @@ class RemoteRunTimes:
         if delay_us < known.quickest_us * AWAY_SHARE:
             known.patience_s = FORGET_S
         elif now_s >= known.forget_at:
-            known.patience_s = min(2 * known.patience_s, FORGET_S_MAX)
+            known.patience_s = Backoff(FORGET_S, FORGET_S_MAX).next_s(known.patience_s)
         known.runners = runners
         known.gossiped_us = gossiped_us
         known.answered_at = now_s

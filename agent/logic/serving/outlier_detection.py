@@ -29,6 +29,7 @@ from itertools import pairwise
 from math import inf
 from typing import Final, Generic, TypeVar
 
+from agent.foundation.backoff import Backoff
 from agent.logic.serving.request_endings import Ending
 
 FAILURES_IN_A_ROW: Final = 3
@@ -162,7 +163,7 @@ class _Record(Generic[H]):
 
     def pause(self, now: float) -> None:
         self.due_at = now + self.pause_s
-        self.pause_s = min(2 * self.pause_s, PAUSE_S_MAX)
+        self.pause_s = Backoff(PAUSE_S, PAUSE_S_MAX).next_s(self.pause_s)
 
     def rest_s(self, now: float) -> float:
         if not self.is_out or self.last_failure.is_excused:

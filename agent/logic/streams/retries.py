@@ -10,6 +10,7 @@ from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
+from agent.foundation.backoff import Backoff
 from agent.logic.streams.losses import Losses
 
 INPUTS_MAX: Final = 10_000
@@ -17,8 +18,7 @@ BYTES_MAX: Final = 16 << 20
 """For one stream and source. Beyond either, the oldest are given up."""
 AGE_S_MAX: Final = 7 * 86_400.0
 """A model that breaks before a long weekend is repaired within this time."""
-PAUSE_S_MIN: Final = 5.0
-PAUSE_S_MAX: Final = 3600.0
+PAUSE: Final = Backoff(first_s=5.0, max_s=3600.0)
 """The pause between two probes doubles."""
 TRIES_MAX: Final = 36
 """With one version, which takes about a day. The input itself may be what crashes the model."""
@@ -47,7 +47,7 @@ class Retries(Generic[T]):
         self._probe: T | None = None
         self._model: object = None
         self._failures_in_succession = 0
-        self._pause_s = PAUSE_S_MIN
+        self._pause_s = PAUSE.first_s
         self._paused_at = 0.0
 
     def __len__(self) -> int:
@@ -70,7 +70,7 @@ class Retries(Generic[T]):
         if failed in self._failures:
             return
         if not (self._failures and self._failures_in_succession):
-            self._pause_s = PAUSE_S_MIN
+            self._pause_s = PAUSE.first_s
             self._paused_at = at
         self._failures_in_succession += 1
         self._failures[failed] = _Failure(at, size)
@@ -89,7 +89,7 @@ class Retries(Generic[T]):
             self._model = model
             for failure in self._failures.values():
                 failure.tries = 0
-            self._pause_s = PAUSE_S_MIN
+            self._pause_s = PAUSE.first_s
             self._begin_round()
 
     def take_due(self, now: float) -> T | None:
@@ -100,7 +100,7 @@ class Retries(Generic[T]):
             self._paused_at = now
             due = self._round.popleft()
         elif self._failures and abs(now - self._paused_at) >= self._pause_s:
-            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+            self._pause_s = PAUSE.next_s(self._pause_s)
             self._paused_at = now
             due = min(reversed(self._failures), key=lambda failed: self._failures[failed].tries)
             if self._failures[due].tries >= TRIES_MAX:
@@ -116,7 +116,7 @@ class Retries(Generic[T]):
         self.remove(failed)
         self._failures_in_succession = 0
         if failed == self._probe:
-            self._pause_s = PAUSE_S_MIN
+            self._pause_s = PAUSE.first_s
             self._begin_round()
 
     def remove(self, failed: T) -> None:

@@ -38,6 +38,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
@@ -1017,7 +1018,7 @@ class Aggregator:
         is_final = is_unable or cause == "code"
         self._failures = FAILURES_MAX if is_final else self._failures + 1
         if self._failures < FAILURES_MAX:
-            self._later("work", now + RETRY_S * 2**self._failures)
+            self._later("work", now + Backoff(RETRY_S).pause_s(self._failures))
             return
         if self.phase == "exporting" and reason != DISK_FULL:
             self._not_exported_because = not_published(self._job.id, reason)

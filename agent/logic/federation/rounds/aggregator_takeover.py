@@ -21,6 +21,7 @@ is gone, and this site claims.
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.link_limits import link_limit_s
 from agent.foundation.state_machine_interface import NEVER
@@ -44,8 +45,7 @@ RIVALS_MAX = 8
 BACKOFF_MAX_TURNS = 32
 NOMINATED_S = 60.0
 """For this long a nominated site claims without waiting for others."""
-IDLE_EPOCH_PAUSE_S = 1.0
-IDLE_EPOCH_PAUSE_MAX_S = 60.0
+IDLE_EPOCH_PAUSE = Backoff(first_s=1.0, max_s=60.0)
 CUT_OFF_PAUSE_S = 1.0
 """Extra pause of a site that cannot call every living site."""
 METERED_WAIT_MIN_S, METERED_WAIT_MAX_S = 5.0, 60.0
@@ -176,7 +176,7 @@ class AggregatorClaim:
             return False
         pause_s = 0.0
         if has_resigned and not is_asked_by_it:
-            pause_s = min(IDLE_EPOCH_PAUSE_S * 2 ** min(self._idle_epochs, 10), IDLE_EPOCH_PAUSE_MAX_S)
+            pause_s = IDLE_EPOCH_PAUSE.pause_s(self._idle_epochs)
         if self.is_nominated(now):  # the site that has asked does not wait for long
             pause_s = min(pause_s, TAKE_OVER_S / 2)
         if self._is_cut_off(value):

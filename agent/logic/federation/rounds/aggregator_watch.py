@@ -7,6 +7,7 @@ really changed. Otherwise two sites that disagree would keep each other busy.
 
 from collections.abc import Callable
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.effect_queue import Outbox
@@ -22,8 +23,7 @@ WATCHERS_MAX = 20_000
 """Most held calls, twice the size of the largest mesh: each site watches once, and once more after it was cut off."""
 HELD_LEAST_S = 1.0
 """An aggregator that says "no change" sooner than this does not hold the call."""
-PAUSE_S = 0.5
-PAUSE_MAX_S = 10.0
+PAUSE = Backoff(first_s=0.5, max_s=10.0)
 BROKEN_PAUSE_S = 0.1
 """Pause after the first broken watch. No site takes over until a second one has broken, so the whole job waits."""
 NO_CHANGE = "no change yet"
@@ -114,15 +114,15 @@ class AggregatorWatch:
                 self._early_answers = 0
                 self.watch(value, now)
             else:
-                self._look(now, min(PAUSE_S * 2**self._early_answers, PAUSE_MAX_S))
-                self._early_answers = min(self._early_answers + 1, 16)
+                self._look(now, PAUSE.pause_s(self._early_answers))
+                self._early_answers += 1
         elif isinstance(reply, Done) and self._announced != value.progress:
             # A second answer about the same state brings nothing new to read: fall through and pause.
             self._doubts, self._announced = 0, value.progress
             self._look(now, 0.0)
         else:
             is_first_break = reply is None and not self._doubts
-            self._look(now, BROKEN_PAUSE_S if is_first_break else min(PAUSE_S * 2**self._doubts, PAUSE_MAX_S))
+            self._look(now, BROKEN_PAUSE_S if is_first_break else PAUSE.pause_s(self._doubts))
             self._doubts = min(self._doubts + 1, 16)
             if isinstance(reply, Declined) and reply.reason.startswith(RESIGNED):
                 self._resigned(now)

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from heapq import heappop, heappush
 from typing import Annotated
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.answer_checks import FALLBACKS, checked_together
@@ -44,9 +45,8 @@ from agent.wire.messagepack_codec import AtMost
 from agent.wire.secure_sum_messages import SumKey
 
 ASK_TIMEOUT_S = 5.0
-PAUSE_S = 0.1
+PAUSE = Backoff(first_s=0.1, max_s=2.0)
 """Pause before a site is asked again; a warm trainer evaluates ten thousand images in less time."""
-PAUSE_MAX_S = 2.0
 ASKS_PER_S = 100
 """Many sites are asked again after a longer pause, so that their answers do not keep the aggregator busy."""
 SILENT_MAX = 3
@@ -279,7 +279,7 @@ class EvaluationRequests:
         patience_s = self._job.round_timeout_s + (0.0 if notice.model is None else FIRST_VERDICT_S)
         self._notice, self._until = notice, now + patience_s
         self._open, self._due = set(sites), sorted((now, site) for site in sites)
-        pause_s = min(max(PAUSE_S, len(sites) / ASKS_PER_S), PAUSE_MAX_S)
+        pause_s = min(max(PAUSE.first_s, len(sites) / ASKS_PER_S), PAUSE.max_s)
         self._pauses_s = dict.fromkeys(sites, pause_s)
         self.woke(now)
 
@@ -334,7 +334,7 @@ class EvaluationRequests:
             self.replies.pop(site, None)
         else:
             heappush(self._due, (now + self._pauses_s[site], site))
-            self._pauses_s[site] = min(2 * self._pauses_s[site], PAUSE_MAX_S)
+            self._pauses_s[site] = PAUSE.next_s(self._pauses_s[site])
 
 
 def fallback_of(replies: Collection[NoticeReply], before: str) -> str:

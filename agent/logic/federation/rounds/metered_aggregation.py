@@ -1,10 +1,11 @@
 """Keeps the aggregation, which fetches every update, away from metered links."""
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.logic.federation.state.effect_queue import JobEnv, seats_of
 from agent.wire.mesh_calls import TakeOver
 
-HAND_OVER_S, HAND_OVER_MAX_S = 10.0, 600.0
+HAND_OVER = Backoff(first_s=10.0, max_s=600.0)
 """The pause between two requests to take over doubles, because the requests cost traffic too."""
 ASK_TIMEOUT_S = 5.0
 
@@ -25,7 +26,7 @@ class HandOver:
         self._env = env
         self._asked_at: dict[SiteId, float] = {}
         self._again_at = 0.0
-        self._pause_s = HAND_OVER_S
+        self._pause_s = HAND_OVER.first_s
 
     def consider(self, epoch: int, now: float) -> None:
         """Ask the next site if that is due."""
@@ -33,7 +34,7 @@ class HandOver:
             return
         site = min(sites, key=lambda site: self._asked_at.get(site, -1.0))
         if site in self._asked_at:
-            self._pause_s = min(2 * self._pause_s, HAND_OVER_MAX_S)
+            self._pause_s = HAND_OVER.next_s(self._pause_s)
         self._asked_at[site] = now
         self._again_at = now + self._pause_s
         self._env.outbox.ask(site, TakeOver(self._env.job.id, epoch), ASK_TIMEOUT_S, lambda _reply, _now: None)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.sum_contribution import terms_of
@@ -24,7 +25,7 @@ ASK_TIMEOUT_S = 20.0
 """A site that counts for longer answers the next poll."""
 QUICK_POLLS_MAX = 3
 """Polls of one rest that are repeated soon because a site has declined: it may not know a new aggregator yet."""
-RETRY_S, RETRY_DOUBLINGS_MAX = 30.0, 9
+RETRY = Backoff(first_s=30.0, max_s=30.0 * 2**9)
 """The rest after the second failed cycle in a row. It doubles with each further one, to some four hours."""
 ASKED_MAX = 64
 """Calls at once, so that a large fleet's answers come in over time."""
@@ -95,7 +96,7 @@ class RowPoll:
             # The rows for this cycle are there. A site that has found a bad one takes no part until it is corrected.
             self._rows_wanted = min(self._rows_wanted, int(cycle.failed_in_row > 1))
         if cycle.number:
-            retry_s = RETRY_S * 2 ** min(cycle.failed_in_row - 2, RETRY_DOUBLINGS_MAX) * (cycle.failed_in_row > 1)
+            retry_s = RETRY.pause_s(cycle.failed_in_row - 2) if cycle.failed_in_row > 1 else 0.0
             least_s, why = max((self._job.repeat.hours_min * HOUR_S, "hours_min"), (retry_s, "after failed cycles"))
             self._since = now - max(0.0, self._context.unix_s(now) - cycle.ended_ms / 1000)
             self._at = max(now + PAUSE_MIN_S, self._since + least_s)

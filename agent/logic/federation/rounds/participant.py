@@ -10,12 +10,13 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.error_summary import DISK_FULL
 from agent.logic.federation.rounds.sum_contribution import SumContribution
-from agent.logic.federation.rounds.update_submission import OFFER_TIMEOUT_S, RETRY_AFTER_S, OfferListener, UpdateOffer
+from agent.logic.federation.rounds.update_submission import OFFER_TIMEOUT_S, RETRY, OfferListener, UpdateOffer
 from agent.logic.federation.rounds.update_weighting import is_counted
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import (
@@ -48,7 +49,7 @@ DATA_KEY = "data_report "
 """As ``COUNTS_KEY``, for the row with the columns that the update was trained on."""
 ATTEMPTS_MAX = 3
 """A data set or a recipe that fails three times in one round will not get better by itself."""
-DISK_PAUSE_S, DISK_PAUSE_MAX_S = 10.0, 300.0
+DISK_PAUSE = Backoff(first_s=10.0, max_s=300.0)
 """A site with a full disk withdraws, so that the others can go on, and tries again after a pause that doubles."""
 SEATS_KEPT = 4
 """Invitations that are remembered, because a replaced aggregator's invitation may arrive after its successor's."""
@@ -119,7 +120,7 @@ class Participant:
         self._withdrawn: tuple[int, int] | None = None
         self._is_withdrawing = False
         self._again_at = NEVER
-        self._disk_pause_s = DISK_PAUSE_S
+        self._disk_pause_s = DISK_PAUSE.first_s
         self._value: JobValue | None = None
         self._is_over = self._is_stopping = False
         self.is_paused = False
@@ -222,7 +223,7 @@ class Participant:
         if self._is_over:
             return
         if self._value is None or self._value.round != value.round:
-            self._failures, self._disk_pause_s = 0, DISK_PAUSE_S
+            self._failures, self._disk_pause_s = 0, DISK_PAUSE.first_s
         self._value = value
         self._update_offer.follow(value)
         if self.is_paused:
@@ -391,11 +392,11 @@ class Participant:
             self._activity = f"attempt failed: {self._summary}"[:400]
             self._outbox.emit(Progressed())
             if self._failures < ATTEMPTS_MAX:
-                self._again_at = now + RETRY_AFTER_S * 2**self._failures
+                self._again_at = now + Backoff(RETRY.first_s).pause_s(self._failures)
                 return
             if event.summary == DISK_FULL:
                 self._again_at = now + self._disk_pause_s
-                self._disk_pause_s = min(2 * self._disk_pause_s, DISK_PAUSE_MAX_S)
+                self._disk_pause_s = DISK_PAUSE.next_s(self._disk_pause_s)
         self.follow(value, now)
 
     def _give_up(self, value: JobValue, now: float) -> None:

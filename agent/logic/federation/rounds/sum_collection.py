@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Literal, Protocol
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -68,8 +69,8 @@ from agent.wire.secure_sum_messages import (
 
 CALL_TIMEOUT_S = 20.0
 """A site that needs longer goes on, and the next call waits for the same work."""
-RETRY_S = 0.1
-RETRY_MAX_S = 8.0
+RETRY = Backoff(first_s=0.1, max_s=8.0)
+STEEP_RETRY = Backoff(RETRY.first_s, RETRY.max_s, factor=4.0)
 FAILURES_WAITED = 7
 """Failed calls or fetches (over at least six seconds) after which a sum stops waiting for a site it can spare."""
 PATIENCE_MIN_S = 60.0
@@ -330,7 +331,7 @@ class SumCollection:
 
     def _put_off(self, one: _Site, reason: str, now: float) -> None:
         one.state, one.reason = "due", reason
-        one.again_at = now + min(RETRY_S * 2 ** min(one.failures, 16), RETRY_MAX_S)
+        one.again_at = now + RETRY.pause_s(one.failures)
         one.failures += 1
 
     # --- deciding --------------------------------------------------------------------------------
@@ -475,7 +476,7 @@ class SumCollection:
                     if one.state == "done" and one.vector and one.vector.envelope in ended.missing:
                         self._put_off(one, "its masked update could not be fetched", now)
             self._is_alone = True  # the site that reported the failure may be cut off, or may lie
-            self._again_at = now + RETRY_S
+            self._again_at = now + RETRY.first_s
         else:
             self._failed(ended.reason, now)
 
@@ -522,7 +523,7 @@ class SumCollection:
     def _failed(self, reason: str, now: float) -> None:
         self._stop_work()
         self._failures, self._trouble, self._is_alone = self._failures + 1, reason, True
-        self._again_at = now + min(RETRY_S * 4 ** min(self._failures, 8), RETRY_MAX_S)
+        self._again_at = now + STEEP_RETRY.pause_s(self._failures)
 
     # --- opening ---------------------------------------------------------------------------------
     def _unmask(self, done: tuple[SiteId, ...]) -> None:
@@ -577,7 +578,7 @@ class SumCollection:
         """Ask for the blob again after a pause."""
         self._ranges.blob_missing(digest, now)
         if self._value is not None and self._record is None and digest in self._value.blobs:
-            self._again_at = min(self._again_at, now + 5 * RETRY_S)
+            self._again_at = min(self._again_at, now + 5 * RETRY.first_s)
         for one in self._sites.values():
             if one.state == "fetching" and digest in one.fetched:
                 self._put_off(one, "its masked update could not be fetched", now)

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Literal
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.link_limits import TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
@@ -54,12 +55,11 @@ GIVEN_UP_MAX = 32
 """When so many sampled sites have given up and none has an update, no more are drawn: the job's code is at fault."""
 FETCH_TIMEOUT_S = 20.0
 """Time after which a fetch without a result is repeated."""
-FETCH_RETRY_S = 0.2
 FETCHES_TRIED = 3
 """After so many failed fetches an update is out of reach."""
 NO_ANSWER = "no answer"
 RETRY_MAX_S = 8.0
-FETCHES_COUNTED_MAX = 8
+FETCH_RETRY = Backoff(first_s=0.2, max_s=RETRY_MAX_S)
 DOUBTED_MAX = 8
 """When a round waits for at most this many sites, they are probed: one packet each, once a round."""
 LEFT_LOOKED_AT = 64
@@ -546,15 +546,15 @@ class Cohort:
         """Fetch the blob again after a growing pause."""
         for place, entry in self.entries.items():
             if entry.state == "offered" and digest in entry.blobs:
-                self._refetch[place] = now + min(FETCH_RETRY_S * 2**entry.fetches, RETRY_MAX_S)
+                self._refetch[place] = now + FETCH_RETRY.pause_s(entry.fetches)
 
     def unreachable(self, updates: Collection[Digest], now: float) -> None:
         """Parts of these updates cannot be fetched: wait until the sites that made them are seen again."""
         for place, entry in self.entries.items():
             if entry.state == "fetched" and entry.offer and entry.offer.update in updates:
                 entry.state = "offered"
-                entry.fetches = min(entry.fetches + 1, FETCHES_COUNTED_MAX)
-                self._refetch[place] = now + min(FETCH_RETRY_S * 2**entry.fetches, RETRY_MAX_S)
+                entry.fetches += 1
+                self._refetch[place] = now + FETCH_RETRY.pause_s(entry.fetches)
 
     def drop_offline(self, now: float) -> None:
         """Count no update that is only at a site which has gone offline."""
@@ -570,7 +570,7 @@ class Cohort:
                 self._refetch[place] = now + RETRY_MAX_S
             return
         missing = [blob for blob in entry.blobs if not self._context.is_held(blob)]
-        entry.fetches = min(entry.fetches + 1, FETCHES_COUNTED_MAX)
+        entry.fetches += 1
         self._refetch[place] = now + link_limit_s(FETCH_TIMEOUT_S, self._context.link_s(entry.site))
         self._outbox.emit(*(FetchBlob(blob, (entry.site,)) for blob in missing))
 

@@ -8,6 +8,7 @@ has moved.
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.effect_queue import Outbox
@@ -15,8 +16,7 @@ from agent.logic.federation.state.job_register_transitions import JobValue
 from agent.wire.mesh_calls import Offer, OfferReply, Reply
 
 OFFER_TIMEOUT_S = 5.0
-RETRY_AFTER_S = 0.5
-RETRY_AFTER_MAX_S = 8.0
+RETRY = Backoff(first_s=0.5, max_s=8.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,12 +44,12 @@ class UpdateOffer:
         """The register's progress and the update that was refused at that point; it is not offered again at once."""
         self._is_asking = self.is_over = False
         self._again_at = NEVER
-        self._pause_s = RETRY_AFTER_S
+        self._pause_s = RETRY.first_s
 
     def follow(self, value: JobValue) -> None:
         """The register is known to hold ``value``."""
         if self._value is None or self._value.progress != value.progress:
-            self._pause_s = RETRY_AFTER_S
+            self._pause_s = RETRY.first_s
         self._value = value
 
     def end(self) -> None:
@@ -63,7 +63,7 @@ class UpdateOffer:
     def retry(self, now: float) -> None:
         """Call ``again`` after a pause."""
         self._again_at = now + self._pause_s
-        self._pause_s = min(2 * self._pause_s, RETRY_AFTER_MAX_S)
+        self._pause_s = RETRY.next_s(self._pause_s)
 
     def offer(self, offer: Offer, now: float) -> None:
         """Offer the update to the present aggregator, unless it has it, is being asked, or just refused it."""

@@ -5,6 +5,7 @@ the operator has approved the code, files have arrived, the machine has cooled d
 the last one has answered, and calls if it could take part, for example with a data set that was just bound.
 """
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.aggregator_watch import NOT_THE_AGGREGATOR
@@ -13,9 +14,8 @@ from agent.logic.federation.state.job_register_transitions import JobValue
 from agent.wire.mesh_calls import Declined, Done, Reply, Volunteer
 
 CALL_TIMEOUT_S = 5.0
-PAUSE_S = 1.0
-PAUSE_MAX_S = 60.0
-"""The pause between calls doubles up to this, because an aggregator of an older version never understands them."""
+PAUSE = Backoff(first_s=1.0, max_s=60.0)
+"""The pause between calls doubles, because an aggregator of an older version never understands them."""
 
 
 class Volunteering:
@@ -30,13 +30,13 @@ class Volunteering:
         """Why this site has declined; None if this process has not answered that aggregator."""
         self._answers = 0
         self._is_calling = False
-        self._pause_s, self._again_at = PAUSE_S, NEVER
+        self._pause_s, self._again_at = PAUSE.first_s, NEVER
 
     def answered(self, aggregator: SiteId, epoch: int, reason: str) -> None:
         """This site has answered an invitation; ``reason``: why it has declined, empty if it has not."""
         if epoch >= self._epoch:
             self._aggregator, self._epoch = aggregator if reason else None, epoch
-            self._told, self._pause_s, self._again_at = reason, PAUSE_S, NEVER
+            self._told, self._pause_s, self._again_at = reason, PAUSE.first_s, NEVER
             self._answers += 1
 
     def follow(self, value: JobValue) -> None:
@@ -71,7 +71,7 @@ class Volunteering:
                 self._aggregator = None
             else:
                 self._again_at = at + self._pause_s
-                self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
+                self._pause_s = PAUSE.next_s(self._pause_s)
 
         self._outbox.ask(self._aggregator, Volunteer(self._job.id), CALL_TIMEOUT_S, answered)
 

@@ -10,6 +10,7 @@ reading them.
 
 from collections.abc import Callable, Collection, Iterable
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -30,8 +31,7 @@ Any member of the mesh may ask, and the blobs stay until the job is over."""
 
 KEEP_TIMEOUT_S = 20.0
 """Time-out of a ``Keep`` call. A member that needs longer goes on fetching, and the next call waits for that fetch."""
-RETRY_S = 0.5
-RETRY_MAX_S = 8.0
+RETRY = Backoff(first_s=0.5, max_s=8.0)
 REFUSALS_COUNTED_MAX = 16
 
 
@@ -296,7 +296,7 @@ class Replication:
                 self._end_if_kept(now)
                 return
             self._refusals = min(self._refusals + 1, REFUSALS_COUNTED_MAX)
-            pause_s = min(RETRY_S * 2 ** (self._refusals // len(self._register.members)), RETRY_MAX_S)
+            pause_s = RETRY.pause_s(self._refusals // len(self._register.members))
             self._again_at = min(self._again_at, now + pause_s)
 
         self._outbox.ask(site, Keep(self._job.id, self.blobs), KEEP_TIMEOUT_S, answered)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
@@ -27,10 +28,9 @@ ROW_KEYS = ("site", "update", "samples", "round", "region", "until", "left_out",
 """Keys that a stored row uses itself; a site's metrics with these names are left out."""
 POOLED = "all sites: "
 """Prefix under which the first row also has the round's built-in metrics; older versions can read such rows."""
-RETRY_AFTER_S = 2.0
-RETRY_MAX_S = 8.0
-RETRY_MAX_OVER_S = 60.0
-"""Longest pause between retries once the job is over; only operators wait for the result then."""
+RETRY = Backoff(first_s=2.0, max_s=8.0)
+RETRY_WHEN_OVER = Backoff(RETRY.first_s, max_s=60.0)
+"""Pauses grow longer once the job is over; only operators wait for the result then."""
 TRIES_CANCELLED_MAX = 5
 """Tries for a cancelled job: no site promises to keep its rounds, so the last one may be lost."""
 TRIES_REGION_MAX = 10
@@ -148,7 +148,7 @@ class RoundHistory:
         self._retry_at = NEVER
         self._tries = 0
         self._tries_max: int | None = None
-        self._retry_max_s = RETRY_MAX_S
+        self._retry = RETRY
         self.has_given_up = False
         self._is_doubted = False
         """The rounds known here may differ from the register's."""
@@ -224,7 +224,7 @@ class RoundHistory:
 
     def end(self, tries_max: int | None = None) -> None:
         """The job is over; give up missing rounds after ``tries_max`` tries in a row."""
-        self._retry_max_s = RETRY_MAX_OVER_S
+        self._retry = RETRY_WHEN_OVER
         self._tries_max = tries_max
         if tries_max is not None and self._tries >= tries_max:
             self.give_up()
@@ -306,8 +306,7 @@ class RoundHistory:
         if self._tries_max is not None and self._tries >= self._tries_max:
             self.give_up()
             return
-        pause_s = RETRY_AFTER_S * 2.0 ** min(self._tries - 1, 16)
-        self._retry_at = now + min(pause_s, self._retry_max_s)
+        self._retry_at = now + self._retry.pause_s(self._tries - 1)
 
     def blob_read(self, digest: Digest, data: bytes, now: float) -> None:
         """Take the contributions if the bytes match their digest."""
@@ -315,7 +314,7 @@ class RoundHistory:
             return
         if blob_digest(data) != digest:  # damaged on this site's disk: fetch it again
             self._outbox.emit(ForgetBlob(digest))
-            self._retry_at = now + RETRY_AFTER_S
+            self._retry_at = now + RETRY.first_s
             return
         self._seeking, self._tries = None, 0
         try:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Final, Self
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.secret_redaction import redacted
 from agent.logic.membership.member import Member
@@ -154,8 +155,7 @@ class Alerts:
     def _wait_s(self, key: str) -> float:
         if not self._is_open(key):
             return self.after_s
-        again: int = min(self._last[key].times - 1, 16)
-        return max(self.after_s, min(AWAY_S_MAX, self.after_s * (1 << again)))
+        return Backoff(self.after_s, max(self.after_s, AWAY_S_MAX)).pause_s(self._last[key].times - 1)
 
     # --- with the other sites that send alerts ---------------------------------------------------
     def shared(self) -> dict[str, list[object]]:

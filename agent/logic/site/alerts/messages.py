@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Annotated, Final
 
+from agent.foundation.backoff import Backoff
 from agent.logic.site.alerts.alerts import Alert, Cause
 from agent.wire.limits import ALERT_RECEIVERS_MAX
 from agent.wire.messagepack_codec import AtMost
@@ -18,7 +19,7 @@ MESSAGES_MAX: Final = 200
 """Beyond them the oldest are dropped: nobody reads so many."""
 KEPT_S: Final = 3 * 86_400.0
 """A receiver that is away for a long weekend gets everything afterwards."""
-RETRY_S, RETRY_S_MAX = 10.0, 900.0
+RETRY = Backoff(first_s=10.0, max_s=900.0)
 CAUSES_SHOWN: Final = 50
 CHANNELS_MAX: Final = ALERT_RECEIVERS_MAX + 2
 """With the webhook and e-mail."""
@@ -101,7 +102,7 @@ def _without(message: Message, channel: str) -> Message:
 @dataclass(slots=True)
 class _Channel:
     next_at: float = 0.0
-    delay_s: float = RETRY_S
+    delay_s: float = RETRY.first_s
     problem: str = ""
 
 
@@ -190,8 +191,8 @@ class AlertOutbox:
         if is_rejected:
             self._rejected.add((message.id, channel))
         state = self._channels[channel]
-        state.problem, state.next_at = problem, now + max(state.delay_s, min(wait_s, RETRY_S_MAX))
-        state.delay_s = min(RETRY_S_MAX, 2 * state.delay_s)
+        state.problem, state.next_at = problem, now + max(state.delay_s, min(wait_s, RETRY.max_s))
+        state.delay_s = RETRY.next_s(state.delay_s)
 
     def problems(self) -> dict[str, str]:
         """Why messages wait, by channel."""

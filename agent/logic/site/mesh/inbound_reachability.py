@@ -11,6 +11,7 @@ about the rest of the cluster. A site that has only private addresses presumes t
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.private_addresses import is_private
 from agent.foundation.randomness import Rng
@@ -206,7 +207,7 @@ class InboundReachability:
     def _pause_s(self, first_s: float, checks: int) -> float:
         growth = DISTANT_PAUSE_GROWTH if self._is_distant else PAUSE_GROWTH
         settled_s = DISTANT_SETTLED_PAUSE_S if self._is_distant else SETTLED_PAUSE_S
-        pause_s = min(first_s * growth ** min(checks - 1, 20), settled_s)
+        pause_s = Backoff(first_s, settled_s, factor=growth).pause_s(checks - 1)
         return pause_s * self._rng.uniform(0.8, 1.2)
 
 

@@ -8,6 +8,7 @@ another member if it does not answer.
 from collections.abc import Callable
 from random import Random
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -24,7 +25,7 @@ REPLY_BYTES_MAX = MESH_BODY_BYTES_MAX // 2
 SPREAD_S = 0.002
 """Random delay per site of the cluster, so that 1,000 sites ask the owner of a new list over two
 seconds."""
-RETRY_S, RETRY_S_MAX = 1.0, 60.0
+RETRY = Backoff(first_s=1.0, max_s=60.0)
 
 
 class ModelListFetch:
@@ -72,7 +73,7 @@ class ModelListFetch:
             for site in wanted:
                 if site in self._due and self._swim.lacks_inventory(site):
                     tries = self._tries[site] = self._tries.get(site, 0) + 1
-                    delay_s = min(RETRY_S_MAX, RETRY_S * 2 ** min(tries - 1, 10))
+                    delay_s = RETRY.pause_s(tries - 1)
                     self._due[site] = at + delay_s * self._rng.uniform(0.5, 1.5)
                 else:
                     self._remove(site)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from random import Random
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.foundation.token_bucket import TokenBucket
@@ -45,7 +46,7 @@ the connection, the attempt still fails within seconds.
 REPLACED_SHARE = 0.1
 """Chance that a new address replaces an untried one when all places are taken, so that the host
 that announces most cannot keep the others out."""
-RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
+HELLO_RETRY = Backoff(first_s=0.5, max_s=30.0)
 AGAIN_MIN_S = 1.0
 """Least time between two attempts when an announcement brings news."""
 AGE_MAX_S = 4500.0
@@ -102,7 +103,7 @@ class Hint:
     def timeout_s(self) -> float:
         """Timeout of the next attempt."""
         if self.is_untrusted:
-            return min(TIMEOUT_S, UNTRUSTED_TIMEOUT_S * 2.0 ** min(self.failures, 3))
+            return Backoff(UNTRUSTED_TIMEOUT_S, TIMEOUT_S).pause_s(self.failures)
         is_slow = self.cause is UnreachableReason.TIMED_OUT
         return SLOW_TIMEOUT_S if is_slow else TIMEOUT_S
 
@@ -236,7 +237,7 @@ class Discovery:
                 if hint.cause is not UnreachableReason.MYSELF:
                     hint.cause = UnreachableReason.MET
                 hint.detail, hint.failures = "", 0
-                hint.next_at = max(hint.next_at, now + RETRY_MAX_S)
+                hint.next_at = max(hint.next_at, now + HELLO_RETRY.max_s)
             elif not hint.is_being_tried and now >= hint.next_at:
                 (untrusted if hint.is_untrusted else ready).append(hint)
         ready = self._paced(ready, now)
@@ -292,8 +293,8 @@ class Discovery:
         elif site is not None:
             hint.site, hint.has_answered, hint.answered_by = site, True, site
             self._limit_answered()
-        wait_s = min(RETRY_MIN_S * 2.0 ** min(hint.failures, 10), RETRY_MAX_S)
-        next_at = now + (wait_s if error else RETRY_MAX_S) * self._rng.uniform(0.7, 1.0)
+        wait_s = HELLO_RETRY.pause_s(hint.failures)
+        next_at = now + (wait_s if error else HELLO_RETRY.max_s) * self._rng.uniform(0.7, 1.0)
         hint.next_at = min(next_at, hint.next_at) if error and is_for_one_site else next_at
 
     def retry_soon(self, now: float, *, is_alone: bool = False) -> None:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Literal
 
+from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Delete, Put, Scalar
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
@@ -22,7 +23,7 @@ from agent.wire.gateway_control_messages import BEING_FETCHED, BEING_LOADED, BEI
 from agent.wire.membership_records import Condition, Device
 
 CRASHES_MAX = 3
-RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
+RETRY = Backoff(first_s=0.5, max_s=30.0)
 
 REASON_CHARS_MAX = 400
 STUCK_AFTER = 4
@@ -364,8 +365,8 @@ class SiteModels:
                 if item.retry_at != NEVER:
                     continue  # another file of the model, or another model with this file, was first
                 item.failures += 1
-                pause_s = min(RETRY_MIN_S * 2.0 ** min(item.failures, 8), RETRY_MAX_S)
-                item.retry_at = now + (RETRY_MIN_S if item.is_retried_soon else pause_s)
+                pause_s = RETRY.pause_s(item.failures)
+                item.retry_at = now + (RETRY.first_s if item.is_retried_soon else pause_s)
                 item.is_retried_soon = False
                 is_news = is_news or item.failures == STUCK_AFTER
         return is_news
@@ -393,7 +394,7 @@ class SiteModels:
             if item.needs_fetch and item.retry_at == NEVER:
                 item.is_retried_soon = True
             elif item.needs_fetch:
-                item.retry_at = min(item.retry_at, now + RETRY_MIN_S)
+                item.retry_at = min(item.retry_at, now + RETRY.first_s)
 
     def ready(self, key: bytes, providers: tuple[str, ...], metadata: str, service_us: int) -> list[SiteEffect]:
         """A worker has loaded it."""

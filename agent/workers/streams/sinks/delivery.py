@@ -25,6 +25,7 @@ from agent.drivers.database.outbox import BATCH_EVENTS_MAX, BYTES_MAX, Event, La
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.state_files import read_state_file, replace_file, require_type
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Busy, Corruption, StoreFault, Unreachable
 from agent.logic.audit import sink_batches
 from agent.logic.audit.hash_chain import Decision
@@ -37,8 +38,7 @@ MAINTAIN_EVERY_S: Final = 5.0
 """A power cut loses the events of this time at most; syncing each one would wear out an SD card."""
 IDLE_S: Final = 2.0
 """How often an idle connection is checked, to a sink or to a reader."""
-RETRY_S_MIN: Final = 0.25
-RETRY_S_MAX: Final = 10.0
+RETRY: Final = Backoff(first_s=0.25, max_s=10.0)
 PUBLIC_PAUSE_S: Final = 5.0
 """Between the batches of a public sink without backlog, so that the audit log holds a month of them."""
 LOSS_SHOWN_S: Final = 3600.0
@@ -293,7 +293,7 @@ class Delivery:
                         if str(error) != str(sender.problem):
                             _log.warning("the sink %s gets no events: %s", name, error)
                         sender.problem = error
-                    pause_s = min(max(2 * pause_s, RETRY_S_MIN), RETRY_S_MAX)
+                    pause_s = RETRY.next_s(pause_s)
                     await asyncio.sleep(max(pause_s, error.retry_after_s if isinstance(error, Busy) else 0.0))
                     continue
                 if sender.problem is not None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import ConfigError
 from agent.logic.streams.source_spec import Fault, SourceError, SourceSpec, source_kind
 from agent.workers.streams.sources import faults
@@ -21,8 +22,7 @@ from agent.workers.streams.sources.sensors import Sensors
 from agent.workers.streams.sources.sharing import SharedCamera, share, stop
 from agent.workers.streams.sources.source import Source
 
-RETRY_S_MIN: Final = 0.5
-RETRY_S_MAX: Final = 15.0
+RETRY: Final = Backoff(first_s=0.5, max_s=15.0)
 """Each attempt may start two processes, which takes half a second of CPU."""
 
 
@@ -46,7 +46,7 @@ async def open_source(spec: SourceSpec, intake_of: IntakeOf | None = None) -> As
 
 async def _keep_reading(source: Source, sensors: Sensors | None = None) -> None:
     """A shared camera has no ``sensors``."""
-    pause_s = RETRY_S_MIN
+    pause_s = RETRY.first_s
     while True:
         began_at, fault = monotonic_s(), None
         try:
@@ -64,10 +64,10 @@ async def _keep_reading(source: Source, sensors: Sensors | None = None) -> None:
             source.end()
             return
         # Readings wait or are lost while a broker is not connected, and connecting to it is cheap.
-        if fault.cause == "unreachable" or monotonic_s() - began_at > RETRY_S_MAX:
-            pause_s = RETRY_S_MIN
+        if fault.cause == "unreachable" or monotonic_s() - began_at > RETRY.max_s:
+            pause_s = RETRY.first_s
         await asyncio.sleep(pause_s)
-        pause_s = min(2 * pause_s, RETRY_S_MAX)
+        pause_s = RETRY.next_s(pause_s)
 
 
 async def _read(source: Source, sensors: Sensors | None) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from agent.daemon.health.status import reasons_of
 from agent.daemon.models import health, late_driver, placer, shared_workers, workers
+from agent.foundation.backoff import Backoff
 from agent.logic.site.site_events_and_effects import (
     BlobDamaged,
     LoadModel,
@@ -215,7 +216,7 @@ AWAITS_DRIVER = Pong(gpu=GpuReading(awaits="driver"))
 
 @pytest.fixture
 def driver(monkeypatch):
-    monkeypatch.setattr(late_driver, "PAUSE_MIN_S", 0)
+    monkeypatch.setattr(late_driver, "PAUSE", Backoff(0.0))
     monkeypatch.setattr(late_driver, "try_driver", AsyncMock(side_effect=[False, False, True]))
     return late_driver.try_driver
 

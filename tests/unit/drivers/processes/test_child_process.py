@@ -12,6 +12,7 @@ import pytest
 
 from agent.drivers.processes import child_process as child_module
 from agent.drivers.processes.child_process import Callbacks, ChildProcess, bare_environment
+from agent.foundation.backoff import Backoff
 from agent.foundation.hang_criteria import STOPPED
 
 pytestmark = pytest.mark.process
@@ -114,7 +115,7 @@ async def test_what_somebody_ended_is_back_at_once_however_often(kept: Kept, cap
 
 
 async def test_back_off_grows_while_it_keeps_failing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(child_module, "BACKOFF_MIN_S", 0.01)
+    monkeypatch.setattr(child_module, "RESTART", Backoff(0.01, child_module.RESTART.max_s))
     waits: list[float] = []
     real = asyncio.sleep
 

@@ -6,7 +6,7 @@ import pytest
 
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.election.committee_reconfiguration import CommitteeRoster
-from agent.logic.federation.committee_repair import RETRY_S, CommitteeChange, MemberReplacement, Remains
+from agent.logic.federation.committee_repair import RETRY, CommitteeChange, MemberReplacement, Remains
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import Ask, FetchBlob, JobEffect, Label, Persist, Recovered
 from agent.logic.federation.state.job_register import Register
@@ -138,9 +138,9 @@ def test_a_site_without_the_parameters_says_why_it_cannot_and_tries_again_later(
     bench.committee_change.replace(MemberReplacement(BERT, DORA), held, 0.0)
     assert {type(effect).__name__ for effect in bench.outbox.take()} == {"Label", "FetchBlob"}
     assert "lacks the job's current parameters" in bench.committee_change.trouble
-    assert bench.committee_change.wake_at() == RETRY_S
+    assert bench.committee_change.wake_at() == RETRY.first_s
     bench.around.held = set(held.blobs)
-    bench.committee_change.woke(held, RETRY_S, is_aggregator=False)
+    bench.committee_change.woke(held, RETRY.first_s, is_aggregator=False)
     assert [ask.site for ask in asked(bench.outbox.take(), Keep)] == [DORA]
     bench.committee_change.stop()
     assert bench.committee_change.wake_at() == NEVER

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.logic.hardware.power_meters import RISE_S, UNKNOWN_S, FreePower, PowerReader, why_unknown
+from agent.logic.hardware.power_meters import RISE, UNKNOWN_S, FreePower, PowerReader, why_unknown
 
 RECORDED = Path(__file__).parents[3] / "recorded"
 
@@ -124,10 +124,10 @@ def test_what_is_free_falls_at_once_and_rises_to_the_least_of_a_minute() -> None
     assert free.free_w == 20.0
     assert not free.drawn(10.0, 3.0)
     assert not free.drawn(40.0, 4.0)
-    assert not free.drawn(20.0, 3.0 + RISE_S - 1)
-    assert free.drawn(20.0, 3.0 + RISE_S)
+    assert not free.drawn(20.0, 3.0 + RISE.first_s - 1)
+    assert free.drawn(20.0, 3.0 + RISE.first_s)
     assert free.free_w == 60.0
-    assert free.drawn(500.0, 4.0 + RISE_S)
+    assert free.drawn(500.0, 4.0 + RISE.first_s)
     assert free.free_w == 0.0
 
 

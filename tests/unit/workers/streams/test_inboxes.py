@@ -15,6 +15,7 @@ from agent.drivers.database.inbox_store import InboxStore, keep_only_readings
 from agent.drivers.network.mqtt_client import Broker, Closed, MqttSession
 from agent.drivers.processes.gateway_client import Answer
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.foundation.backoff import Backoff
 from agent.foundation.errors import NotFound, StoreFault
 from agent.logic.serving.python_function_signature import read_signature
 from agent.logic.streams import inbox, late_answers, retries
@@ -392,7 +393,7 @@ async def test_readings_that_do_not_fit_a_new_version_wait_for_the_next(plant):
 
 
 async def test_a_repair_without_a_new_version_is_found_by_a_probe(plant, monkeypatch):
-    monkeypatch.setattr(retries, "PAUSE_S_MIN", 0.05)
+    monkeypatch.setattr(retries, "PAUSE", Backoff(0.05, retries.PAUSE.max_s))
     monkeypatch.setattr(stream_run, "VERSION_EVERY_S", 1000)
     plant.fails = lambda _: True
     async with plant.running():

@@ -4,7 +4,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.election.candidate_order import TURN_MIN_S
 from agent.logic.federation.rounds.aggregator_takeover import (
     CUT_OFF_PAUSE_S,
-    IDLE_EPOCH_PAUSE_MAX_S,
+    IDLE_EPOCH_PAUSE,
     NOMINATION_TURNS,
     NOT_REACHED,
     TAKE_OVER_S,
@@ -95,7 +95,7 @@ def test_epochs_without_progress_make_the_next_claim_after_a_resignation_wait_lo
         pauses.append(bench.claims.wake_at())
         bench.claims.moved(value(epoch=epoch), value(epoch=epoch + 1))
     assert pauses[5] > pauses[2] > pauses[0]
-    assert pauses[-1] <= IDLE_EPOCH_PAUSE_MAX_S + 1.0
+    assert pauses[-1] <= IDLE_EPOCH_PAUSE.max_s + 1.0
     bench.claims.moved(value(), value(round=1))
     bench.claims.consider(value(), 0.0, has_resigned=True)
     assert bench.claims.wake_at() < 3.0

@@ -2,8 +2,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.aggregator_watch import (
     HELD_LEAST_S,
     NO_CHANGE,
-    PAUSE_MAX_S,
-    PAUSE_S,
+    PAUSE,
     WATCH_HOLD_S,
     AggregatorWatch,
     Watchers,
@@ -65,7 +64,7 @@ def test_pauses_double_while_nothing_works_and_end_at_a_bound() -> None:
     for _ in range(12):
         bench.answer(None)
     assert bench.pauses[:3] == [0.1, 1.0, 2.0]
-    assert bench.pauses[-1] == PAUSE_MAX_S
+    assert bench.pauses[-1] == PAUSE.max_s
     assert bench.doubts[:3] == [1, 2, 3]
 
 
@@ -81,8 +80,8 @@ def test_a_watch_that_is_answered_at_once_is_renewed_after_pauses_that_double() 
     bench = Bench()
     for _ in range(12):
         bench.answer(Declined(NO_CHANGE), HELD_LEAST_S / 2)
-    assert bench.pauses[:3] == [PAUSE_S, 2 * PAUSE_S, 4 * PAUSE_S]
-    assert bench.pauses[-1] == PAUSE_MAX_S
+    assert bench.pauses[:3] == [PAUSE.first_s, 2 * PAUSE.first_s, 4 * PAUSE.first_s]
+    assert bench.pauses[-1] == PAUSE.max_s
     assert bench.doubts == []
 
 

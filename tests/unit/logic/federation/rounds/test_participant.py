@@ -3,7 +3,7 @@ import json
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.participant import ATTEMPTS_MAX, COUNTS_KEY, DATA_KEY, Participant, Update
-from agent.logic.federation.rounds.update_submission import RETRY_AFTER_MAX_S, OfferListener
+from agent.logic.federation.rounds.update_submission import RETRY, OfferListener
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import (
     AttemptEnded,
@@ -92,7 +92,7 @@ def test_parameters_that_cannot_be_had_are_asked_for_again_more_and_more_slowly(
         bench.participant.woke(now)
         assert len(of(bench.outbox.take(), FetchBlob)) >= 1
     assert pauses[:3] == [0.5, 1.0, 2.0]
-    assert pauses[-1] == RETRY_AFTER_MAX_S
+    assert pauses[-1] == RETRY.max_s
 
 
 def test_an_update_is_durable_before_it_is_offered() -> None:

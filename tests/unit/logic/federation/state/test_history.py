@@ -6,7 +6,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import FetchBlob, ForgetBlob, Persist, ReadBlob
 from agent.logic.federation.state.history import (
-    RETRY_AFTER_S,
+    RETRY,
     ROUNDS_BACK,
     ROW_KEYS,
     TRIES_CANCELLED_MAX,
@@ -76,7 +76,7 @@ def test_what_cannot_be_fetched_is_tried_again_later() -> None:
     bench.history.follow(value(round=1, contributions=FIRST[0]))
     bench.outbox.take()
     bench.history.blob_missing(FIRST[0], 5.0)
-    assert bench.history.wake_at() == 5.0 + RETRY_AFTER_S
+    assert bench.history.wake_at() == 5.0 + RETRY.first_s
     bench.history.woke(bench.history.wake_at())
     assert bench.serve() == [FIRST[0]]
     assert bench.history.wake_at() == NEVER

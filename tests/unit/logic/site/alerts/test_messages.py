@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from agent.logic.site.alerts.alerts import SITES, Alert, Cause
-from agent.logic.site.alerts.messages import KEPT_S, MESSAGES_MAX, RETRY_S, AlertOutbox, compose
+from agent.logic.site.alerts.messages import KEPT_S, MESSAGES_MAX, RETRY, AlertOutbox, compose
 
 DISK = Cause("disk", "the disk fills up", "free some")
 BOTH = ("webhook", "mail")
@@ -53,11 +53,11 @@ def test_failures_are_tried_again_later_and_keep_no_other_message_back() -> None
     outbox.failed(message(1), "mail", "it is full", 0.0)
     assert outbox.problems() == {"mail": "it is full"}
     assert outbox.next("webhook", 0.0, 1e9) == message(1)
-    assert outbox.next("mail", RETRY_S - 1, 1e9) is None
-    assert outbox.next("mail", RETRY_S, 1e9) == message(2)
-    outbox.failed(message(2), "mail", "it is full", RETRY_S)
-    assert outbox.next("mail", 3 * RETRY_S - 1, 1e9) is None
-    assert outbox.next("mail", 3 * RETRY_S, 1e9) == message(1)
+    assert outbox.next("mail", RETRY.first_s - 1, 1e9) is None
+    assert outbox.next("mail", RETRY.first_s, 1e9) == message(2)
+    outbox.failed(message(2), "mail", "it is full", RETRY.first_s)
+    assert outbox.next("mail", 3 * RETRY.first_s - 1, 1e9) is None
+    assert outbox.next("mail", 3 * RETRY.first_s, 1e9) == message(1)
     outbox.delivered(message(1), "mail")
     assert outbox.problems() == {}
 
@@ -67,9 +67,9 @@ def test_a_receiver_that_was_away_hears_that_something_began_before_it_is_over()
     outbox = AlertOutbox([begun], BOTH)
     outbox.failed(begun, "mail", "it is away", 0.0)
     outbox.add([over])
-    assert outbox.next("mail", RETRY_S, 1e9) == begun
+    assert outbox.next("mail", RETRY.first_s, 1e9) == begun
     outbox.delivered(begun, "mail")
-    assert outbox.next("mail", RETRY_S, 1e9) == over
+    assert outbox.next("mail", RETRY.first_s, 1e9) == over
 
 
 def test_a_channel_has_no_problem_once_its_messages_are_too_old() -> None:
@@ -94,7 +94,7 @@ def test_a_rejected_message_gives_way_to_a_later_one_and_never_contradicts_it() 
     (over,) = compose([Alert(rome, is_open=False, at_s=1e9)], "berlin", BOTH)
     outbox = AlertOutbox([begun, over], BOTH)
     outbox.failed(begun, "mail", "it looks like spam", 0.0, is_rejected=True)
-    assert outbox.next("mail", RETRY_S, 1e9) == over
+    assert outbox.next("mail", RETRY.first_s, 1e9) == over
     outbox.delivered(over, "mail")
-    assert outbox.next("mail", RETRY_S, 1e9).causes == (oslo,)
-    assert outbox.next("webhook", RETRY_S, 1e9).causes == (rome, oslo)
+    assert outbox.next("mail", RETRY.first_s, 1e9).causes == (oslo,)
+    assert outbox.next("webhook", RETRY.first_s, 1e9).causes == (rome, oslo)

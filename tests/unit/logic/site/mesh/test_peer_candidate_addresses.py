@@ -12,8 +12,8 @@ from agent.logic.site.mesh.peer_candidate_addresses import (
     ANSWERED_MAX,
     ATTEMPTS_MAX,
     CONFIGURED_MAX,
+    HELLO_RETRY,
     PER_SENDER_MAX,
-    RETRY_MAX_S,
     UNTRUSTED_MAX,
     Discovery,
 )
@@ -51,7 +51,7 @@ def test_a_failed_greeting_is_repeated_ever_more_slowly_but_for_ever() -> None:
         waits.append(hints.wake_at() - now)
         now = hints.wake_at()
     assert waits[0] < 1.1
-    assert waits[-1] <= RETRY_MAX_S
+    assert waits[-1] <= HELLO_RETRY.max_s
     (hint,) = hints.hints
     assert (hint.cause, hint.detail, hint.attempts) == (UnreachableReason.REFUSED, "Connection refused", 20)
     assert hints.outcomes == {("seed", UnreachableReason.REFUSED): 20}
@@ -91,8 +91,8 @@ def test_a_seed_by_name_is_met_when_who_answered_there_is_alive() -> None:
     hints.learn(where, "seed", None, 0)
     assert len(hints.take_due(0, set())) == 1
     hints.attempt_ended(where, "", SITE, 0)
-    assert hints.take_due(RETRY_MAX_S + 1, set(), {SITE}) == []
-    assert len(hints.take_due(3 * RETRY_MAX_S, set(), set())) == 1, "dead: greeted again"
+    assert hints.take_due(HELLO_RETRY.max_s + 1, set(), {SITE}) == []
+    assert len(hints.take_due(3 * HELLO_RETRY.max_s, set(), set())) == 1, "dead: greeted again"
 
 
 def test_a_seed_that_is_this_site_says_so_and_is_left_alone() -> None:
@@ -100,7 +100,7 @@ def test_a_seed_that_is_this_site_says_so_and_is_left_alone() -> None:
     hints.learn(where, "seed", None, 0)
     hints.take_due(0, set())
     hints.attempt_ended(where, "", SITE, 0, is_me=True)
-    assert hints.take_due(RETRY_MAX_S + 1, set(), {SITE}) == []
+    assert hints.take_due(HELLO_RETRY.max_s + 1, set(), {SITE}) == []
     assert hints.hints[0].cause is UnreachableReason.MYSELF
 
 
@@ -134,7 +134,7 @@ def test_a_false_claim_does_not_hide_who_has_answered_there() -> None:
     hints.attempt_ended(endpoint(1), "", site(1), 0)
     hints.learn(endpoint(1), "mdns", OTHER, 1, sender="liar", sequence=99)
     assert hints.hints[0].site == site(1)
-    assert hints.take_due(2 * RETRY_MAX_S, set(), {site(1)}) == []
+    assert hints.take_due(2 * HELLO_RETRY.max_s, set(), {site(1)}) == []
 
 
 def flood(hints: Discovery, count: int, now: float, senders: int, start: int = 10_000) -> None:
@@ -272,4 +272,4 @@ def test_failing_calls_to_a_lost_member_do_not_put_off_the_search_for_its_succes
         if hints.take_due(now, set()):
             tried_at.append(now)
             hints.attempt_ended(endpoint(), "refused", None, now)
-    assert len(tried_at) >= 300 / RETRY_MAX_S
+    assert len(tried_at) >= 300 / HELLO_RETRY.max_s
