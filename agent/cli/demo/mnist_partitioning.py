@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-import agent
 from agent.cli.demo.cluster import DemoFailed
+from agent.foundation.package_folder import PACKAGE_FOLDER
 
 ALPHA = 0.3
 SAMPLES_MIN = 200
@@ -46,9 +46,7 @@ def find(given: Path | None) -> Path:
     Raises:
         DemoFailed: it is nowhere.
     """
-    places = (
-        [given] if given else [Path.cwd() / ".cache" / "mnist", Path(agent.__file__).parents[1] / ".cache" / "mnist"]
-    )
+    places = [given] if given else [Path.cwd() / ".cache" / "mnist", PACKAGE_FOLDER.parent / ".cache" / "mnist"]
     for place in places:
         if all((place / name).is_file() for name in FILES):
             return place

@@ -8,12 +8,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import agent
 from agent.cli.demo import mnist_partitioning
 from agent.cli.demo.cluster import Cluster, DemoFailed, DemoSite, memory_bytes, until
 from agent.cli.demo.round_history_checks import check_history, check_masked, compare, counted_names
 from agent.cli.demo.screen import Screen
 from agent.drivers.processes.file_confinement import can_confine_files
+from agent.foundation.package_folder import PACKAGE_FOLDER
 from agent.logic.bundles.answer_checks import HELD_OUT
 
 Json = dict[str, Any]
@@ -33,7 +33,7 @@ EPOCHS_DIGITS = 20
 TEST_IMAGES = 2000
 PICTURES, PICTURES_RIGHT_MIN = 20, 13
 """Files that are sent one by one; the model is right for about nine of ten."""
-CODE = Path(agent.__file__).parent / "workers" / "training" / "recipes" / "mnist_2nn.py"
+CODE = PACKAGE_FOLDER / "workers" / "training" / "recipes" / "mnist_2nn.py"
 """The job's code. A shipped recipe has the same form as an author's file."""
 
 

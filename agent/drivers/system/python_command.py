@@ -9,11 +9,10 @@ import os
 import site
 import sys
 from collections.abc import Mapping
-from pathlib import Path
 
-import agent
+from agent.foundation.package_folder import PACKAGE_FOLDER
 
-SOURCE_ROOT = Path(agent.__file__).parent.parent
+SOURCE_ROOT = PACKAGE_FOLDER.parent
 
 
 def module_command(module: str, *arguments: str, python: str = sys.executable) -> tuple[str, ...]:

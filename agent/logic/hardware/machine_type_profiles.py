@@ -12,6 +12,7 @@ from types import MappingProxyType
 from typing import Annotated
 
 from agent.foundation.errors import ConfigError
+from agent.foundation.package_folder import PACKAGE_FOLDER
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, Problem, read_toml
 from agent.foundation.valid_name_patterns import NAME
@@ -141,9 +142,9 @@ def parse_profile(text: str, source: str) -> Profile:
 
 def shipped_dir() -> Path:
     """Where the profiles of this installation are: in the package, or in the checkout."""
-    package = Path(__file__).resolve().parent
+    package = PACKAGE_FOLDER.resolve()
     installed = package / _SHIPPED
-    return installed if installed.is_dir() else package.parents[2] / _SHIPPED
+    return installed if installed.is_dir() else package.parent / _SHIPPED
 
 
 def load_profiles(folders: Sequence[Path]) -> tuple[Profile, ...]:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
 
+from agent.foundation.package_folder import PACKAGE_FOLDER
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.code_failure_location import CodeFault
 from agent.logic.bundles.fitted_files import take_named_files
@@ -19,7 +20,6 @@ from agent.workers.bundles.torchvision_import import allow_missing_operators
 MODULE = "own_code"
 NAME_CHARS_MAX = 80
 """As in ``CodeFault``."""
-_ATOLL = Path(__file__).parents[2]
 _RAISE = opcode.opmap["RAISE_VARARGS"]
 
 
@@ -72,7 +72,7 @@ class BundleModule:
         files = [frame.filename for frame in printed.stack]
         if own := [at for at, file in enumerate(files) if self._has(file)]:
             after = printed.stack[own[0] :]
-            printed.stack[:] = [one for one in after if not Path(one.filename).is_relative_to(_ATOLL)]
+            printed.stack[:] = [one for one in after if not Path(one.filename).is_relative_to(PACKAGE_FOLDER)]
         sys.stderr.write("".join(printed.format()))
 
     def _has(self, file: str) -> bool:

@@ -8,10 +8,10 @@ import math
 import signal
 import time
 from collections.abc import Callable
-from pathlib import Path
 from types import FrameType
 from typing import TypeVar
 
+from agent.foundation.package_folder import PACKAGE_FOLDER
 from agent.workers.bundles.bundle_module import BundleModule
 
 CHECK_EVERY_S = 0.05
@@ -19,7 +19,7 @@ CHECK_EVERY_S = 0.05
 SHORTEST_S = 1e-4
 """Shortest timer; zero would turn it off."""
 
-_PACKAGE = f"{Path(__file__).parents[2]}/"
+_PACKAGE = f"{PACKAGE_FOLDER}/"
 T = TypeVar("T")
 
 

@@ -37,6 +37,7 @@ from pathlib import Path
 
 from agent.drivers.processes.landlock_version import CREATE_RULESET, landlock_abi
 from agent.foundation.errors import ConfigError
+from agent.foundation.package_folder import PACKAGE_FOLDER
 from agent.workers.sandbox import gpu_files, mount_namespace
 from agent.workers.sandbox.mount_namespace import Access
 from agent.workers.sandbox.native_threads import run_in_native_threads
@@ -273,7 +274,7 @@ def runtime_paths() -> tuple[Path, ...]:
     """Return the paths that every worker may read: Python's libraries, this package, CPU information."""
     installed = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
     installed += [p for p in sys.path if p.rstrip("/").endswith(("site-packages", "dist-packages"))]
-    installed += [str(Path(sys.base_prefix, "lib")), str(Path(__file__).parents[2])]
+    installed += [str(Path(sys.base_prefix, "lib")), str(PACKAGE_FOLDER)]
     return tuple(dict.fromkeys(Path(p) for p in (*installed, *_SYSTEM_READ)))
 
 
