@@ -18,10 +18,10 @@ from typing import BinaryIO
 
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.installer_files import JOURNAL, VERSIONS, load_journal
+from agent.drivers.system.release_archive import contents, read_index
 from agent.drivers.system.state_files import PUBLIC, replace_file
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Corruption, StoreFault
-from agent.logic.upgrades.release_archive import contents, read_index
 from agent.logic.upgrades.version_switch import KeepOnly, SetSymlink, StoreJournal
 from agent.wire.installer_messages import Journal, Phase
 from agent.wire.messagepack_codec import pack

@@ -21,11 +21,11 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from agent.drivers.datasets.data_format_detection import LABEL, LABELS, Format, format_of, paths_read
 from agent.foundation.errors import AtollError, Refused
 from agent.logic.bundles.cell_values import MISSING, TRUTH
 from agent.logic.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT, column_name
 from agent.logic.bundles.error_summary import summary_of
-from agent.logic.training.data_format_detection import LABEL, LABELS, Format, format_of, paths_read
 from agent.logic.training.data_statistics.buckets import BUCKET, edges
 from agent.logic.training.data_statistics.request import ALL, NO_CLASSES, StatisticsRequest, parse_request
 from agent.logic.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, VALUE_MAX, packed_moments

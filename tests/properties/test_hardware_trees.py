@@ -7,10 +7,10 @@ from pathlib import Path
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agent.drivers.hardware.sysfs_facts import read_facts
 from agent.logic.hardware.facts import Facts
 from agent.logic.hardware.machine_type_profiles import load_profiles, shipped_dir
 from agent.logic.hardware.runtime_settings import judge_hardware
-from agent.logic.hardware.sysfs_facts import read_facts
 from tests.effort import portion
 
 RECORDED = Path(__file__).parents[1] / "recorded"

@@ -29,7 +29,7 @@ READERS = {
     "workers/data/folders.py": {"Folder._text", "Folder._key"},
     "workers/data/images/coco.py": {"read_coco"},
     "workers/data/images/yolo.py": {"_text"},
-    "logic/training/folder_layouts.py": {"_begins_with_box", "_has_coco_keys"},
+    "drivers/datasets/folder_layouts.py": {"_begins_with_box", "_has_coco_keys"},
     "workers/data/text_encoding_detection.py": {"open_bytes"},
     "drivers/network/model_server_client.py": {"ModelServer.api_key"},
 }
@@ -52,7 +52,7 @@ MACHINES = {
     "workers/sandbox/job_network_namespace.py": {"enter_network"},
     "workers/sandbox/mount_namespace.py": {"_open_folders"},
     "workers/language/idle_cores.py": {"runnable_threads"},
-    "logic/hardware/sysfs_facts.py": {"text_of"},
+    "drivers/hardware/sysfs_facts.py": {"text_of"},
     "daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
     "cli/shared/context_choice.py": {"current_context"},
@@ -132,7 +132,7 @@ MACHINES = {
     "workers/onnx/models.py": {"MemoryReader.__init__"},  # of its own process
     "cli/models/encoder_settings.py": {"_step"},
     "cli/models/folder_files.py": {"read_json", "tensor_names"},
-    "logic/serving/safetensors_files.py": {"weight_files"},
+    "drivers/model_files/safetensors_files.py": {"weight_files"},
     "cli/models/tokenizer_files.py": {"_templates"},
     "workers/convert/tokenizer_export.py": {"export"},
     "workers/pipelines/export/conversion.py": {"load_converted", "round_converted"},
@@ -146,7 +146,7 @@ MACHINES = {
     "workers/language/comparison/conversion_findings.py": {"require_memory"},
     "workers/language/comparison/decoder_comparison.py": {"compare_decoder", "original_scores"},
     "workers/language/comparison/encoder_comparison.py": {"mapped_weights", "compare_encoder"},
-    "logic/serving/onnx/non_onnx_file_detection.py": {"_of_transformers"},
+    "drivers/model_files/non_onnx_file_detection.py": {"_of_transformers"},
     "logic/serving/onnx/editable_model.py": {"_schema"},
     "cli/models/language_conversion.py": {"_notes", "_opened"},
     "workers/convert/decoder_weights.py": {"folder_tensors", "read_folder"},
@@ -185,7 +185,7 @@ MACHINES = {
     "drivers/training/new_row_counts.py": {"_with_origin"},
     "drivers/training/row_files.py": {"RowFiles.opened"},
     "workers/data/sqlite_query.py": {"_address"},
-    "logic/training/data_format_detection.py": {"_format_of_file"},  # first bytes
+    "drivers/datasets/data_format_detection.py": {"_format_of_file"},  # first bytes
 }
 """Files that programs write."""
 

@@ -11,6 +11,8 @@ from agent.cli.doctor.findings import Finding, fine, not_measured, problem
 from agent.cli.shared.output import abridged
 from agent.config.sections.datasets import NO_PATH, DatasetPart
 from agent.drivers.database.sample_store import read_fact
+from agent.drivers.datasets.data_format_detection import Format, format_of
+from agent.drivers.datasets.idx_file_names import HELD_OUT, TRAINED_ON, find, instead
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
@@ -18,8 +20,6 @@ from agent.drivers.training.required_case_file import read_cases
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.identity.jurisdiction_parsing import check_labels
 from agent.logic.learning.labels import find_label_rules
-from agent.logic.training.data_format_detection import Format, format_of
-from agent.logic.training.idx_file_names import HELD_OUT, TRAINED_ON, find, instead
 from agent.wire.internal.learning_messages import LABELLED
 
 READ_TIMEOUT_S = 60.0

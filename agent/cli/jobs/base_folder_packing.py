@@ -9,10 +9,10 @@ from typing import BinaryIO
 from agent.cli.bundles.source_files import pack_sources
 from agent.cli.models.folder_files import checked_weights, read_json
 from agent.cli.shared.text_files import unreadable
+from agent.drivers.model_files.safetensors_files import weight_files
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.base_folder import FOLDER, SETTINGS, VOCABULARY, VOCABULARY_TENSOR
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, parse_bundle
-from agent.logic.serving.safetensors_files import weight_files
 from agent.logic.training.parameter_header import LENGTH_BYTES
 from agent.logic.training.safetensors_header import (
     FILE_BYTES_MAX,

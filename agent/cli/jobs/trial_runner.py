@@ -14,6 +14,7 @@ from typing import TypeVar
 
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
 from agent.drivers.hardware.detect import read_psutil
+from agent.drivers.hardware.sysfs_facts import read_facts
 from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdate
 from agent.drivers.training.code_resource_monitor import LIMITS
 from agent.drivers.training.processes import Exported, Trainers
@@ -28,7 +29,6 @@ from agent.logic.federation.state.job_register_transitions import Evaluation, be
 from agent.logic.federation.state.metric_averaging import combine_metrics, measured, pooled_counts
 from agent.logic.hardware.facts import Facts
 from agent.logic.hardware.runtime_settings import usable_cores
-from agent.logic.hardware.sysfs_facts import read_facts
 from agent.logic.training.built_in_metrics import CountsPool, metrics_from
 from agent.logic.training.trainer_messages import AttemptFailed, LocalData, Metrics
 from agent.wire.catalog_documents import NO_PRIVACY, Job

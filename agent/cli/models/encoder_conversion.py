@@ -21,6 +21,7 @@ from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note, show_activity
+from agent.drivers.model_files.safetensors_files import weight_files
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
@@ -28,7 +29,6 @@ from agent.logic.serving.language.encoder_request import PROMPT_SYNONYMS, PROMPT
 from agent.logic.serving.language.tasks import EMBED, RERANK
 from agent.logic.serving.onnx.editable_model import EditableModel
 from agent.logic.serving.onnx.metadata_props import encoded_notes
-from agent.logic.serving.safetensors_files import weight_files
 
 EXPORTER = "agent.workers.convert.encoder_export"
 ROUNDER = "agent.workers.pipelines.export.rounded_embeddings"

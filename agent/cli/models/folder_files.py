@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from agent.cli.shared.text_files import unreadable
+from agent.drivers.model_files.non_onnx_file_detection import wrong_file_type
+from agent.drivers.model_files.safetensors_files import weight_files
 from agent.foundation.errors import UsageError
-from agent.logic.serving.onnx.non_onnx_file_detection import wrong_file_type
-from agent.logic.serving.safetensors_files import weight_files
 
 HEADER_BYTES_MAX = 100_000_000
 """Of a safetensors file, by its specification."""

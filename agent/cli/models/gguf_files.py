@@ -12,8 +12,8 @@ from pathlib import Path
 from agent.cli.models.model_files import ModelFile
 from agent.cli.shared.output import abridged, clean, size
 from agent.cli.shared.text_files import unreadable
+from agent.drivers.model_files.gguf_header import MAGIC, GgufHeader, read_header
 from agent.foundation.errors import Malformed, UsageError
-from agent.logic.serving.language.gguf_header import MAGIC, GgufHeader, read_header
 from agent.wire.limits import BLOB_BYTES_MAX, MODEL_FILES_MAX
 
 NAMES_SHOWN = 6

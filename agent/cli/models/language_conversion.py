@@ -23,6 +23,7 @@ from agent.cli.models.model_files import GRAPH_BYTES_MAX, ModelFile
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note, show_activity
+from agent.drivers.model_files.non_onnx_file_detection import GENERATORS
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.file_descriptors import open_without_link
@@ -30,7 +31,6 @@ from agent.drivers.system.short_process import Outcome
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language.decoder_notes import decoder_notes
 from agent.logic.serving.onnx.metadata_props import encoded_notes
-from agent.logic.serving.onnx.non_onnx_file_detection import GENERATORS
 from agent.wire.limits import BLOB_BYTES_MAX
 
 EXPORTER = "agent.workers.convert.decoder_export"

@@ -19,13 +19,13 @@ from pathlib import Path
 from typing import BinaryIO, cast
 
 from agent.cli.shared.text_files import unreadable
+from agent.drivers.model_files.non_onnx_file_detection import wrong_file_type, wrong_folder_type
 from agent.drivers.system.file_descriptors import open_without_link
 from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import Digest
 from agent.foundation.zip_errors import ZIP_ERRORS
 from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.logic.serving.onnx.external_data import WeightsFile, weights_file
-from agent.logic.serving.onnx.non_onnx_file_detection import wrong_file_type, wrong_folder_type
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES
 
 GRAPH_BYTES_MAX = 2 << 30

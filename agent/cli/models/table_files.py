@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Final
 
 from agent.cli.shared.text_files import unreadable
+from agent.drivers.model_files.non_onnx_file_detection import HEAD_BYTES
 from agent.foundation.errors import UsageError
 from agent.foundation.magic_numbers import ZIP
 from agent.foundation.zip_errors import ZIP_ERRORS
-from agent.logic.serving.onnx.non_onnx_file_detection import HEAD_BYTES
 
 _BEGINNINGS: Final = {
     "xgboost": rb'\s*\{(\s*"|L\0{7}\x07)learner',

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import IO, BinaryIO, Literal
 
 from agent.cli.shared.tar_entries import CheckedEntry
+from agent.drivers.system.release_archive import PIECE_BYTES, UNPACKED_BYTES_MAX, PackedFile
 from agent.foundation.errors import UsageError
-from agent.logic.upgrades.release_archive import PIECE_BYTES, UNPACKED_BYTES_MAX, PackedFile
 
 MAGIC = b"!<arch>\n"
 HEADER_BYTES = 60

@@ -19,9 +19,9 @@ from agent.cli.shared.text_files import unreadable
 from agent.cli.shared.wave_tables import print_progress, print_window_hint
 from agent.cli.upgrades.debian_package_reader import DebianPackage
 from agent.cli.upgrades.verified_release_lookup import newest_release
+from agent.drivers.system.release_archive import write_archive
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.distribution.manifest import build, digest_of, encode
-from agent.logic.upgrades.release_archive import write_archive
 from agent.logic.upgrades.release_rollout import consent_to, is_newer, withdrawn
 from agent.wire.catalog_documents import (
     ATTEMPT_BITS,

@@ -17,6 +17,7 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.core.store_queries import read_meta
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.drivers.hardware.nvml import read_nvml
+from agent.drivers.hardware.undervoltage import is_undervolted
 from agent.drivers.network.gateway_certificate import SERVED_DAYS_MIN
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.foundation.database_write_requests import Put
@@ -24,7 +25,6 @@ from agent.foundation.disk_space import fills_up
 from agent.foundation.errors import AtollError
 from agent.foundation.text_file_encoding import plain_pem
 from agent.logic.hardware.expected_gpu_count import KnownGpus
-from agent.logic.hardware.undervoltage import is_undervolted
 from agent.logic.site.alerts.alerts import ELSEWHERE, MESH, Cause, gone
 from agent.logic.site.site import Site
 

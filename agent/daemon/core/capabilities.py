@@ -5,6 +5,7 @@ import shutil
 from dataclasses import replace
 
 from agent.config.settings import SiteSettings
+from agent.drivers.hardware.sysfs_facts import usable_memory_bytes
 from agent.drivers.processes.file_confinement import can_confine_files
 from agent.drivers.system.clock import second_of_day
 from agent.drivers.system.extras import MODULES, package_advice, site_advice
@@ -12,7 +13,6 @@ from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.logic.catalog.deployment_site_matching import Abilities
 from agent.logic.hardware.runtime_settings import Hardware
-from agent.logic.hardware.sysfs_facts import usable_memory_bytes
 from agent.logic.site.restored_state import Program, SiteCapabilities
 from agent.wire.model_kinds import MODEL_PACKAGES
 from agent.wire.worker_settings import SESSIONS_PART

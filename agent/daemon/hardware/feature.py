@@ -11,7 +11,7 @@ from agent.daemon.core.findings import Finding
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.daemon.hardware.power_headroom import follow_power
 from agent.drivers.hardware.detect import detect_hardware
-from agent.logic.hardware.power_meters import why_unknown
+from agent.drivers.hardware.power_meters import why_unknown
 from agent.logic.hardware.runtime_settings import Hardware
 
 

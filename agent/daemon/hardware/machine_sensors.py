@@ -8,12 +8,12 @@ from pathlib import Path
 
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.hardware.gpu_sensors import GpuSensors
+from agent.drivers.hardware.power_meters import PowerReader
+from agent.drivers.hardware.temperatures import Thermometer, hottest_c
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.logic.hardware.load_shedding import ALL, SHED, GpuHeat, Throttle
 from agent.logic.hardware.machine_type_profiles import ThermalPart
-from agent.logic.hardware.power_meters import PowerReader
-from agent.logic.hardware.temperatures import Thermometer, hottest_c
 from agent.logic.site.site_events_and_effects import Throttled
 
 EVERY_S = 1.0

@@ -9,13 +9,13 @@ from agent.config.data_origins import dataset_origin
 from agent.config.sections.serving import PROCESSES_MAX, RUN_THREADS_MAX, UpstreamPart
 from agent.config.settings import SiteSettings
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
+from agent.drivers.hardware.sysfs_facts import usable_memory_bytes
 from agent.drivers.processes.shared_memory import SLOTS_MAX, slot_bytes
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import NotFound
 from agent.foundation.state_entries import StateFolder
 from agent.logic.bundles.code_bundle import HASH_SEED
 from agent.logic.hardware.runtime_settings import Hardware
-from agent.logic.hardware.sysfs_facts import usable_memory_bytes
 from agent.logic.hardware.visible_gpus import read_pins, training_gpus
 from agent.logic.serving.model_worker_assignment import worker_count
 from agent.logic.serving.onnx.parallel_run_choice import quiet_runs

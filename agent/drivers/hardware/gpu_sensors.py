@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from agent.drivers.hardware.nvml import GPUS_MAX
+from agent.drivers.hardware.temperatures import Temperature
 from agent.drivers.system.python_command import module_command, without_python_settings
-from agent.logic.hardware.temperatures import Temperature
 
 EVERY_S = 1.0
 SILENT_S = 30.0

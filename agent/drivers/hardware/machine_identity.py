@@ -6,7 +6,7 @@ from pathlib import Path
 import psutil
 
 from agent.drivers.hardware.detect import read_machine
-from agent.logic.hardware.sysfs_facts import text_of
+from agent.drivers.hardware.sysfs_facts import text_of
 from agent.logic.identity.enrolment.requests import FACT_CHARS_MAX, HARDWARE_CHARS_MAX, MachineDescription
 
 SERIAL_FILES = (

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from agent.logic.training.idx_file_names import HELD_OUT, Kind, find, usual_name
+from agent.drivers.datasets.idx_file_names import HELD_OUT, Kind, find, usual_name
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 
 

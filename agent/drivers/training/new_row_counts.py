@@ -116,7 +116,7 @@ def _with_origin(text: str, data: LocalData) -> str:
 
 
 def _files(path: Path) -> Iterable[Path]:
-    from agent.logic.training.data_format_detection import files_in  # noqa: PLC0415 - loaded on first use
+    from agent.drivers.datasets.data_format_detection import files_in  # noqa: PLC0415 - loaded on first use
 
     return (path / file for file in files_in(path)) if path.is_dir() else (path, Path(f"{path}-wal"))
 

@@ -12,8 +12,8 @@ from numpy.typing import NDArray
 from PIL import Image
 from torch import Tensor
 
+from agent.drivers.datasets.data_format_detection import LABEL
 from agent.logic.bundles.column_kinds import DATES, EMPTY, IMAGES, NUMBERS
-from agent.logic.training.data_format_detection import LABEL
 from agent.logic.training.trainer_messages import LocalData
 from agent.workers.accuracy.errors import Unmeasurable
 from agent.workers.data.folders import found_classes

@@ -12,10 +12,10 @@ from pathlib import Path
 # OpenBLAS starts threads when numpy is imported; Landlock would not confine them.
 os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
+from agent.drivers.datasets.data_format_detection import paths_read
 from agent.drivers.processes.blocking_channel import exit_with_parent
 from agent.foundation.errors import AtollError
 from agent.logic.serving.model_signature import LANGUAGE
-from agent.logic.training.data_format_detection import paths_read
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest
 from agent.wire.catalog_documents import Rollout

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from agent.logic.serving.safetensors_files import weight_files
+from agent.drivers.model_files.safetensors_files import weight_files
 from agent.workers.convert.decoder_shape import Array, Attention, DecoderShape, NotSupported, read_shape, rotation
 
 EMBEDDINGS, HEAD = "model.embed_tokens.weight", "lm_head.weight"

@@ -16,9 +16,9 @@ from typing import Any, NoReturn
 import torch
 from torch.utils.data import Dataset
 
+from agent.drivers.datasets.data_format_detection import BOXES, IMAGE, LABEL, LABELS, PATH
 from agent.foundation.errors import ConfigError
 from agent.logic.training.code_report_filter import COLUMN_UNCLEAR
-from agent.logic.training.data_format_detection import BOXES, IMAGE, LABEL, LABELS, PATH
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.images.lazy_images import Column, LazyImages
 

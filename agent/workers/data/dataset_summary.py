@@ -13,10 +13,10 @@ from pathlib import Path
 
 from torch import Tensor
 
+from agent.drivers.datasets.data_format_detection import paths_read
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.cell_values import MISSING
 from agent.logic.bundles.column_kinds import DAMAGED_FILES, caveat_warnings
-from agent.logic.training.data_format_detection import paths_read
 from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.data_use import skipped_files

@@ -16,11 +16,7 @@ from typing import TypeVar
 
 import torch
 
-from agent.foundation.errors import ConfigError
-from agent.foundation.text_file_encoding import decode_text
-from agent.logic.bundles import column_kinds
-from agent.logic.bundles.column_kinds import BOX_CLASSES, CLASSES, DAMAGED_FILES, OTHER_FILES, TEXT
-from agent.logic.training.data_format_detection import (
+from agent.drivers.datasets.data_format_detection import (
     BOXES,
     IMAGE,
     LABEL,
@@ -35,7 +31,11 @@ from agent.logic.training.data_format_detection import (
     links_out_of,
     samples_among,
 )
-from agent.logic.training.folder_layouts import TRAIN, split_named, split_within
+from agent.drivers.datasets.folder_layouts import TRAIN, split_named, split_within
+from agent.foundation.errors import ConfigError
+from agent.foundation.text_file_encoding import decode_text
+from agent.logic.bundles import column_kinds
+from agent.logic.bundles.column_kinds import BOX_CLASSES, CLASSES, DAMAGED_FILES, OTHER_FILES, TEXT
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_buffer import key_of
 from agent.workers.data.column_table import ColumnTable, Stored, rows_of

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import torch
 
+from agent.drivers.datasets.data_format_detection import LABEL
+from agent.drivers.datasets.idx_file_names import HELD_OUT, TRAINED_ON, Kind, find, instead, usual_name
 from agent.foundation.errors import ConfigError
 from agent.logic.bundles.column_kinds import CLASSES, IDX
-from agent.logic.training.data_format_detection import LABEL
-from agent.logic.training.idx_file_names import HELD_OUT, TRAINED_ON, Kind, find, instead, usual_name
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_table import ColumnTable

@@ -13,12 +13,7 @@ from types import MappingProxyType
 import numpy as np
 import torch
 
-from agent.drivers.system.extras import install_advice
-from agent.foundation.errors import ConfigError
-from agent.logic.bundles.cell_values import MISSING, plain
-from agent.logic.bundles.column_kinds import TEXT, column_name
-from agent.logic.bundles.number_and_date_parsing import is_value
-from agent.logic.training.data_format_detection import (
+from agent.drivers.datasets.data_format_detection import (
     WITH_BOXES,
     Format,
     files_in,
@@ -26,7 +21,12 @@ from agent.logic.training.data_format_detection import (
     format_of_files,
     images_among,
 )
-from agent.logic.training.folder_layouts import TEST, TRAIN, VAL
+from agent.drivers.datasets.folder_layouts import TEST, TRAIN, VAL
+from agent.drivers.system.extras import install_advice
+from agent.foundation.errors import ConfigError
+from agent.logic.bundles.cell_values import MISSING, plain
+from agent.logic.bundles.column_kinds import TEXT, column_name
+from agent.logic.bundles.number_and_date_parsing import is_value
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
 from agent.wire.internal.learning_messages import PICTURES_PERSONS

@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
+from agent.drivers.datasets.data_format_detection import paths_read
 from agent.logic.learning.persons import compared_key, loose_forms
-from agent.logic.training.data_format_detection import paths_read
 from agent.workers.data.local_data import GroupColumnUnsuitable, read_persons
 from agent.workers.sandbox.sandbox import confine
 

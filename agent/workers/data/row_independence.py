@@ -21,7 +21,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from agent.logic.training.data_format_detection import IMAGE
+from agent.drivers.datasets.data_format_detection import IMAGE
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.images.lazy_images import Column
 from agent.workers.data.row_fingerprints import Fingerprints, Incomparable, Prints

@@ -11,8 +11,8 @@ from io import BufferedReader, TextIOWrapper
 from pathlib import Path
 from typing import TextIO
 
+from agent.drivers.datasets.data_format_detection import GZIP_MAGIC
 from agent.foundation.text_file_encoding import CODE_PAGE, HEAD_BYTES, encoding_of
-from agent.logic.training.data_format_detection import GZIP_MAGIC
 
 READ_BYTES = 1 << 20
 

@@ -15,9 +15,9 @@ from pathlib import Path
 # OpenBLAS starts threads when numpy is imported; Landlock would not confine them.
 os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
+from agent.drivers.hardware.sysfs_facts import usable_memory_bytes
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError, Malformed
-from agent.logic.hardware.sysfs_facts import usable_memory_bytes
 from agent.logic.serving.batch_selection import BatchSettings
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel
 from agent.wire.worker_settings import SESSIONS_PART, DeviceSettings, OnnxSettings

@@ -19,9 +19,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+from agent.drivers.hardware.sysfs_facts import memory_cgroup
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, Malformed
-from agent.logic.hardware.sysfs_facts import memory_cgroup
 from agent.logic.serving.batch_selection import ROWS_MAX, BatchSizes
 from agent.logic.serving.onnx.map_and_sequence_rewriting import with_tensors_only
 from agent.wire.membership_records import Device

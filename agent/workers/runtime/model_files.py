@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Self
 
+from agent.drivers.model_files.joined_files import is_joined, split
 from agent.foundation.errors import Malformed
-from agent.logic.serving.onnx.joined_files import is_joined, split
 from agent.wire.worker_messages import LoadModel
 
 MODEL_BYTES_MAX = 2 << 30

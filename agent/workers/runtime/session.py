@@ -19,6 +19,7 @@ from typing import Any
 import numpy as np
 import onnxruntime as ort
 
+from agent.drivers.model_files.non_onnx_file_detection import advice, wrong_file_type
 from agent.foundation.errors import Malformed, Refused, UsageError
 from agent.foundation.memory_shortage import shortage_of
 from agent.logic.serving.datatypes import datatype_of_onnx
@@ -26,7 +27,6 @@ from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
 from agent.logic.serving.named.model_names import NOTE, fits
 from agent.logic.serving.onnx.class_labels import labels_in
 from agent.logic.serving.onnx.external_data import weights_file
-from agent.logic.serving.onnx.non_onnx_file_detection import advice, wrong_file_type
 from agent.logic.serving.request import InferRequest, WantedOutput
 from agent.wire.membership_records import Device
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed, Terminated

@@ -24,6 +24,7 @@ import torch
 from torch import distributed, nn
 from torch.nn.parameter import is_lazy
 
+from agent.drivers.datasets.data_format_detection import paths_read
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.drivers.system.library_threads import POOL_VARIABLES, with_stacks
 from agent.foundation.errors import Malformed, UsageError
@@ -42,7 +43,6 @@ from agent.logic.training.code_report_filter import (
     OWN_LOOP,
     ROWS_TOGETHER,
 )
-from agent.logic.training.data_format_detection import paths_read
 from agent.logic.training.safetensors_header import parse_tensor_file
 from agent.logic.training.trainer_messages import (
     FROM_TRAINER,

@@ -9,9 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from agent.drivers.model_files.gguf_header import GgufHeader, read_header, task_of
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.serving.language.encoder_request import PROMPT_KEYS
-from agent.logic.serving.language.gguf_header import GgufHeader, read_header, task_of
 from agent.logic.serving.language.tasks import EMBED, GENERATE, RERANK, check_task
 from agent.wire.worker_settings import LlamaServerSettings
 from agent.workers.upstream.picture_conversion import converted

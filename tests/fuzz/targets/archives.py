@@ -9,10 +9,10 @@ from pathlib import Path
 
 from agent.cli.jobs.fine_tuned_folder import unpack_folder
 from agent.cli.models.model_files import opened
+from agent.drivers.system.release_archive import Index, PackedFile, contents, read_index, write_archive
 from agent.foundation.errors import Malformed, Refused, UsageError
 from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile, keyword_arguments, parse_bundle, words
 from agent.logic.bundles.locked_wheels import Wheel
-from agent.logic.upgrades.release_archive import Index, PackedFile, contents, read_index, write_archive
 from agent.wire.messagepack_codec import pack
 from agent.workers.bundles.wheel_unpacking import unpack_all
 from tests.fuzz.harness import ROOT

@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 from gguf import GGUFWriter
 
+from agent.drivers.model_files.gguf_header import read_header, task_of
 from agent.foundation.errors import Malformed
-from agent.logic.serving.language.gguf_header import read_header, task_of
 from tests.fuzz.mutations import mutate_in_place
 
 REFUSALS = (Malformed,)

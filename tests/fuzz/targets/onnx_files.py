@@ -6,16 +6,16 @@ from contextlib import suppress
 import onnx
 from google.protobuf.message import DecodeError as Unparsed
 
+from agent.drivers.model_files.joined_files import split
+from agent.drivers.model_files.non_onnx_file_detection import wrong_file_type
 from agent.foundation.errors import Malformed, Refused
 from agent.logic.serving.onnx.attention_window import attention_window
 from agent.logic.serving.onnx.class_labels import labels_in
 from agent.logic.serving.onnx.external_data import weights_file
 from agent.logic.serving.onnx.graph import Unreadable
 from agent.logic.serving.onnx.half_attention import with_half_attention
-from agent.logic.serving.onnx.joined_files import split
 from agent.logic.serving.onnx.map_and_sequence_rewriting import with_tensors_only
 from agent.logic.serving.onnx.metadata_props import encoded_notes, read_notes
-from agent.logic.serving.onnx.non_onnx_file_detection import wrong_file_type
 from agent.logic.serving.onnx.operator_fusion import with_fused_operators
 from agent.logic.serving.onnx.protobuf_wire_format import DecodeError
 from agent.logic.serving.onnx.row_independence import why_rows_depend

@@ -6,8 +6,8 @@ import pytest
 
 from agent.cli.bundles.wheel_locking import _requirements_in
 from agent.cli.learning.label_exchange import CVAT_FILE, _text
+from agent.drivers.datasets.data_format_detection import format_of
 from agent.foundation.errors import AtollError
-from agent.logic.training.data_format_detection import format_of
 from tests.fuzz.samples import zipped
 
 WHOLE = zipped(dict.fromkeys((CVAT_FILE, "a-1.dist-info/METADATA"), b"text"), zipfile.ZIP_LZMA)

@@ -8,9 +8,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from agent.drivers.system import keystore
+from agent.drivers.system.release_archive import PackedFile, write_archive
 from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.logic.identity.document_signing import sign_document
-from agent.logic.upgrades.release_archive import PackedFile, write_archive
 from agent.wire.catalog_documents import Build, Release, Rollout, Stamp
 from agent.wire.installer_messages import InstallerOrder
 from agent.wire.limits import CHUNK_BYTES

@@ -15,9 +15,9 @@ from typing import Any, Final
 from agent.cli.models.code_bundling import is_code
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any
 from agent.cli.models.model_files import ModelFile, opened_file
+from agent.drivers.model_files.safetensors_files import weight_files
 from agent.foundation.errors import UsageError
 from agent.logic.serving.hugging_face.torch_tasks import SETTINGS_BYTES_MAX, SETTINGS_FILE, fitting_torch_tasks
-from agent.logic.serving.safetensors_files import weight_files
 from agent.wire.limits import MODEL_FILES_MAX
 
 SETTINGS: Final = (

@@ -13,8 +13,8 @@ from typing import Any
 
 import numpy as np
 
+from agent.drivers.datasets.folder_layouts import coco_files, split_within
 from agent.foundation.text_file_encoding import decode_text
-from agent.logic.training.folder_layouts import coco_files, split_within
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.images.folder_samples import Listing, Sample
 

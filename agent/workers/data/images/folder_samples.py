@@ -14,7 +14,7 @@ class Sample:
     file: Path
     """Relative to the data set's folder."""
     split: str = ""
-    """See ``agent.logic.training.folder_layouts.split_named``."""
+    """See ``agent.drivers.datasets.folder_layouts.split_named``."""
     classes: tuple[str, ...] = ()
     """Its label, or that of each box."""
     group: str = ""

@@ -13,7 +13,7 @@ from math import prod
 import numpy as np
 from numpy.typing import NDArray
 
-from agent.logic.training.data_format_detection import GZIP_MAGIC
+from agent.drivers.datasets.data_format_detection import GZIP_MAGIC
 
 Bytes = NDArray[np.uint8]
 

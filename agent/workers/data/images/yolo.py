@@ -15,8 +15,8 @@ import numpy as np
 import yaml
 from numpy.typing import NDArray
 
+from agent.drivers.datasets.folder_layouts import TEST, TRAIN, VAL, split_within, yolo_file_of
 from agent.foundation.text_file_encoding import decode_text
-from agent.logic.training.folder_layouts import TEST, TRAIN, VAL, split_within, yolo_file_of
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.images.folder_samples import Listing, Sample
 

@@ -19,10 +19,10 @@ from tokenizers import Tokenizer
 from torch.nn.utils import parametrize
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, AutoTokenizer
 
+from agent.drivers.model_files.safetensors_files import weight_files
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language.text_request import read_text_request
 from agent.logic.serving.onnx.metadata_props import encoded_notes, read_notes
-from agent.logic.serving.safetensors_files import weight_files
 from agent.workers.convert.decoder_shape import Array
 from agent.workers.convert.graph_writer import DATA
 from agent.workers.convert.weight_rounding import BITS, BLOCK, BYTE, FULL, bits_of, rounded

@@ -14,9 +14,9 @@ import numpy as np
 import torch
 from transformers import AutoModel, AutoModelForSequenceClassification, AutoTokenizer
 
+from agent.drivers.model_files.safetensors_files import weight_files
 from agent.logic.serving.language.tasks import EMBED
 from agent.logic.serving.onnx.external_data import weights_file
-from agent.logic.serving.safetensors_files import weight_files
 from agent.workers.language.comparison.conversion_findings import (
     SAFELY,
     TEXTS,

@@ -13,8 +13,8 @@ import torch
 from onnxscript.version_converter import convert_version
 from transformers import AutoConfig, AutoModel
 
+from agent.drivers.model_files.safetensors_files import weight_files
 from agent.logic.serving.language.encoder_request import Truncation
-from agent.logic.serving.safetensors_files import weight_files
 from agent.workers.language.comparison.conversion_findings import SAFELY, TEXTS
 from agent.workers.language.comparison.encoder_comparison import mapped_weights
 from agent.workers.language.encoders.encoder import Encoder, read_settings

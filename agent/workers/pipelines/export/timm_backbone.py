@@ -13,7 +13,7 @@ from typing import Any, Final
 import transformers
 from safetensors.torch import load_file
 
-from agent.logic.serving.safetensors_files import weight_files
+from agent.drivers.model_files.safetensors_files import weight_files
 from agent.workers.pipelines.export.original import load_model
 
 _BASIC: Final = {"layer_type": "basic", "hidden_sizes": [64, 128, 256, 512]}

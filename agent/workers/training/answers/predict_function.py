@@ -7,11 +7,11 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from agent.drivers.datasets.data_format_detection import BOXES, IMAGE, LABEL, LABELS
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.named.model_names import Entry
 from agent.logic.training.code_report_filter import NO_ANSWERS
-from agent.logic.training.data_format_detection import BOXES, IMAGE, LABEL, LABELS
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.answers.model_call import ModelCall

@@ -20,6 +20,7 @@ import numpy as np
 import orjson
 from torch import Tensor
 
+from agent.drivers.model_files.joined_files import split
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import column_name
@@ -27,7 +28,6 @@ from agent.logic.serving.form_data import FormField
 from agent.logic.serving.named.model_names import CLASS, DATE, IMAGE, Column, ModelNames, Prediction
 from agent.logic.serving.named.questions import Message, read_question
 from agent.logic.serving.named.rows import EPOCH
-from agent.logic.serving.onnx.joined_files import split
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.logic.serving.plain_output_conversion import JSON
 from agent.logic.serving.request import parse_request

@@ -6,10 +6,10 @@ from typing import Any, Final
 
 from torch import nn
 
+from agent.drivers.model_files.joined_files import split
 from agent.logic.bundles.answer_checks import GENERATED, HELD_OUT, OUTPUTS, SOME_HELD_OUT, TENSORS
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.serving.named.model_names import NOTE, ModelNames, read_names
-from agent.logic.serving.onnx.joined_files import split
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.logic.training.trainer_messages import CheckReply
 from agent.workers.data.column_table import ColumnTable

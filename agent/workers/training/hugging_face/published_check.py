@@ -13,8 +13,8 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from agent.drivers.model_files.joined_files import split
 from agent.foundation.errors import AtollError
-from agent.logic.serving.onnx.joined_files import split
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.logic.training.built_in_metrics import all_metrics
 from agent.logic.training.code_report_filter import NOT_RUN

@@ -1,6 +1,6 @@
 """Converts a job's merged model into one file, with the converters of ``atoll model push``.
 
-See ``agent.logic.serving.onnx.joined_files``.
+See ``agent.drivers.model_files.joined_files``.
 """
 
 import io
@@ -14,8 +14,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
+from agent.drivers.model_files.joined_files import append_graph
 from agent.logic.serving.language.decoder_notes import TokenizerFiles, decoder_notes
-from agent.logic.serving.onnx.joined_files import append_graph
 from agent.logic.serving.onnx.metadata_props import encoded_notes
 from agent.logic.training.code_report_filter import NOT_EXPORTED
 from agent.workers.convert import decoder_export, tokenizer_export

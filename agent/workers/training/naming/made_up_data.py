@@ -12,11 +12,11 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from agent.drivers.datasets.data_format_detection import IMAGE
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import IDX
 from agent.logic.serving.named.model_names import TEXT
 from agent.logic.training.code_report_filter import TAKES_CELLS
-from agent.logic.training.data_format_detection import IMAGE
 from agent.logic.training.trainer_messages import AttemptFailed, DataOutline, InputSpec
 from agent.workers.aggregation.parameter_files import Parameters
 from agent.workers.data.column_table import ColumnTable

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from agent.cli.learning.labelled_export import write_export
+from agent.drivers.datasets.data_format_detection import format_of
 from agent.foundation.errors import NotFound, UsageError
-from agent.logic.training.data_format_detection import format_of
 from agent.workers.data.images.coco import read_coco
 from agent.workers.data.images.yolo import read_yolo
 

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from agent.drivers.hardware.gpu_sensors import GpuSensors, decode
-from agent.logic.hardware.temperatures import Temperature, hottest_c
+from agent.drivers.hardware.temperatures import Temperature, hottest_c
 from tests.unit.virtual_time import until
 
 STUB = r"""

@@ -23,7 +23,7 @@ READ_CONFINED = textwrap.dedent(
     """
     import json, os, sys
     from pathlib import Path
-    from agent.logic.training.data_format_detection import paths_read
+    from agent.drivers.datasets.data_format_detection import paths_read
     from agent.logic.training.trainer_messages import LocalData
     from agent.workers.data.local_data import read_local_data
     from agent.workers.sandbox.sandbox import confine

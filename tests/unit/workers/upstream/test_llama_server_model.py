@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from agent.drivers.model_files.gguf_header import GgufHeader
 from agent.foundation.errors import Malformed, UsageError
-from agent.logic.serving.language.gguf_header import GgufHeader
 from agent.wire.worker_settings import LlamaServerSettings
 from agent.workers.upstream.llama_server_model import PROJECTOR, LlamaServerModel, read_model
 from tests.unit.workers.tiny_gguf_models import about, generator, picture, projector

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.logic.training.data_format_detection import Format, FormatUnsupported, format_of
+from agent.drivers.datasets.data_format_detection import Format, FormatUnsupported, format_of
 
 
 @pytest.mark.parametrize(

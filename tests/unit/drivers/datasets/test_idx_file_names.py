@@ -1,6 +1,6 @@
 from pathlib import Path
 
-from agent.logic.training.idx_file_names import HELD_OUT, TRAINED_ON, find
+from agent.drivers.datasets.idx_file_names import HELD_OUT, TRAINED_ON, find
 
 
 def test_the_usual_name_comes_first_and_the_first_prefix_before_the_second(tmp_path: Path) -> None:

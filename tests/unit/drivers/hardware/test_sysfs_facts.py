@@ -1,8 +1,8 @@
 import os
 from pathlib import Path
 
+from agent.drivers.hardware.sysfs_facts import has_nvidia, read_facts, usable_memory_bytes
 from agent.logic.hardware.facts import Facts
-from agent.logic.hardware.sysfs_facts import has_nvidia, read_facts, usable_memory_bytes
 
 RECORDED = Path(__file__).parents[3] / "recorded"
 

@@ -6,7 +6,7 @@ voltage was too low since.
 
 from pathlib import Path
 
-from agent.logic.hardware.sysfs_facts import children, number, text_of
+from agent.drivers.hardware.sysfs_facts import children, number, text_of
 
 DRIVER = "rpi_volt"
 

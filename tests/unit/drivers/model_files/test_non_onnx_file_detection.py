@@ -1,4 +1,4 @@
-"""``agent.logic.serving.onnx.non_onnx_file_detection``: files of other frameworks that people push by mistake."""
+"""``agent.drivers.model_files.non_onnx_file_detection``: files of other frameworks that people push by mistake."""
 
 import io
 import struct
@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from onnx import TensorProto, helper
 
-from agent.logic.serving.onnx.non_onnx_file_detection import advice, wrong_file_type, wrong_folder_type
+from agent.drivers.model_files.non_onnx_file_detection import advice, wrong_file_type, wrong_folder_type
 
 
 def onnx_file():

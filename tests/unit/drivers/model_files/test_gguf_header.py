@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from gguf import GGUFReader
 
+from agent.drivers.model_files.gguf_header import GgufHeader, read_header, task_of
 from agent.foundation.errors import Malformed
-from agent.logic.serving.language.gguf_header import GgufHeader, read_header, task_of
 from tests.unit.workers.tiny_gguf_models import LAYERS, WIDTH, encoder, generator, projector
 
 

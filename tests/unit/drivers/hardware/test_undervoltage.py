@@ -1,6 +1,6 @@
 from pathlib import Path
 
-from agent.logic.hardware.undervoltage import is_undervolted
+from agent.drivers.hardware.undervoltage import is_undervolted
 
 
 def test_the_firmware_of_a_raspberry_pi_tells_of_low_voltage(tmp_path: Path) -> None:

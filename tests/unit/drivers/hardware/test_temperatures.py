@@ -1,6 +1,6 @@
 """The hottest plausible sensor counts, of those that a profile names."""
 
-from agent.logic.hardware.temperatures import Thermometer, hottest_c
+from agent.drivers.hardware.temperatures import Thermometer, hottest_c
 
 
 def test_the_hottest_sensor_counts_and_broken_ones_do_not(tmp_path):

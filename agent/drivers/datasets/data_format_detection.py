@@ -10,13 +10,13 @@ from enum import StrEnum
 from pathlib import Path
 from zipfile import ZipFile
 
+from agent.drivers.datasets.folder_layouts import coco_files, is_yolo
+from agent.drivers.datasets.idx_file_names import TRAINED_ON, find
 from agent.foundation.errors import ConfigError
 from agent.foundation.magic_numbers import SQLITE, ZIP
 from agent.foundation.text_file_encoding import HEAD_BYTES as TEXT_HEAD_BYTES
 from agent.foundation.text_file_encoding import encoding_of
 from agent.foundation.zip_errors import ZIP_ERRORS
-from agent.logic.training.folder_layouts import coco_files, is_yolo
-from agent.logic.training.idx_file_names import TRAINED_ON, find
 
 HEAD_BYTES = 4096
 IMAGE, LABEL, BOXES, LABELS, PATH = "image", "label", "boxes", "labels", "path"

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.logic.hardware.power_meters import RISE, UNKNOWN_S, FreePower, PowerReader, why_unknown
+from agent.drivers.hardware.power_meters import RISE, UNKNOWN_S, FreePower, PowerReader, why_unknown
 
 RECORDED = Path(__file__).parents[3] / "recorded"
 

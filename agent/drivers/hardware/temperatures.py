@@ -8,7 +8,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import NamedTuple
 
-from agent.logic.hardware.sysfs_facts import children, number, text_of
+from agent.drivers.hardware.sysfs_facts import children, number, text_of
 
 PLAUSIBLE_C = (-40.0, 150.0)
 """Sensors that are not connected show 0 K, or their largest number."""

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
+from agent.drivers.system.release_archive import CHUNK_BYTES, Index, PackedFile, contents, read_index, write_archive
 from agent.foundation.errors import Malformed
-from agent.logic.upgrades.release_archive import CHUNK_BYTES, Index, PackedFile, contents, read_index, write_archive
 from agent.wire.messagepack_codec import pack
 
 NOISE = Random(1).randbytes(3 * CHUNK_BYTES + 1234)

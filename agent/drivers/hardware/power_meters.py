@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from agent.drivers.hardware.sysfs_facts import children, number, text_of
 from agent.foundation.backoff import Backoff
-from agent.logic.hardware.sysfs_facts import children, number, text_of
 
 RAIL: Final = "VDD_IN"
 """The input of a Jetson module (NVIDIA's guide, "Electrical power")."""

@@ -10,8 +10,8 @@ import onnx
 import pytest
 from onnx import numpy_helper, parser
 
+from agent.drivers.model_files.joined_files import MAGIC, append_graph, split
 from agent.foundation.errors import Malformed
-from agent.logic.serving.onnx.joined_files import MAGIC, append_graph, split
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.session import ModelSession
 
