@@ -257,8 +257,8 @@ def load(*, has_children: bool) -> None:
         import agent.cli.main  # noqa: PLC0415
         import agent.daemon.run  # noqa: PLC0415
         import tests.cpu_time  # noqa: F401, PLC0415
+        from agent.drivers.hardware import profile_files  # noqa: PLC0415
         from agent.drivers.system import age_encryption, keystore  # noqa: PLC0415
-        from agent.logic.hardware import machine_type_profiles  # noqa: PLC0415
 
         for module in pkgutil.walk_packages(agent.cli.__path__, "agent.cli."):
             if module.name != "agent.cli.demo.triton_client":  # a site runs without numpy
@@ -268,8 +268,8 @@ def load(*, has_children: bool) -> None:
         keystore._SCRYPT_N = CHEAP_SCRYPT_N
         age_encryption.WORK = CHEAP_BACKUP_WORK
         agent.cli.parser.build()
-        machine_type_profiles.parse_profile = cache(machine_type_profiles.parse_profile)
-        machine_type_profiles.load_profiles([machine_type_profiles.shipped_dir()])
+        profile_files.parse_profile = cache(profile_files.parse_profile)
+        profile_files.load_profiles([profile_files.shipped_dir()])
         if has_children:
             forked_children.load()
             grow_interned_strings()

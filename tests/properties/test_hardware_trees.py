@@ -7,9 +7,9 @@ from pathlib import Path
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agent.drivers.hardware.profile_files import load_profiles, shipped_dir
 from agent.drivers.hardware.sysfs_facts import read_facts
 from agent.logic.hardware.facts import Facts
-from agent.logic.hardware.machine_type_profiles import load_profiles, shipped_dir
 from agent.logic.hardware.runtime_settings import judge_hardware
 from tests.effort import portion
 

@@ -42,7 +42,10 @@ CHOSEN = (
 )
 # Modules are no interface, but one import that fails would keep a whole file of tests from running.
 MOVED_IMPORTS = {
-    "from agent.logic.learning.persons import keys_in\n": "from agent.logic.learning.request_keys import keys_in\n"
+    "from agent.logic.learning.persons import keys_in\n": "from agent.logic.learning.request_keys import keys_in\n",
+    "from agent.logic.hardware import machine_type_profiles": (
+        "import agent.drivers.hardware.profile_files as machine_type_profiles"
+    ),
 }
 MOVED_MODULES = HERE / "moved_modules.txt"
 
@@ -77,7 +80,7 @@ def follow_moved_imports(tree: Path) -> None:
         module = present.split()[1]
         if not (tree / f"{module.replace('.', '/')}.py").exists():
             continue  # an older program, chosen with --program
-        for test in (tree / "tests").rglob("test_*.py"):
+        for test in (tree / "tests").rglob("*.py"):
             text = test.read_text()
             if former in text:
                 test.write_text(text.replace(former, present))

@@ -23,7 +23,7 @@ READERS = {
     "config/proxy_settings.py": {"_password"},
     "drivers/system/keystore.py": {"_read"},
     "drivers/network/gateway_certificate.py": {"read_pem"},
-    "logic/hardware/machine_type_profiles.py": {"_content"},
+    "drivers/hardware/profile_files.py": {"_content"},
     "workers/streams/sources/credentials.py": {"_secret"},
     "drivers/training/required_case_file.py": {"_read_text"},
     "workers/data/folders.py": {"Folder._text", "Folder._key"},

@@ -5,8 +5,9 @@ import logging
 from collections.abc import Callable
 from pathlib import Path
 
-from agent.drivers.hardware.power_meters import FreePower, PowerReader, why_unknown
+from agent.drivers.hardware.power_meters import PowerReader, why_unknown
 from agent.drivers.system.clock import monotonic_s
+from agent.logic.hardware.free_power import FreePower
 from agent.logic.site.site_events_and_effects import PowerMeasured
 
 EVERY_S = 5.0

@@ -9,9 +9,9 @@ from pathlib import Path
 import psutil
 
 from agent.drivers.hardware.nvml import read_nvml
+from agent.drivers.hardware.profile_files import load_profiles, shipped_dir
 from agent.drivers.hardware.sysfs_facts import has_nvidia, read_facts
 from agent.logic.hardware.facts import Fact, Facts
-from agent.logic.hardware.machine_type_profiles import load_profiles, shipped_dir
 from agent.logic.hardware.runtime_settings import Hardware, judge_hardware
 
 

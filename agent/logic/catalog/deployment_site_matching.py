@@ -53,7 +53,7 @@ class Abilities:
     accelerators: int = 0
     memory_bytes: int = 0
     power_free_w: float | None = None
-    """Unused power of its supply, smoothed (``hardware/power_meters.py``); None = unknown."""
+    """Unused power of its supply, smoothed (``hardware/free_power.py``); None = unknown."""
     upstreams: frozenset[str] = frozenset()
     """Names of the model servers that the operator has set."""
     has_llama_server: bool = False

@@ -2,11 +2,11 @@ from pathlib import Path
 
 import pytest
 
+from agent.drivers.hardware.profile_files import load_profiles, shipped_dir
 from agent.drivers.hardware.sysfs_facts import read_facts
 from agent.drivers.hardware.temperatures import Thermometer, hottest_c
 from agent.foundation.errors import ConfigError
 from agent.logic.hardware.facts import Fact, Facts
-from agent.logic.hardware.machine_type_profiles import load_profiles, shipped_dir
 from agent.logic.hardware.runtime_settings import Hardware, judge_hardware, usable_cores
 
 RECORDED = Path(__file__).parents[3] / "recorded"
