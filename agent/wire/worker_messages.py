@@ -41,7 +41,7 @@ class GpuReading:
     waits: Counter = 0
     """Runs of this worker that have waited for other workers to return memory."""
     can_return: bool = False
-    """Whether its runs have left memory that ``ReturnGpuMemory`` would free."""
+    """Whether its runs hold or have left memory that ``ReturnGpuMemory`` would free."""
     added_bytes: Counter = 0
     """What its model has taken for good since it was loaded."""
     awaits: DriverStep = ""

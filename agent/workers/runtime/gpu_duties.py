@@ -66,6 +66,9 @@ class GpuDuties:
         self._shortages = 0
         self._waits = 0
         self._waited_at = -math.inf
+        self._running = 0
+        self._asks = 0
+        """How often the control process has asked for memory."""
         self._used_at: WeakKeyDictionary[Shrinkable, float] = WeakKeyDictionary()
         self._lock = threading.Lock()
         self._shrinking = threading.Lock()
@@ -86,6 +89,19 @@ class GpuDuties:
         Raises:
             MemoryShortage: that has not helped. Other errors of ``compute`` pass, unless they end the process.
         """
+        with self._lock:
+            self._running += 1
+        asks = self._asks
+        try:
+            return self._run_with_memory(model, compute)
+        finally:
+            with self._lock:
+                self._running -= 1
+            if self._asks != asks:  # this run has held its memory when the others returned theirs
+                self.shrink()
+                self._report()
+
+    def _run_with_memory(self, model: Shrinkable, compute: Callable[[], Result]) -> Result:
         has_shrunk = False
         has_waited = False
         while True:
@@ -155,12 +171,14 @@ class GpuDuties:
                 memory = self._library.read_memory()
             except RuntimeError:
                 self.end_if_broken()
-        return GpuReading(*memory, self._shortages, self._waits, bool(self._used_at), self.added_bytes, self.awaits)
+        can_return = bool(self._running or self._used_at)
+        return GpuReading(*memory, self._shortages, self._waits, can_return, self.added_bytes, self.awaits)
 
     def _watch(self, is_memory_wanted: threading.Event) -> None:
         while True:
             if is_memory_wanted.wait(WATCH_EVERY_S):
                 is_memory_wanted.clear()
+                self._asks += 1
                 self.shrink()
             else:
                 self.shrink(IDLE_S)

@@ -40,6 +40,24 @@ def test_only_a_full_gpu_concerns_other_workers_and_few_runs_wait_for_them(worke
     assert (worker.read_gpu().waits, worker.read_gpu().shortages) == (waits, shortages)
 
 
+def test_a_worker_says_during_its_first_run_that_it_can_return_memory(worker):
+    assert not worker.read_gpu().can_return
+    assert worker.duties.run(worker.model, worker.read_gpu).can_return
+
+
+def test_a_run_that_was_under_way_when_memory_was_wanted_returns_it_at_its_end(worker):
+    def be_asked_for_memory():
+        _, watch, is_memory_wanted = gpu_duties.start_thread.call_args.args
+        is_memory_wanted.wait.side_effect = [True, InterruptedError]
+        with pytest.raises(InterruptedError):
+            watch(is_memory_wanted)
+
+    worker.duties.run(worker.model, be_asked_for_memory)
+    assert (worker.model.shrink.call_count, worker.read_gpu().can_return) == (1, False)
+    worker.duties.run(worker.model, Mock())
+    assert worker.model.shrink.call_count == 1, "later runs keep their memory"
+
+
 def test_another_error_ends_the_process_only_if_the_context_is_broken(worker, monkeypatch):
     monkeypatch.setattr(os, "_exit", sys.exit)
     compute = Mock(side_effect=ValueError("wrong shape"))
