@@ -48,9 +48,8 @@ from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
 from agent.logic.routing.decisions.attempt_log import Attempt, Forward, Reason
-from agent.logic.routing.decisions.site_rules import no_site_error
 from agent.logic.routing.policy_residency_labels import forwarded_label
-from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest
+from agent.logic.routing.site_eligibility import Eligibility
 from agent.logic.routing.site_selection import expected
 from agent.logic.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost, error_message
 from agent.logic.serving.fair_queue import Priority
@@ -66,7 +65,6 @@ TRY_ELSEWHERE = frozenset({403, 404, 429, 502, 503})
 RETRY_DIGITS_MAX = 6
 BUSY = frozenset({429, 503})
 METADATA_TIMEOUT_S = 5.0
-METADATA_SITES_MAX = 3
 TRIALS_MAX = 4
 """Trial copies (``routing.remote_run_times``) that are under way at once; each keeps a body in memory."""
 
@@ -84,6 +82,10 @@ class ForwardDeclined(Declined):
 
 class GoneThere(NotFound):
     """The site that was asked for a version's metadata does not have it any more."""
+
+
+class SilentSite(DeadlineExceeded):
+    """The site that was asked for a version's metadata has not answered in time, but another one still could."""
 
 
 class _AuditGate:
@@ -220,33 +222,26 @@ class Forwarding:
         has_pieces = request.is_stream or request.wants_last_only
         await self.send(request, attempt, RequestOutcome(), on_piece=drop_piece if has_pieces else None)
 
-    async def fetch(self, routing: RoutingRequest, path: str, request_id: str, deadline: float) -> tuple[int, bytes]:
-        """Get a model's metadata from the best site that serves it; status and body.
-
-        A site that is silent for ``METADATA_TIMEOUT_S`` is passed over, as one that cannot be reached.
+    async def fetch_metadata(self, request: InferenceRequest, site: Eligibility) -> PeerResponse:
+        """Ask one site for the metadata of the request's model.
 
         Raises:
-            AtollError: no other site may answer, or none did; the last failure.
+            SilentSite: it has not answered within ``METADATA_TIMEOUT_S``.
+            AtollError: it cannot be reached, or the request's time is up.
         """
-        failure: AtollError | None = None
-        key = routing.model.key
-        headers = {ID_HEADER: request_id, HOPS_HEADER: str(routing.hops + 1)}
-        for candidate, _ in self._state.router.candidates(routing, self._peers.under_way, monotonic_s())[
-            :METADATA_SITES_MAX
-        ]:
-            link_s = 0.0 if candidate.remote is None else candidate.remote.link_s
-            until = min(deadline, monotonic_s() + link_limit_s(METADATA_TIMEOUT_S, link_s))
-            try:
-                answer = await self.call(candidate, key, "GET", path, headers=headers, body=None, deadline=until)
-            except Unreachable as error:
-                failure = error
-            except DeadlineExceeded as error:
-                if until == deadline:
-                    raise
-                failure = Unreachable(error.what) if routing.model.follows_demand else error  # it may get a new copy
-            else:
-                return answer.status, answer.body
-        raise failure or no_site_error(routing, self._state)
+        assert site.remote is not None
+        model = request.routing.model
+        path = f"/v2/models/{model.name}/versions/{model.version}"
+        headers = {ID_HEADER: request.id, HOPS_HEADER: str(request.routing.hops + 1)}
+        until = min(request.deadline, monotonic_s() + link_limit_s(METADATA_TIMEOUT_S, site.remote.link_s))
+        try:
+            return await self.call(site, model.key, "GET", path, headers=headers, body=None, deadline=until)
+        except DeadlineExceeded as error:
+            if until == request.deadline:
+                raise
+            if model.follows_demand:  # it may get a new replica
+                raise Unreachable(error.what) from error
+            raise SilentSite(error.what, why=error.why, mend=error.mend) from error
 
     def _start_trial(self, request: InferenceRequest, chosen: Eligibility) -> None:
         """Send a copy of the request to a site whose run time may be outdated, if that is due."""

@@ -15,6 +15,7 @@ from agent.gateway.core.long_responses import in_turns
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import METADATA_TIMEOUT_S, Forwarding, GoneThere
+from agent.gateway.requests.errands import MetadataLookup
 from agent.gateway.requests.model_attempts import try_versions
 from agent.logic.routing.decisions.replicas import is_ready
 from agent.logic.routing.shown_reasons import show_reason
@@ -151,10 +152,10 @@ class ServerMetadata:
         local = self._state.local(routing.model.key)
         if local is not None and local.metadata:
             return signature_of_metadata(local.metadata)
-        path = f"/v2/models/{routing.model.name}/versions/{routing.model.version}"
-        status, body = await self._forwarding.fetch(routing, path, request_id, deadline)
-        if status == HTTPStatus.NOT_FOUND:
-            raise GoneThere(error_message(body))
-        if status != OK:
-            raise error_of(status, error_message(body))
-        return signature_of_metadata(body)
+        request = InferenceRequest(request_id, routing, None, b"", deadline)
+        answer = await MetadataLookup(self._state, request, self._forwarding).run()
+        if answer.status == HTTPStatus.NOT_FOUND:
+            raise GoneThere(error_message(answer.body))
+        if answer.status != OK:
+            raise error_of(answer.status, error_message(answer.body))
+        return signature_of_metadata(answer.body)

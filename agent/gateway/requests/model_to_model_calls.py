@@ -9,13 +9,12 @@ Code that is being loaded (its golden question, or a trial before it is publishe
 The models that it needs may still be loading themselves, so its calls are repeated until one can answer.
 """
 
-import asyncio
 import os
 from dataclasses import dataclass, replace
 from functools import partial
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.call_limits import CallLimits, CallRefusal
 from agent.gateway.core.called_tokens import describe_call
@@ -24,6 +23,7 @@ from agent.gateway.core.model_to_model_connection import Call
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.call_routing import routing_of_call
+from agent.gateway.requests.errands import LoadingCall
 from agent.gateway.requests.headers import REQUEST_ID_CHARS_MAX
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
@@ -42,7 +42,6 @@ CHAIN_MAX = 5
 """Models with code that may call one another in a chain. Each holds a process until the next answers."""
 LOADING_S = 30.0
 """Time for a call of code that is being loaded."""
-RETRY_S = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,15 +85,12 @@ class ModelCallServer:
                     call.run.called.note_error(call.number, known, error)
                 raise
         until = monotonic_s() + LOADING_S
-        while True:
-            try:
-                return await self._answer(call, self._operator(call, until))
-            except (Busy, Unreachable):
-                if monotonic_s() + RETRY_S > until:
-                    raise
-            await asyncio.sleep(RETRY_S)
+        request = self._request(call, self._operator(call, until))
+        loading_call = LoadingCall(self._state, request, lambda: self._answer(call, self._operator(call, until)))
+        response: InferenceResponse = await loading_call.run()
+        return response
 
-    async def _answer(self, call: Call, caller: _Caller) -> InferenceResponse:
+    def _request(self, call: Call, caller: _Caller) -> InferenceRequest:
         internal = None if call.request is None else call.request.caller
         model = call.model if internal is None else internal.pinned(call.model)
         name, _, version = model.partition(":")
@@ -116,7 +112,7 @@ class ModelCallServer:
         if call.stays_here:
             self._check_here(routing)
             routing = replace(routing, stays_here=True)
-        request = InferenceRequest(
+        return InferenceRequest(
             id=caller.request_id,
             routing=routing,
             header=str(call.header_bytes),
@@ -135,13 +131,17 @@ class ModelCallServer:
             is_own=call.request is not None and call.request.is_own,
             cause=None if call.request is None else call.request.cause or call.run,
         )
+
+    async def _answer(self, call: Call, caller: _Caller) -> InferenceResponse:
+        request = self._request(call, caller)
+        routing = request.routing
         # The site's own processes compare and label with the very model that they name.
-        may_fall_back = internal is None and not call.stays_here
+        may_fall_back = request.caller is None and not call.stays_here
         if not call.body:
             if may_fall_back:
                 signature = await self._models.signature(request)
             else:
-                signature = await self._metadata.signature(routing, caller.request_id, is_default=not version)
+                signature = await self._metadata.signature(routing, request.id, is_default=request.is_default)
             return InferenceResponse(200, signature.metadata(), None, self._state.view.name)
         limits = self._find_limits(call, routing.model)
         if limits is not None:

@@ -92,7 +92,19 @@ class GiveUp:
     result: Any
 
 
-Target = RunHere | Forward | TryModel | Hold | GiveUp
+@read_only
+class LookUp:
+    """Ask another site for the model's metadata."""
+
+    site: Eligibility
+
+
+@read_only
+class CallModel:
+    """Route the call anew, and have it answered like any request."""
+
+
+Target = RunHere | Forward | TryModel | Hold | GiveUp | LookUp | CallModel
 
 
 # --- the log -------------------------------------------------------------------------------------
@@ -205,6 +217,15 @@ class ModelPlan:
     """False if the requested model keeps hanging, so that its fallback starts together with it."""
 
 
+class Errand(Enum):
+    """A call that the site makes for itself."""
+
+    LOOKUP = auto()
+    """It needs the metadata of a model that it does not serve."""
+    LOADING_CALL = auto()
+    """A model's code calls another model while it is being loaded."""
+
+
 @dataclass(slots=True)
 class AttemptLog:
     """What was tried for one request, in the order in which it was started."""
@@ -214,6 +235,8 @@ class AttemptLog:
     attempts: list[Attempt] = field(default_factory=list)
     chosen_at: float = 0.0
     """When ``choose`` was last asked."""
+    errand: Errand | None = None
+    """Set if the log is not that of an application's request."""
 
 
 # --- steps ---------------------------------------------------------------------------------------

@@ -1,6 +1,7 @@
 """The one function that decides what to do next with a request."""
 
-from agent.logic.routing.decisions.attempt_log import AttemptLog, Step
+from agent.logic.routing.decisions.attempt_log import AttemptLog, Errand, Step
+from agent.logic.routing.decisions.errand_rules import choose_loading_call, choose_lookup
 from agent.logic.routing.decisions.fallback_rules import choose_model
 from agent.logic.routing.decisions.site_rules import choose_site
 from agent.logic.routing.decisions.situation import Request, Situation
@@ -15,6 +16,10 @@ def choose(request: Request, log: AttemptLog, situation: Situation, now: float) 
     Raises:
         NotFound: the model has left the catalog.
     """
-    if log.models is None:
+    if log.models is not None:
+        return choose_model(request, log, log.models, situation, now)
+    if log.errand is None:
         return choose_site(request, log, situation, now)
-    return choose_model(request, log, log.models, situation, now)
+    if log.errand is Errand.LOOKUP:
+        return choose_lookup(request, log.attempts, situation, now)
+    return choose_loading_call(request, log.attempts, now)

@@ -12,7 +12,7 @@ import orjson
 import pytest
 
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
-from agent.foundation.errors import AtollError
+from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import PeerResponse
@@ -23,6 +23,8 @@ from agent.gateway.requests.headers import read_routing
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_to_model_calls import CHAIN_MAX, ModelCallServer
+from agent.logic.routing.decisions import errand_rules
+from agent.logic.serving.error_responses import DeadlineExceeded
 from agent.logic.serving.fair_queue import Priority
 from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, unpack_ring
 from agent.logic.serving.trace_context import Trace
@@ -273,7 +275,7 @@ async def test_a_chain_of_models_is_limited(site: Site) -> None:
 async def test_code_that_is_loaded_calls_for_the_operator_and_waits_for_models(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(model_to_model_calls, "RETRY_S", 0.01)
+    monkeypatch.setattr(errand_rules, "CALL_EVERY_S", 0.01)
     show(site.state, replace(VIEW, local=()))
     site.code.call("det", b"{}")
     await asyncio.sleep(0.02)
@@ -285,6 +287,40 @@ async def test_code_that_is_loaded_calls_for_the_operator_and_waits_for_models(
     show(site.state, replace(VIEW, jurisdiction="FR"))  # the version may run in DE only
     site.code.call("det", b"{}")
     assert (await site.code.called())[0] == 403
+
+
+async def test_code_that_is_loaded_gets_the_last_error_when_its_time_is_up(site, monkeypatch):
+    monkeypatch.setattr(errand_rules, "CALL_EVERY_S", 0.01)
+    monkeypatch.setattr(model_to_model_calls, "LOADING_S", 0.1)
+    show(site.state, replace(VIEW, local=()))
+    site.code.call("det", b"{}")
+    status, text = await site.code.called()
+    assert (status, b"det" in text) == (503, True)
+
+
+@pytest.mark.parametrize(("error", "status"), [(Unreachable("no route"), 503), (DeadlineExceeded("silent"), 504)])
+@pytest.mark.parametrize("failures", [0, 2, 3])
+async def test_a_lookup_of_metadata_asks_up_to_three_sites_once_each(site, error, status, failures):
+    remotes = [replace(REMOTE, site=SiteId(bytes([number]) * 32), name=f"site{number}") for number in range(1, 6)]
+    show(site.state, replace(VIEW, local=VIEW.local[:1], sites=tuple(replace(r, jurisdiction="DE") for r in remotes)))
+    asked = []
+
+    async def call(remote, *_, before_sending, **__):
+        asked.append(remote.name)
+        await before_sending(None)
+        if len(asked) <= failures:
+            raise error
+        return PeerResponse(200, {}, METADATA.encode())
+
+    site.inference.forwarding._peers.call = call
+    site.loaded()
+    answered = site.ask()
+    request = await site.code.heard()
+    site.code.call("det")
+    assert (await site.code.called())[0] == (status if failures == 3 else 200)
+    assert len(asked) == len(set(asked)) == min(failures + 1, 3)
+    site.code.answer(request, b"text")
+    await answered
 
 
 async def test_a_call_without_a_body_asks_for_the_metadata(site: Site) -> None:
