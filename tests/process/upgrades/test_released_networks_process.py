@@ -3,6 +3,8 @@
 The released sites call only public ones and their neighbours, and may suspect a shop at any time.
 """
 
+import contextlib
+
 import pytest
 from daemon_cluster import wait_for
 from nat_networks import NEEDS_ROUTERS, internet
@@ -12,6 +14,22 @@ from released_sites import ReleasedSite, released_program
 from tests.effort import PROVES
 
 pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(600)]
+
+NOT_CALLABLE = "other sites cannot call this one"
+STARTS_MAX = 3
+
+
+def let_notice_router(shop):
+    """A released shop waits at a relay only once it has found out that nobody can call it.
+
+    If it suspects the hub at its first check, as on a busy machine, its next check is half an hour later.
+    """
+    for _ in range(STARTS_MAX - 1):
+        with contextlib.suppress(AssertionError):
+            return shop.wait_for_log(NOT_CALLABLE)
+        shop.stop()
+        shop.start().wait_ready()
+    return shop.wait_for_log(NOT_CALLABLE)
 
 
 @pytest.fixture(scope="module")
@@ -27,8 +45,7 @@ def sites():
             site.program = program
         hub, *others = released
         every = [hub.found(), *(site.join(hub) for site in others)]
-        # The released shop waits at a relay only once it has found this out.
-        others[0].wait_for_log("other sites cannot call this one")
+        let_notice_router(others[0])
         every.append(new.join(hub))
         for site in every:
             push_doubling(hub, site)
