@@ -458,7 +458,8 @@ class Job(Body):
     publish_as: Name = omitted("")
     """The kind of the published model (``wire/model_kinds.py``); empty: ONNX.
 
-    Older sites refuse its file, which is a joined one (``drivers/model_files/joined_files.py``), and forward its requests.
+    Older sites refuse its file, which is a joined one (``drivers/model_files/joined_files.py``), and forward its
+    requests.
     """
     patience: Annotated[int, Range(0, 10_000)] = omitted(0)
     """Stop after so many rounds that are no better than the best, which is then the result
