@@ -4,7 +4,7 @@ Sites are asked only while somebody looks, so this costs no gossip.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from operator import itemgetter
 from typing import Any
@@ -157,7 +157,7 @@ def bytes_here(blobs: BlobStore, files: Iterable[Digest]) -> int:
     return total
 
 
-def _read_rows(rows: list[Json], types: Mapping[str, type], site: str) -> list[Json]:
+def _read_rows(rows: Sequence[object], types: Mapping[str, type], site: str) -> list[Json]:
     """Return the well-formed rows of another site's answer, with its name."""
     return [
         row | {"site": site}

@@ -3,16 +3,14 @@
 import asyncio
 import json
 import threading
-import time
 from contextlib import aclosing, asynccontextmanager, suppress
 from queue import SimpleQueue
 
 import pytest
 
-from agent.drivers.network.model_server_client import ModelServer
 from agent.wire.worker_settings import ServerTimeouts
 from agent.workers.runtime.request_state import Work
-from agent.workers.upstream import request_watch
+from agent.workers.upstream import request_watch, server_pool
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.virtual_time import until
 from tests.unit.workers.upstream.test_model_server_requests import TOKEN, answering, content
@@ -201,17 +199,27 @@ async def test_a_server_that_is_slow_to_list_its_models_keeps_its_long_answer(se
     assert (replies[-1].status, len(server.slow)) == (200, 1)
 
 
-@pytest.mark.parametrize(("error", "status"), [(TimeoutError(), 200), (ConnectionRefusedError(), 503)])
-async def test_a_server_that_answers_others_keeps_its_requests_if_its_checks_only_time_out(server, wait, error, status):
-    async with running(server, chat()) as (worker, replies, task):
-        since = time.monotonic()
-        await worker.answer(**chat("hello"))
-        listed = ModelServer(server.url)
-        worker.pool._on_silent(listed, since, listed.unreachable(error))
-        await wait()
-        server.send("")
-        await task
-    assert replies[-1].status == status
+@pytest.mark.slow
+async def test_one_of_several_servers_keeps_its_whole_answer_while_only_its_checks_time_out(server, wait, monkeypatch):
+    monkeypatch.setattr(server_pool, "SILENT_S", 1.0)  # also a socket's timeout, in real time
+    monkeypatch.setattr(server_pool, "SEVERAL_EVERY_S", 0.05)
+    with SmallModelServer(MODEL) as other:
+        async with running(server, chat(), urls=[server.url, other.url], requests=2) as (worker, replies, task):
+            other.refusal = 429, {"error": "full"}
+            async with aclosing(worker.ask(**chat(stream=True))) as stream:
+                token = asyncio.ensure_future(anext(stream))
+                await until(lambda: len(server.slow) == 2)
+                other.refusal = None
+                server.listing.clear()
+                for _ in range(50):  # long enough for two checks
+                    server.slow[1].put(TOKEN)
+                    await (token or anext(stream))
+                    token = None
+                    await wait(0.1)
+                assert (await told(worker, lambda report: report.servers_down)).servers_down
+            server.send("")
+            await task
+    assert '"done"' in content(replies[-1])["written"]
 
 
 async def test_the_estimate_of_a_stream_stays_within_max_tokens(server):
