@@ -7,6 +7,7 @@ what the reachable sites have billed.
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from datetime import UTC
 from functools import partial
 from itertools import count
@@ -18,6 +19,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.limits.allowance import WIRED, Allowance, Refusal, confirm
 from agent.logic.limits.coordinator import Coordinator, StoredUsage
 from agent.logic.limits.coordinator_choice import Candidate, CoordinatorChoice
+from agent.logic.limits.slots import WAIT_S_MAX, Waiter
 from agent.logic.limits.terms import DAILY, DAY_S, MONTHLY, find_period
 from agent.wire.limit_messages import Grants, Limit, LimitReport, LimitReports, ReportsWanted
 from agent.wire.mesh_calls import CALLS, REPLIES, Done
@@ -27,6 +29,25 @@ START_S: Final = 1_801_353_600.0
 NOTICE_S: Final = 15.0
 RECOUNT_S: Final = 2.0
 DELAY_S: Final = (0.005, 0.05)
+
+
+@dataclass(slots=True)
+class SimulatedRequest:
+    """A request, and what has become of it."""
+
+    application: str
+    tokens: int
+    held: int
+    takes_s: float
+    asked_at: float
+    decided_at: float = NEVER
+    """When it was admitted or refused."""
+    refusal: Refusal | None = None
+
+    @property
+    def is_admitted(self) -> bool:
+        """False also while it waits for a slot."""
+        return self.decided_at < NEVER and self.refusal is None
 
 
 class SimulatedSite:
@@ -40,6 +61,7 @@ class SimulatedSite:
         """Sites reach each other if this is equal."""
         self.noticed_side = 0
         self.allowances: dict[str, Allowance] = {}
+        self.waiting: dict[Waiter, SimulatedRequest] = {}
         self.due_at: dict[str, float] = {}
         self.last: dict[str, LimitReport] = {}
         self.coordinator = Coordinator()
@@ -63,6 +85,7 @@ class LimitsWorld:
         self.tokens: Counter[str] = Counter()
         """What was billed, and is thus the truth."""
         self.running: Counter[str] = Counter()
+        self.most_running: Counter[str] = Counter()
         self.reports = 0
         self._loss = loss
         self._by_id = {site.id: site for site in self.sites}
@@ -85,17 +108,38 @@ class LimitsWorld:
 
     def ask(
         self, site: SimulatedSite, application: str, tokens: int = 0, held: int = 0, takes_s: float = 0.01
-    ) -> Refusal | None:
+    ) -> SimulatedRequest:
         """Send a request, for which ``held`` tokens are held, and ``tokens`` are billed at its end."""
-        allowance = self._open(site, application)
-        refusal = allowance.admit(held, self.now)
+        request = SimulatedRequest(application, tokens, held, takes_s, self.now)
+        verdict = self._open(site, application).admit(held, self.now)
+        if isinstance(verdict, Waiter):
+            site.waiting[verdict] = request
+            self.at(self.now + WAIT_S_MAX, partial(self._time_out, site, verdict))
+        else:
+            self._decide(site, request, verdict)
         self._schedule(site, application)
+        return request
+
+    def _time_out(self, site: SimulatedSite, waiter: Waiter) -> None:
+        if (request := site.waiting.get(waiter)) is not None:
+            self._end_wait(site, waiter)
+            self._schedule(site, request.application)
+
+    def _end_wait(self, site: SimulatedSite, waiter: Waiter) -> None:
+        request = site.waiting.pop(waiter)
+        self._decide(site, request, site.allowances[request.application].end_wait(waiter, self.now))
+
+    def _decide(self, site: SimulatedSite, request: SimulatedRequest, refusal: Refusal | None) -> None:
+        request.decided_at = self.now
+        request.refusal = refusal
+        application, tokens = request.application, request.tokens
+        allowance = site.allowances[application]
 
         def finish() -> None:
             self.running[application] -= 1
             if site.allowances.get(application) is not allowance:
                 return  # the site has restarted
-            allowance.finish(held, 1, tokens, self.now)
+            allowance.finish(request.held, 1, tokens, self.now)
             self._schedule(site, application)
             self.requests[application] += 1
             self.tokens[application] += tokens
@@ -105,8 +149,8 @@ class LimitsWorld:
 
         if refusal is None:
             self.running[application] += 1
-            self.at(self.now + takes_s, finish)
-        return refusal
+            self.most_running[application] = max(self.most_running[application], self.running[application])
+            self.at(self.now + request.takes_s, finish)
 
     def set_limits(self, limits: Mapping[str, Mapping[Limit, int]]) -> None:
         """Change the catalog at all sites."""
@@ -126,6 +170,7 @@ class LimitsWorld:
     def restart(self, site: SimulatedSite) -> None:
         """Kill a site and start it again. It keeps its last reports and its usage."""
         site.allowances = {}
+        site.waiting = {}
         site.coordinator = Coordinator()
         self._configure(site)
         for application, report in site.last.items():
@@ -168,7 +213,10 @@ class LimitsWorld:
         self._schedule(site, application)
 
     def _schedule(self, site: SimulatedSite, application: str) -> None:
-        due_at = max(self.now, self._open(site, application).wake_at())
+        allowance = self._open(site, application)
+        while (waiter := allowance.next_waiter(self.now)) is not None:
+            self._end_wait(site, waiter)
+        due_at = max(self.now, allowance.wake_at())
         if due_at < site.due_at.get(application, NEVER):
             site.due_at[application] = due_at
             self.at(due_at, partial(self._wake, site, application))
@@ -201,6 +249,7 @@ class LimitsWorld:
         if isinstance(message, ReportsWanted):
             site.sent_bytes += len(REPLIES.pack(Done()))
             for application in message.applications:
+                self._open(site, application).recall_slots()
                 self._hurry(site, application)
             return
         grants = site.coordinator.answer(sender.id, message, self.now, self._read_clock(site))

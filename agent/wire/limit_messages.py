@@ -5,7 +5,7 @@ from enum import IntEnum
 from typing import Annotated, Final
 
 from agent.wire.membership_records import Counter, Name
-from agent.wire.messagepack_codec import AtMost, Length, Range
+from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
 
 RUN_BYTES: Final = 8
 BATCH_MAX: Final = 100
@@ -50,6 +50,30 @@ class Count:
 
 
 @dataclass(frozen=True, slots=True)
+class SlotClaim:
+    """A site's need for slots of ``requests_at_once``."""
+
+    size: Counter
+    """The limit, for a coordinator whose catalog does not have it yet."""
+    running: Counter
+    waiting: Counter
+    kept: Counter
+    """The most that the site runs until it has the answer."""
+
+
+@dataclass(frozen=True, slots=True)
+class SlotGrant:
+    """The answer to a ``SlotClaim``."""
+
+    slots: Counter
+    """The site may begin a request while fewer run there."""
+    is_scarce: bool
+    """The site must return each slot as soon as it is idle."""
+    is_recalling: bool
+    """Other sites have been asked for their idle slots, so the site should claim again before it refuses requests."""
+
+
+@dataclass(frozen=True, slots=True)
 class LimitReport:
     """What one application has used at one site."""
 
@@ -65,10 +89,12 @@ class LimitReport:
     lease_s: Annotated[float, Range(0.0, 600.0)]
     """What is held is free again after this time without a report."""
     wants_places: bool
-    """It keeps refusing requests because too many run at once."""
+    """A site of 0.5 keeps refusing requests because too many run at once. Later ones send ``slots``."""
     share: Share
     """As in the last grant; 0 if there was none."""
     counts: Annotated[tuple[Count, ...], AtMost(len(Limit))]
+    slots: SlotClaim | None = omitted(None)
+    """None without ``requests_at_once``, and from a site of 0.5."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +129,8 @@ class Grant:
     """The sum of the shares of other sites that need no places for requests at once now; 1 if none does."""
     is_recounted: bool = True
     """False while the stored usage of some site has not been read, so that more of a quota may be used."""
+    slots: SlotGrant | None = omitted(None)
+    """None if the report had no claim, and from a coordinator of 0.5."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +149,7 @@ class Grants:
 
 @dataclass(frozen=True, slots=True)
 class ReportsWanted:
-    """Tells a site that its grants are outdated."""
+    """Tells a site that its grants are outdated. It reports, and gives up its idle slots."""
 
     applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
 

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from agent.foundation.state_machine_interface import NEVER
 from agent.logic.limits.allowance import METERED
 from agent.logic.limits.terms import DAY_S
 from agent.simulation.limits_day import run_day
@@ -25,16 +26,24 @@ def make_world(sites=4, loss=0.0, **limits):
 
 def send(world, sites, per_s, for_s, **request):
     """Send requests at random times to random sites, and return how many were admitted."""
-    admitted = 0
+    asked = []
     until = world.now + for_s
     while world.now < until:
-        admitted += world.ask(world.rng.choice(sites), APP, **request) is None
+        asked.append(world.ask(world.rng.choice(sites), APP, **request))
         world.run(world.rng.expovariate(per_s))
-    return admitted
+    return count_admitted(world, asked)
+
+
+def count_admitted(world, asked):
+    """Let time pass only while one of the requests waits for a slot."""
+    for request in asked:
+        while request.decided_at == NEVER:
+            world.run(0.01)
+    return sum(request.is_admitted for request in asked)
 
 
 def burst(world, site, requests, **request):
-    return sum(world.ask(site, APP, **request) is None for _ in range(requests))
+    return count_admitted(world, [world.ask(site, APP, **request) for _ in range(requests)])
 
 
 @pytest.mark.slow
@@ -67,7 +76,7 @@ def test_many_sites_together_keep_a_rate(sites, size, per_s):
 def test_an_application_within_its_limits_is_never_refused():
     world = make_world(20, requests_per_minute=300, tokens_per_minute=30_000, requests_per_day=10_000)
     for _ in range(1000):
-        assert world.ask(world.rng.choice(world.sites), APP, tokens=100, held=200, takes_s=1) is None
+        assert world.ask(world.rng.choice(world.sites), APP, tokens=100, held=200, takes_s=1).is_admitted
         world.run(world.rng.expovariate(4))
 
 
@@ -75,7 +84,7 @@ def test_a_small_quota_is_exact_for_requests_that_take_turns_at_the_sites():
     world = make_world(requests_per_day=10)
     refusals = []
     for number in range(16):
-        refusals.append(world.ask(world.sites[number % 4], APP))
+        refusals.append(world.ask(world.sites[number % 4], APP).refusal)
         world.run(0.5)
     assert refusals[:10] == [None] * 10
     assert all(refusal.is_used_up for refusal in refusals[10:])
@@ -89,7 +98,7 @@ def test_sites_share_the_places_for_requests_at_once(size):
     for tenth in range(600):
         world.at(world.now + tenth / 10, lambda: running.append(world.running[APP]))
     send(world, world.sites, 50, 60, takes_s=3)
-    assert max(running) <= size + 1  # two sites may take a place while the news of it is under way
+    assert world.most_running[APP] == size
     assert 0.85 * size < sum(running) / len(running) <= size
 
 
@@ -104,7 +113,7 @@ def test_the_places_of_a_lost_site_become_free_but_not_those_of_a_long_request()
 
 
 def send_wave(world, sites, requests):
-    admitted = sum(burst(world, site, requests, takes_s=4) for site in sites)
+    admitted = count_admitted(world, [world.ask(site, APP, takes_s=4) for site in sites for _ in range(requests)])
     world.run(4.5)
     return admitted
 
@@ -124,18 +133,18 @@ def test_sites_whose_bursts_come_together_do_not_each_take_all_places():
     for _ in range(6):
         waves.append(send_wave(world, world.sites[1:], 9))
         world.run(40)
-    assert max(waves[1:]) <= 9 + 3  # each site may admit one too many
+    assert waves == [9] * 6
 
 
 def test_a_burst_of_long_answers_stays_within_the_tokens():
     world = make_world(tokens_per_day=10_000)
     ask = partial(world.ask, world.sites[1], APP, tokens=500, held=1000, takes_s=30)
-    refusals = [ask() for _ in range(50)]
+    refusals = [ask().refusal for _ in range(50)]
     assert refusals.count(None) == 10
     assert not refusals[-1].is_used_up
     send(world, world.sites[1:2], 1, 300, tokens=500, held=1000, takes_s=30)
     assert world.tokens[APP] == 10_000
-    assert ask().is_used_up
+    assert ask().refusal.is_used_up
 
 
 def test_a_site_that_is_cut_off_keeps_to_its_share_also_across_a_restart():
@@ -211,7 +220,7 @@ def test_a_quota_is_renewed_once_by_the_coordinators_clock(key, error_s):
     world.sites[1].clock_error_s = error_s
     world.run(DAY_S - 300)
     assert send(world, world.sites, 0.5, 280) in (30, 31)
-    refusal = world.ask(world.sites[1], APP)
+    refusal = world.ask(world.sites[1], APP).refusal
     assert world.now + refusal.retry_after_s == pytest.approx(DAY_S, abs=1)
     assert send(world, world.sites, 0.5, 600) in (30, 31)
 
@@ -262,14 +271,13 @@ def test_sites_that_keep_refusing_requests_never_take_the_same_free_place(size, 
 
 
 @pytest.mark.parametrize("after_s", [1, 100])
-def test_an_unused_site_of_a_small_cluster_knows_whether_all_places_are_taken(after_s):
+def test_an_unused_site_refuses_requests_while_all_places_are_taken(after_s):
     world = make_world(3, requests_at_once=4)
-    world.hubs[0].coordinator.bystanders = [site.id for site in world.sites]
     assert burst(world, world.sites[1], 4, takes_s=after_s + 1) == 4
     world.run(after_s)
     assert burst(world, world.sites[2], 2) == 0
     world.run(5)
-    assert world.ask(world.sites[0], APP) is None
+    assert burst(world, world.sites[0], 1) == 1
 
 
 def test_three_sites_with_equal_demand_stay_within_five_places_when_their_bursts_come_together():
@@ -281,4 +289,4 @@ def test_three_sites_with_equal_demand_stay_within_five_places_when_their_bursts
     for site in world.sites[1:]:  # each learns that all places are free, and that the others are busy
         world._hurry(site, APP)
     world.run(1)
-    assert 3 <= send_wave(world, world.sites[1:], 6) <= 5
+    assert send_wave(world, world.sites[1:], 6) == 5

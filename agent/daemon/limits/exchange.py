@@ -153,6 +153,7 @@ class Exchange:
                 self._warnings[site] = set()
                 self._core.driver.spawn(self._send_warnings(site))
             self._warnings[site] |= self._directory.keep_allowed(site, applications)
+            self._warnings[site] |= self._coordinator.list_reported(site, applications)  # it may own slots
 
     async def _send_warnings(self, site: SiteId) -> None:
         waiting = self._warnings[site]

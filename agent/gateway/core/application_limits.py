@@ -6,15 +6,17 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.limits.allowance import METERED, WIRED, Allowance
+from agent.logic.limits.allowance import METERED, WIRED, Allowance, Refusal
 from agent.logic.limits.responses import make_error, write_headers
+from agent.logic.limits.slots import WAIT_S_MAX, Waiter
 from agent.logic.limits.terms import KEYS, QUOTAS, describe_balance, read_limits, read_zone
 from agent.logic.routing.text_length import TOKEN_BYTES, TextOutline
+from agent.logic.serving.error_responses import OverLimit
 from agent.logic.serving.language.text_request import CHOICES_MAX
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel
@@ -43,10 +45,17 @@ FRESH_STEP_S: Final = 0.02
 """An application that asks what is left waits for the coordinator, but only briefly."""
 
 
-class Permit:
-    """A request that was admitted, with the tokens that are held for it until it ends."""
+class SlotWait(NamedTuple):
+    """A request's wait for a slot of ``requests_at_once``."""
 
-    __slots__ = ("_answer_tokens", "_is_call", "_is_guess", "allowance", "model", "tokens")
+    waiter: Waiter
+    ended: asyncio.Future[OverLimit | None]
+
+
+class Permit:
+    """A request that was admitted or waits for a slot, with the tokens that are held for it until it ends."""
+
+    __slots__ = ("_answer_tokens", "_is_call", "_is_guess", "allowance", "model", "tokens", "wait")
 
     def __init__(self, allowance: Allowance, model: KnownModel, tokens: int, *, is_call: bool = False) -> None:
         self._is_call = is_call
@@ -54,6 +63,8 @@ class Permit:
         self.model = model
         self.tokens: int | None = tokens
         """None once the request has ended."""
+        self.wait: SlotWait | None = None
+        """Set as long as the request is not admitted."""
         self._answer_tokens = tokens
         self._is_guess = True
 
@@ -105,6 +116,7 @@ class ApplicationLimits:
         self._pace = WIRED
         self._rng = Random()  # noqa: S311 - tells runs apart, and staggers sites
         self._waiting: set[Allowance] = set()
+        self._waiting_permits: dict[Waiter, Permit] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER
         self._paused_until = -NEVER
@@ -115,6 +127,9 @@ class ApplicationLimits:
         self.entries = {name: entry for name, entry in entries.items() if entry.has_limits}
         for name, allowance in tuple(self._allowances.items()):
             if name not in self.entries:
+                if allowance.waiters:
+                    allowance.set_limits({}, allowance.zone, monotonic_s())
+                    self._end_waits(allowance)
                 del self._allowances[name]
                 self._waiting.discard(allowance)
                 if allowance.running:
@@ -126,7 +141,10 @@ class ApplicationLimits:
             self._hurry(self._open(name))
 
     def admit(self, application: str, model: KnownModel) -> Permit:
-        """Begin a request of an application in ``entries``, or raise ``OverLimit``. ``finish`` must follow."""
+        """Begin a request of an application in ``entries``, or raise ``OverLimit``. ``finish`` must follow.
+
+        If the permit has a ``wait``, the request must ``wait_for_slot`` before it does anything else.
+        """
         allowance = self._allowances.get(application) or self._open(application)
         tokens, kind = None, model.kind
         if kind.takes_text:
@@ -134,11 +152,45 @@ class ApplicationLimits:
         elif kind.calls_models:
             tokens = self._longest.get((application, model.name), 0)
         now = monotonic_s()
-        refusal = allowance.admit(tokens, now)
+        verdict = allowance.admit(tokens, now)
+        if verdict is None:
+            self._schedule(allowance)
+            return Permit(allowance, model, tokens or 0)
+        if isinstance(verdict, Refusal):
+            self._schedule(allowance)
+            raise make_error(allowance, verdict, now)
+        permit = Permit(allowance, model, tokens or 0)
+        permit.wait = SlotWait(verdict, asyncio.get_running_loop().create_future())
+        self._waiting_permits[verdict] = permit
         self._schedule(allowance)
-        if refusal is not None:
-            raise make_error(allowance, refusal, now)
-        return Permit(allowance, model, tokens or 0)
+        return permit
+
+    async def wait_for_slot(self, permit: Permit, deadline: float) -> None:
+        """Return when the request is admitted, or raise ``OverLimit``. After that error, ``finish`` is not needed."""
+        if permit.wait is None:
+            return
+        waiter, ended = permit.wait
+        await asyncio.wait([ended], timeout=min(WAIT_S_MAX, deadline - monotonic_s()))
+        if not ended.done():
+            self._end_wait(permit.allowance, waiter)
+            self._schedule(permit.allowance)
+        if (error := ended.result()) is not None:
+            raise error
+
+    def _end_waits(self, allowance: Allowance) -> None:
+        while (waiter := allowance.next_waiter(monotonic_s())) is not None:
+            self._end_wait(allowance, waiter)
+
+    def _end_wait(self, allowance: Allowance, waiter: Waiter) -> None:
+        permit = self._waiting_permits.pop(waiter)
+        assert permit.wait is not None
+        ended = permit.wait.ended
+        now = monotonic_s()
+        if (refusal := allowance.end_wait(waiter, now)) is None:
+            permit.wait = None
+            ended.set_result(None)
+        else:
+            ended.set_result(make_error(allowance, refusal, now))
 
     def take_place(self, application: str) -> None:
         """Count running work that needs no admission, under present or later limits. ``free_place`` must follow."""
@@ -182,12 +234,16 @@ class ApplicationLimits:
     def finish(self, permit: Permit, prompt_tokens: int, answer_tokens: int, *, is_billed: bool) -> None:
         """Free what a request has held, and count it if the usage report bills it."""
         allowance = permit.allowance
+        if permit.wait is not None:  # its client has left
+            allowance.waiters.pop(permit.wait.waiter, None)
+            self._waiting_permits.pop(permit.wait.waiter, None)
+            allowance.hold(1, permit.tokens or 0)  # ``finish`` frees them
         tokens = prompt_tokens + answer_tokens if is_billed else 0
         allowance.finish(permit.tokens or 0, int(is_billed), tokens, monotonic_s())
         permit.tokens = None
         if self._allowances.get(allowance.application) is allowance:
             self._schedule(allowance)
-        else:  # the limits were withdrawn meanwhile
+        elif permit.wait is None:  # the limits were withdrawn meanwhile
             self.free_place(allowance.application)
         if tokens:
             key = (allowance.application, permit.model.name)
@@ -238,12 +294,15 @@ class ApplicationLimits:
             case ReportsWanted():
                 for application in message.applications:
                     if application in self.entries:
-                        self._hurry(self._open(application))
+                        allowance = self._open(application)
+                        allowance.recall_slots()
+                        self._hurry(allowance)
             case LimitsResumed():
                 self._resume(message, now)
             case CoordinatorUnheard():
                 for application in self._allowances.keys() & message.applications:
                     self._allowances[application].note_cut_off()
+                    self._end_waits(self._allowances[application])
 
     def _resume(self, message: LimitsResumed, now: float) -> None:
         self._pace = METERED if message.is_metered else WIRED
@@ -266,10 +325,12 @@ class ApplicationLimits:
         return not lacking
 
     def close(self) -> None:
-        """Send all that is not reported yet."""
+        """Send all that is not reported yet, and return the slots."""
         if self._timer is not None:
             self._timer.cancel()
-        self._send([allowance for allowance in self._waiting if allowance.wake_at() < NEVER])
+        for allowance in self._allowances.values():
+            allowance.recall_slots()
+        self._send([allowance for allowance in self._allowances.values() if allowance.wake_at() < NEVER])
 
     def _open(self, application: str) -> Allowance:
         if application not in self._allowances:
@@ -285,6 +346,8 @@ class ApplicationLimits:
         self._schedule(allowance)
 
     def _schedule(self, allowance: Allowance) -> None:
+        if allowance.waiters:
+            self._end_waits(allowance)
         due_at = allowance.wake_at()
         if due_at < NEVER:
             self._waiting.add(allowance)
@@ -302,6 +365,8 @@ class ApplicationLimits:
     def _report(self) -> None:
         now = monotonic_s()
         due = [allowance for allowance in self._waiting if allowance.wake_at() <= now]
+        for allowance in due:
+            self._end_waits(allowance)  # the site may be cut off by now
         self._send(due)
         self._paused_until = now + min(PAUSE_S_MAX, PAUSE_PER_REPORT_S * len(due))
         self._waiting = {allowance for allowance in self._waiting if allowance.wake_at() < NEVER}

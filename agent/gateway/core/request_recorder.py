@@ -122,6 +122,8 @@ class RequestRecorder:
     def admit(self, routing: RoutingRequest, outcome: RequestOutcome) -> Permit | None:
         """Count a request against its application's limits where it enters the fleet; return what it holds of them.
 
+        If the permit has a ``wait``, ``wait_for_slot`` must follow.
+
         Raises:
             OverLimit: it exceeds one.
             Busy: the site is retired.
@@ -140,15 +142,25 @@ class RequestRecorder:
             try:
                 outcome.permit = limits.admit(outcome.account, routing.model)
             except OverLimit as error:
-                outcome.is_limited = True
-                outcome.is_cut_off = isinstance(error, ShareUsedUp)
+                _note_limited(outcome, error)
                 raise
         elif outcome.is_entry and outcome.account:
             outcome.has_place = True
             limits.take_place(outcome.account)
-        if routing.model.follows_demand:
+        if routing.model.follows_demand and (outcome.permit is None or outcome.permit.wait is None):
             self._state.demand.note_arrival(routing)
         return outcome.permit
+
+    async def wait_for_slot(self, permit: Permit, outcome: RequestOutcome) -> None:
+        """Return when the request has its slot of ``requests_at_once``, or raise ``OverLimit``."""
+        try:
+            await self._state.application_limits.wait_for_slot(permit, outcome.deadline)
+        except OverLimit as error:
+            outcome.permit = None
+            _note_limited(outcome, error)
+            raise
+        if outcome.routing is not None and permit.model.follows_demand:
+            self._state.demand.note_arrival(outcome.routing)
 
     def _check_retired(self, outcome: RequestOutcome) -> None:
         """No report will have the request. In 0.4, a retired site has still run its own models, so that stays."""
@@ -302,6 +314,11 @@ class RequestRecorder:
         for model in self._state.view.versions(code.name):
             if load_version(model.version) == code.version and model.key in self._state.version_counts:
                 self._state.version_counts[model.key].note(outcome)
+
+
+def _note_limited(outcome: RequestOutcome, error: OverLimit) -> None:
+    outcome.is_limited = True
+    outcome.is_cut_off = isinstance(error, ShareUsedUp)
 
 
 def _excuse_limit(run: RequestOutcome) -> RequestOutcome:

@@ -377,6 +377,8 @@ class GrpcServer:
         request_id = read_request_id(headers)
         await context.send_initial_metadata(((ID_HEADER.lower(), request_id),))
         with self._received(request, context, headers, request_id) as (converted, outcome):
+            if converted.permit is not None and converted.permit.wait is not None:
+                await self._inference.recorder.wait_for_slot(converted.permit, outcome)
             answered = await self._models.respond(converted, outcome, self._columns.answer)
             response = _response(answered)
         trailers = {SERVED_BY_HEADER: answered.served_by, **fallback_headers(outcome)}
@@ -420,6 +422,8 @@ class GrpcServer:
                 self._state.shutdown.request(has_begun=True),
                 self._received(request, context, headers, request_id) as (converted, outcome),
             ):
+                if converted.permit is not None and converted.permit.wait is not None:
+                    await self._inference.recorder.wait_for_slot(converted.permit, outcome)
                 await write(await self._models.respond(converted, outcome, respond))
         except AtollError as error:
             text = error_text(str(error))

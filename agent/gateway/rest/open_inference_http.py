@@ -337,6 +337,8 @@ class Endpoints:
             with measurement:
                 model, version = request.match_info["model"], request.match_info.get("version")
                 asked = self.admit(request.headers, model, version, request_id, caller, application, outcome)
+                if asked.permit is not None and asked.permit.wait is not None:
+                    await self._inference.recorder.wait_for_slot(asked.permit, outcome)
                 response = await answer(request, asked, outcome)
                 if outcome.is_fallback and not response.prepared:
                     response.headers.update(fallback_headers(outcome))

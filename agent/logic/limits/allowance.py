@@ -1,6 +1,6 @@
 """Decides at one site whether an application's request is within its limits, and when to report to the coordinator.
 
-No decision waits for a message. A site without requests sends none.
+Only a request that lacks a slot of ``requests_at_once`` waits for a message. A site without requests sends none.
 """
 
 from collections.abc import Mapping
@@ -11,7 +11,8 @@ from typing import Final
 
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.limits.meter import Meter
-from agent.logic.limits.terms import DAY_S, MINUTE_S, QUOTAS, find_end, find_period, share_places
+from agent.logic.limits.slots import Slots, Waiter
+from agent.logic.limits.terms import CUT_OFF_S, DAY_S, MINUTE_S, QUOTAS, find_end, find_period, share_places
 from agent.wire.limit_messages import RUN_BYTES, Count, Grant, Limit, LimitReport
 from agent.wire.usage_records import QUARTER_S
 
@@ -39,15 +40,8 @@ ALONE_S: Final = 2.0
 LEASE_REPORTS: Final = 3
 """What a site holds is free again when it has missed so many steady reports."""
 FIRST_RETRY_S: Final = 1.0
-CUT_OFF_S: Final = 3.0
-"""A site whose reports have had no answer for so long is cut off: one lost message is repeated sooner."""
 SOON_S: Final = 1.0
 """The wait that is advised if it depends on running requests or on the next grant."""
-INSISTING_S: Final = 0.5
-"""Places are set aside only for refusals that follow each other so closely: a lone client may retry at another site."""
-COMPETING_S: Final = 1.0
-"""For so long after such refusals, a site uses only the places that are set aside for it. With more, the unused ones
-would cause further refusals at other sites, also for an application that is within its limit again."""
 UNHEARD_PART: Final = 0.1
 UNHEARD_REQUESTS: Final = 20
 """Before its first grant, a site uses only ``UNHEARD_PART`` of a quota, or so many requests if that is more."""
@@ -80,6 +74,10 @@ class Allowance:
         self._request_meters: list[Meter] = []
         """Those that do not count tokens."""
         self._request_rate: Meter | None = None
+        self._slots = Slots()
+        self.waiters = self._slots.waiters
+        """While there are any, the driver asks for ``next_waiter`` after each event."""
+        self._slot_meter: Meter | None = None
         self.granted_at = -NEVER
         self.is_recounted = False
         """As in the last grant."""
@@ -99,10 +97,6 @@ class Allowance:
         self._admitted = 0
         self._last_tokens = 1
         self._refused_at: dict[Limit, float] = {}
-        self._insists_until = -NEVER
-        self._own_places = 0
-        """The places that the coordinator holds for this site, and so offers to no other."""
-        self._competes_until = -NEVER
 
         self._run = rng.randbytes(RUN_BYTES)
         self._number = 0
@@ -127,6 +121,9 @@ class Allowance:
         self._rates = [meter for meter in self.meters.values() if meter.is_rate]
         self._request_meters = [meter for meter in self.meters.values() if not meter.counts_tokens]
         self._request_rate = self.meters.get(Limit.REQUESTS_PER_MINUTE)
+        self._slot_meter = self.meters.get(Limit.REQUESTS_AT_ONCE)
+        if self._slot_meter is None:
+            self._slots.owned = 0  # the coordinator stops counting them
         self.hold(0, 0)
         self._turn(now)
 
@@ -150,17 +147,24 @@ class Allowance:
         return self._running
 
     # --- requests --------------------------------------------------------------------------------
-    def admit(self, tokens: int | None, now: float) -> Refusal | None:
-        """Begin a request, unless it is refused. ``tokens``: how many to hold; None if its model has no tokens."""
+    def admit(self, tokens: int | None, now: float, *, is_new: bool = True) -> Refusal | Waiter | None:
+        """Begin a request, unless it is refused. ``tokens``: how many to hold; None if its model has no tokens.
+
+        A ``Waiter`` holds nothing yet. ``end_wait`` must follow within ``WAIT_S_MAX``, or its removal from ``waiters``.
+        """
         self.advance(now)
-        self._demand += 1
+        self._demand += is_new
         refusal = None
+        must_wait = False
         for meter in self._request_meters if tokens is None else self.meters.values():
             if meter.is_quota and meter.used >= meter.size:
-                self._demand -= 1
+                self._demand -= is_new
                 return self._refuse_used_up(meter, now)
             if meter.counts_places:
-                is_beyond = not self._has_place(meter, now)
+                is_beyond = not self._has_slot(meter, now)
+                if is_beyond and is_new and meter.held + len(self.waiters) < meter.size and self._can_claim(now):
+                    must_wait = True
+                    continue
             else:
                 is_beyond = meter.find_room(self._scale) < 1 or (not self._share and self._needs_first_grant(meter))
             if is_beyond:
@@ -170,6 +174,10 @@ class Allowance:
         self._has_changed = True
         if refusal is not None:
             return refusal
+        if must_wait:
+            waiter = Waiter(tokens)
+            self.waiters[waiter] = None
+            return waiter
 
         self._admitted += 1
         if self._request_rate is not None:
@@ -177,6 +185,21 @@ class Allowance:
             self._pending_since = min(self._pending_since, now)
         self.hold(1, tokens or 0)
         return None
+
+    def next_waiter(self, now: float) -> Waiter | None:
+        """Return the first waiting request if it need not wait any longer."""
+        waiter = next(iter(self.waiters), None)
+        meter = self._slot_meter
+        if waiter is None or meter is None or waiter.is_denied:
+            return waiter
+        return waiter if self._has_slot(meter, now) or not self._can_claim(now) else None
+
+    def end_wait(self, waiter: Waiter, now: float) -> Refusal | None:
+        """Begin a waiting request, unless it is refused."""
+        del self.waiters[waiter]
+        refusal = self.admit(waiter.tokens, now, is_new=False)
+        assert not isinstance(refusal, Waiter)
+        return refusal
 
     def finish(self, held_tokens: int, billed_requests: int, billed_tokens: int, now: float) -> None:
         """End a request that was admitted."""
@@ -234,20 +257,20 @@ class Allowance:
         self._has_changed = True
         self.hold(0, tokens)
 
-    def _has_place(self, meter: Meter, now: float) -> bool:
-        if meter.held < min(self._own_places, meter.size):
+    def _has_slot(self, meter: Meter, now: float) -> bool:
+        slots = self._slots
+        if meter.held < slots.owned and meter.held < meter.size and now < slots.owned_until:
             return True
-        return self._has_share_of_places(meter) and not self._is_competing(meter, now)
+        return not self._can_claim(now) and self._has_share_of_places(meter)
+
+    def _can_claim(self, now: float) -> bool:
+        """Whether a coordinator assigns slots to this site. Otherwise it goes by its share, as for other limits."""
+        return self._slots.are_assigned and now - self._unanswered_since < CUT_OFF_S
 
     def _has_share_of_places(self, meter: Meter) -> bool:
         """Whether the site has taken less than its share of the places that were free at its last grant."""
         free = meter.size - meter.held_elsewhere - meter.held_reported
         return meter.left >= 1 and meter.held < meter.held_reported + share_places(free, self._places_scale)
-
-    def _is_competing(self, meter: Meter, now: float) -> bool:
-        """Whether other sites would take a free place at the same moment, and the coordinator can assign it."""
-        is_shared = self._places_scale > 1 or meter.held_elsewhere > 0
-        return now < self._competes_until and is_shared and now - self._unanswered_since < CUT_OFF_S
 
     def _refuse_used_up(self, meter: Meter, now: float) -> Refusal:
         ends_at = find_end(meter.limit, meter.period, self.zone) - self.clock_offset_s
@@ -258,8 +281,6 @@ class Allowance:
         return meter.is_quota and is_beyond and self._admitted >= UNHEARD_REQUESTS
 
     def _refuse(self, meter: Meter, now: float) -> Refusal:
-        if meter.counts_places:
-            self._note_lack_of_places(meter, now)
         self._refused_at[meter.limit] = now
 
         is_certain = meter.size - meter.used - meter.held < 1
@@ -272,13 +293,6 @@ class Allowance:
             if not is_certain:
                 wait_s = min(wait_s, self.pace.steady_s)
         return Refusal(meter.limit, meter.size, wait_s, is_cut_off=is_cut_off)
-
-    def _note_lack_of_places(self, meter: Meter, now: float) -> None:
-        if self._has_share_of_places(meter):  # a place is free, and only has to be set aside
-            self._insists_until = now + INSISTING_S
-        elif now - self._refused_at.get(meter.limit, -NEVER) < INSISTING_S:
-            self._insists_until = now + INSISTING_S
-            self._competes_until = now + COMPETING_S
 
     def advance(self, now: float) -> None:
         """Bring the meters to this time."""
@@ -307,6 +321,10 @@ class Allowance:
         self._retry_s = FIRST_RETRY_S
         self._is_urgent = True
 
+    def recall_slots(self) -> None:
+        """Return the idle slots to the coordinator."""
+        self._slots.recall()
+
     def note_cut_off(self) -> None:
         """Note that the site does not hear the coordinator, so that there is no need to wait for an answer."""
         if self._unanswered is not None:
@@ -316,12 +334,14 @@ class Allowance:
         """Return when ``report`` is due, which may be in the past."""
         if self._unanswered is not None:
             return self._reported_at + self._retry_s
-        steady_at = self._reported_at + self.pace.steady_s
+        due_at = self._reported_at + self.pace.steady_s
         if self._is_urgent:
-            return min(steady_at, self._reported_at + (1 - self._urgent_left) * self._find_gap_s())
-        if self._has_changed or self._running or self._called_tokens:
-            return steady_at
-        return NEVER
+            due_at = min(due_at, self._reported_at + (1 - self._urgent_left) * self._find_gap_s())
+        elif not (self._has_changed or self._running or self._called_tokens):
+            due_at = NEVER
+        if self._slot_meter is not None:
+            return min(due_at, self._slots.find_due_at(self._running, self._sites))
+        return due_at
 
     def _find_gap_s(self) -> float:
         if self._sites == 1:
@@ -342,11 +362,11 @@ class Allowance:
             self._demand,
             pending_s=max(0.0, now - self._pending_since),
             lease_s=LEASE_REPORTS * self.pace.steady_s,
-            wants_places=now < self._insists_until,
+            wants_places=False,
             share=self._share,
             counts=tuple(meter.report() for meter in self.meters.values()),
+            slots=None if self._slot_meter is None else self._slots.claim(self._slot_meter.size, self._running, now),
         )
-        self._own_places = min(self._own_places, self._running)
         self._demand = 0
         self._has_changed = False
         self._is_urgent = False
@@ -378,23 +398,14 @@ class Allowance:
             if meter is not None and balance.limit in counts and balance.period == meter.period:
                 meter.settle(counts[balance.limit], balance, self._scale)
                 self._stagger(meter)
-                if meter.counts_places:
-                    self._count_own_places(meter, wants_places=report.wants_places)
+        if report.slots is not None and self._slot_meter is not None:
+            self._slots.take_grant(report.slots, grant.slots, self._reported_at + report.lease_s)
         self.granted_at = now
         self.is_recounted = grant.is_recounted
         is_pending = any(meter.pending for meter in self.meters.values())
         self._pending_since = self._reported_at if is_pending else NEVER
         self._has_changed |= is_pending
-        if report.wants_places:
-            self._is_urgent = True  # gives back the places that no request takes
         self.hold(0, 0)
-
-    def _count_own_places(self, meter: Meter, *, wants_places: bool) -> None:
-        """Repeat the coordinator's calculation, because a grant does not state its result."""
-        free = meter.size - meter.held_elsewhere - meter.held_reported
-        self._own_places = meter.held_reported + min(free, 0)
-        if wants_places:
-            self._own_places += share_places(free, self._places_scale)
 
     def _stagger(self, meter: Meter) -> None:
         """Let a random number of other sites go first, or all would take the next free request at the same moment."""
@@ -407,4 +418,4 @@ class Allowance:
 def confirm(report: LimitReport, grant: Grant) -> LimitReport:
     """Return what ``Allowance.resume`` needs once a report has been answered."""
     counts = tuple(Count(balance.limit, balance.period, 0, 0, 0, int(balance.used)) for balance in grant.balances)
-    return replace(report, share=grant.share, counts=counts)
+    return replace(report, share=grant.share, counts=counts, slots=None)

@@ -10,7 +10,6 @@ from datetime import tzinfo
 from typing import Final
 
 from agent.foundation.ids import SiteId
-from agent.foundation.state_machine_interface import NEVER
 from agent.logic.limits.ledger import Ledger
 from agent.logic.limits.terms import OF_TOKENS, QUOTAS, find_period
 from agent.wire.limit_messages import Balance, Grants, Limit, LimitReports
@@ -18,8 +17,6 @@ from agent.wire.limit_messages import Balance, Grants, Limit, LimitReports
 FEW_SITES: Final = 16
 """A rate can be reached many times a second, so only an application with so few sites has them told of it."""
 WARNING_PART: Final = 0.8
-REMINDER_S: Final = 10.0
-"""Bystanders hear so often that all places are still taken, because they forget that after three such periods."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +46,7 @@ class Coordinator:
 
     def __init__(self) -> None:
         self.bystanders: Sequence[SiteId] = ()
-        """Sites that are told when a quota ends or all places are taken, even if the application never used them."""
+        """Sites that are told when a quota ends, even if the application has never used them."""
         self.needs_full_recount = False
         self.sites_to_recount: set[SiteId] = set()
         """The driver clears both when it begins a recount."""
@@ -60,8 +57,6 @@ class Coordinator:
         self._ledgers: dict[str, Ledger] = {}
         self._used_up: dict[str, set[tuple[Limit, int]]] = {}
         self._outdated: dict[SiteId, set[str]] = {}
-        self._told_full_at: dict[str, float] = {}
-        """By application, while bystanders believe that all its places are taken."""
 
     def configure(
         self, limits: Mapping[str, Mapping[Limit, int]], zones: Mapping[str, tzinfo], own: Iterable[str]
@@ -76,7 +71,6 @@ class Coordinator:
             else:
                 del self._ledgers[application]
                 self._used_up.pop(application, None)
-                self._told_full_at.pop(application, None)
         self.own_applications = frozenset(own)
         quotas = {
             (name, limit, zones[name]) for name in self.own_applications for limit in limits[name] if limit in QUOTAS
@@ -101,11 +95,12 @@ class Coordinator:
                 continue
             grants.append(grant)
             outdated = self._find_unwarned(report.application, wall_s)
-            reached_now = _find_reached(ledger, now, wall_s)
-            if reached != reached_now and len(ledger.active) <= FEW_SITES:
-                outdated.update(ledger.active)
-            if self._has_news_of_places(report.application, now, is_full=Limit.REQUESTS_AT_ONCE in reached_now):
-                outdated.update(self.bystanders)
+            outdated.update(ledger.slots.take_recalls())
+            changed = reached ^ _find_reached(ledger, now, wall_s)
+            if changed and len(ledger.active) <= FEW_SITES:
+                # A site that claims slots needs no news of them, and would give up its spare ones.
+                is_for_all = changed != {Limit.REQUESTS_AT_ONCE}
+                outdated.update(other for other, row in ledger.active.items() if is_for_all or not row.claims_slots)
             self._outdate(report.application, outdated - {site})
         return Grants(tuple(grants))
 
@@ -136,6 +131,10 @@ class Coordinator:
         outdated = self._outdated
         self._outdated = {}
         return outdated
+
+    def list_reported(self, site: SiteId, applications: Iterable[str]) -> set[str]:
+        """Return those of the applications on which a site has reported."""
+        return {name for name in applications if name in self._ledgers and site in self._ledgers[name].reporters}
 
     def list_balances(self, application: str, now: float, wall_s: float) -> tuple[Balance, ...]:
         """Return the fleet's use of the limits of an application that has some."""
@@ -171,20 +170,11 @@ class Coordinator:
         self._used_up[application] = used_up
         return sites
 
-    def _has_news_of_places(self, application: str, now: float, *, is_full: bool) -> bool:
-        """Whether to tell the bystanders. Otherwise each would give all places to a client that turns to it."""
-        if not is_full:
-            return self._told_full_at.pop(application, None) is not None
-        if now - self._told_full_at.get(application, -NEVER) < REMINDER_S:
-            return False
-        self._told_full_at[application] = now
-        return True
-
     def _outdate(self, application: str, sites: Iterable[SiteId]) -> None:
         for site in sites:
             self._outdated.setdefault(site, set()).add(application)
 
 
-def _find_reached(ledger: Ledger, now: float, wall_s: float) -> list[Limit]:
+def _find_reached(ledger: Ledger, now: float, wall_s: float) -> set[Limit]:
     balances = ledger.list_balances(now, wall_s)
-    return [balance.limit for balance in balances if ledger.limits[balance.limit] - balance.used - balance.held < 1]
+    return {balance.limit for balance in balances if ledger.limits[balance.limit] - balance.used - balance.held < 1}

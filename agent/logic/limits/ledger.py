@@ -9,9 +9,10 @@ from typing import Final
 
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
+from agent.logic.limits.slot_pool import SlotPool
 from agent.logic.limits.tally import Tally
 from agent.logic.limits.terms import MINUTE_S, PERIODS_KEPT, QUOTAS, RATES, find_fullest, find_period, share_places
-from agent.wire.limit_messages import AMOUNT_MAX, Balance, Count, Grant, Limit, LimitReport
+from agent.wire.limit_messages import AMOUNT_MAX, Balance, Count, Grant, Limit, LimitReport, SlotGrant
 
 DEMAND_S: Final = 60.0
 """Time constant with which past requests lose their weight for the shares."""
@@ -37,6 +38,7 @@ class _Reporter:
     busy_until: float = -NEVER
     demand: float = 0.0
     demand_at: float = -NEVER
+    claims_slots: bool = False
 
     def is_busy(self, now: float) -> bool:
         return bool(self.held) or now < self.busy_until
@@ -53,6 +55,7 @@ class Ledger:
         """The sites that have had requests lately, or still run some."""
         self._busy: dict[SiteId, _Reporter] = {}
         """Those of them that were not idle at the last sweep, or since."""
+        self.slots = SlotPool()
         self._tallies: dict[Limit, dict[int, Tally]] = {}
         self._buckets = dict.fromkeys(RATES, 0.0)
         self._held: Counter[Limit] = Counter()
@@ -118,7 +121,21 @@ class Ledger:
         if report.wants_places:
             self._set_places_aside(reporter, max(1.0, (1 - idle_share) / share))
         balances = self.list_balances(now, wall_s, without=site)
-        return Grant(report.application, report.run, report.number, wall_s, share, sites, balances, idle_share)
+        slots = self._assign_slots(site, report, share, now)
+        return Grant(
+            report.application, report.run, report.number, wall_s, share, sites, balances, idle_share, slots=slots
+        )
+
+    def _assign_slots(self, site: SiteId, report: LimitReport, share: float, now: float) -> SlotGrant | None:
+        limit = Limit.REQUESTS_AT_ONCE
+        reporter = self.reporters[site]
+        reporter.claims_slots = report.slots is not None
+        if report.slots is not None:
+            size = self.limits.get(limit, report.slots.size)
+            return self.slots.assign(site, report.slots, size, share, now, reporter.held_until)
+        if limit in self.limits:
+            self.slots.count_unassigned(site, reporter.held.get(limit, 0), self.limits[limit], now, reporter.held_until)
+        return None
 
     def _fill_bucket(self, reporter: _Reporter, count: Count, pending_s: float) -> None:
         amount: float = count.pending
@@ -146,7 +163,7 @@ class Ledger:
         return max(0.0, 1 - sum(self._find_share(busy, sites, now) for busy in (reporter, *others)))
 
     def _set_places_aside(self, reporter: _Reporter, scale: float) -> None:
-        """Hold the places that the site's meter will fill, so that no other site is offered the same ones."""
+        """Hold the places that a site of 0.5 will fill, so that no other site is offered the same ones."""
         limit = Limit.REQUESTS_AT_ONCE
         free = self.limits.get(limit, 0) - self._held[limit]
         if free > 0:
@@ -169,6 +186,7 @@ class Ledger:
         if now - self._swept_at < SWEEP_EVERY_S:
             return
         self._swept_at = now
+        self.slots.expire(now)
         for site, reporter in tuple(self.active.items()):
             if reporter.held and now >= reporter.held_until:
                 self._set_held(reporter, {})

@@ -13,6 +13,8 @@ MINUTE_S: Final = 60.0
 DAY_S: Final = 86_400
 DEBT_MINUTES_MAX: Final = 10
 """Use beyond a rate is paid back by waiting, but one huge request must not stop an application for hours."""
+CUT_OFF_S: Final = 3.0
+"""A site is cut off if its reports, or a recall, have had no answer for so long: a lost message is repeated sooner."""
 PERIODS_KEPT: Final = 3
 """A clock that jumps and is then corrected finds the counts of the true day again."""
 

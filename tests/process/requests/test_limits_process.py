@@ -1,7 +1,9 @@
 """The limits of applications on three real sites, as OpenAI's, Anthropic's and Triton's protocols show them."""
 
 import json
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import httpx
@@ -19,6 +21,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 LIMITS = {
     "slow": "requests_per_minute = 1",
     "single": "requests_at_once = 1",
+    "six": "requests_at_once = 6",
     "wordy": "tokens_per_day = 5000",
     "late": "share = 2",
     "lasting": "requests_per_month = 10",
@@ -140,6 +143,49 @@ def test_an_open_stream_holds_its_place_and_its_tokens_until_the_client_leaves(f
     fleet.server.pause.set()
     assert fleet.connect(south, application, retries=20).chat.completions.create(**CHAT).choices
     fleet.wait_for_limit(north, application, key, held=0)
+
+
+def send_burst(fleet, sites):
+    """Open six streams at each site at the same moment, and return the statuses while all are still open."""
+    start = threading.Barrier(6 * len(sites))
+    headers = {"Authorization": f"Bearer {fleet.tokens['six']}"}
+
+    def open_stream(site):
+        url = f"http://{site.http}/v1/chat/completions"
+        request = fleet.http.build_request("POST", url, json=CHAT | {"stream": True}, headers=headers)
+        start.wait()
+        return fleet.http.send(request, stream=True)
+
+    fleet.server.pause.clear()
+    with ThreadPoolExecutor(start.parties) as pool:
+        responses = list(pool.map(open_stream, sites * 6))
+    for response in responses:
+        response.close()
+    fleet.server.pause.set()
+    return sorted(response.status_code for response in responses)
+
+
+def test_bursts_at_three_sites_run_exactly_the_limit_and_idle_slots_move_to_another_site(fleet):
+    hub, north, south = fleet.sites
+    for sites in (fleet.sites, [north], [south], fleet.sites, [hub]):
+        asked = len(fleet.server.asked)
+        assert send_burst(fleet, sites) == [200] * 6 + [429] * 6 * (len(sites) - 1)
+        assert sum(path == "/v1/chat/completions" for path, _, _ in fleet.server.asked[asked:]) == 6
+        fleet.wait_for_limit(hub, "six", "requests_at_once", held=0)
+
+    tensor = triton.InferInput("x", [1, 2], "FP32").set_data_from_numpy(np.ones((1, 2), np.float32))
+    headers = {"authorization": f"Bearer {fleet.tokens['single']}"}
+    fleet.server.pause.clear()
+    with triton.InferenceServerClient(f"{hub.host}:8001") as grpc:
+        with (
+            fleet.connect(north, "single").chat.completions.create(**CHAT, stream=True),
+            pytest.raises(triton.InferenceServerException, match="RESOURCE_EXHAUSTED"),
+        ):
+            grpc.infer("double", [tensor], headers=headers)
+        fleet.server.pause.set()
+        fleet.wait_for_limit(hub, "single", "requests_at_once", held=0)
+        grpc.infer("double", [tensor], headers=headers)
+    assert fleet.count_usage("six", "limited") == 24
 
 
 def test_a_quota_counts_what_was_billed_before_it_was_set_and_ends_without_retries(fleet):

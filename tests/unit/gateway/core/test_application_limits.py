@@ -5,11 +5,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.state_machine_interface import NEVER
 from agent.gateway.core.application_limits import ApplicationLimits
 from agent.gateway.core.call_limits import CallLimits
 from agent.logic.routing.text_length import TextOutline
 from agent.logic.serving.error_responses import OverLimit, QuotaUsedUp
 from agent.wire.documents.application import ApplicationEntry
+from agent.wire.limit_messages import CoordinatorUnheard
+from tests.unit.gateway.local_coordinator import admit, connect_coordinator
 
 WRITER = SimpleNamespace(name="writer", kind=SimpleNamespace(takes_text=True))
 CODE = SimpleNamespace(name="code", kind=SimpleNamespace(takes_text=False, calls_models=True))
@@ -70,7 +74,8 @@ async def test_a_new_limit_counts_the_requests_that_already_run(limits):
     with pytest.raises(OverLimit):
         limits.admit("shop", WRITER)
     limits.finish(permit, 1, 1, is_billed=True)
-    assert limits.admit("shop", WRITER)
+    connect_coordinator(limits)
+    assert await admit(limits, "shop", WRITER)
 
 
 async def test_nothing_is_reported_once_the_limits_are_withdrawn(limits):
@@ -144,7 +149,8 @@ async def test_a_call_waits_for_the_room_that_calls_of_the_same_run_hold(limits)
 
 async def test_calls_are_no_requests(limits):
     limits.set_entries(make_entries(requests_at_once=1, requests_per_minute=1, tokens_per_day=10_000))
-    assert await begin_run(limits, limits.admit("shop", CODE)).admit(WRITER)
+    connect_coordinator(limits)
+    assert await begin_run(limits, await admit(limits, "shop", CODE)).admit(WRITER)
     limits.set_entries(make_entries(requests_at_once=1))
     assert limits.find_token_allowance("shop") is None
 
@@ -156,6 +162,67 @@ async def test_a_limit_that_is_withdrawn_and_set_again_counts_the_requests_that_
     with pytest.raises(OverLimit):
         limits.admit("shop", WRITER)
     limits.finish(permit, 1, 1, is_billed=True)
-    limits.admit("shop", WRITER)
+    connect_coordinator(limits)
+    await admit(limits, "shop", WRITER)
+    with pytest.raises(OverLimit):
+        limits.admit("shop", WRITER)
+
+
+async def test_only_the_first_request_waits_for_a_slot(limits):
+    limits.set_entries(make_entries(requests_at_once=1))
+    connect_coordinator(limits)
+    first = limits.admit("shop", WRITER)
+    assert first.wait is not None
+    await limits.wait_for_slot(first, NEVER)
+    limits.finish(first, 1, 1, is_billed=True)
+    assert limits.admit("shop", WRITER).wait is None
+
+
+async def test_a_request_that_gets_no_slot_uses_no_other_limit(limits):
+    other_site = ApplicationLimits()
+    for site in (limits, other_site):
+        site.set_entries(make_entries(requests_at_once=1, requests_per_minute=10, tokens_per_day=10_000))
+    connect_coordinator(limits, other_site)
+    await admit(other_site, "shop", WRITER)
+    refused = limits.admit("shop", WRITER)
+    with pytest.raises(OverLimit, match="1 requests at once"):
+        await limits.wait_for_slot(refused, NEVER)
+    other_site.close()
+    assert all(meter.held == meter.report().total == 0 for meter in refused.allowance.meters.values())
+
+
+@pytest.mark.parametrize("is_granted", [False, True])
+async def test_a_request_whose_client_leaves_during_its_wait_holds_nothing(limits, is_granted):
+    limits.set_entries(make_entries(requests_at_once=1, tokens_per_day=10_000))
+    connect_coordinator(limits)
+    permit = limits.admit("shop", WRITER)
+    if is_granted:
+        await permit.wait.ended
+    limits.finish(permit, 0, 0, is_billed=False)
+    assert read_left(await admit(limits, "shop", WRITER)) == 10_000 - 512
+
+
+async def test_a_request_waits_for_a_slot_only_until_its_deadline(limits):
+    limits.set_entries(make_entries(requests_at_once=1))
+    permit = limits.admit("shop", WRITER)
+    with pytest.raises(OverLimit):
+        await limits.wait_for_slot(permit, monotonic_s() + 0.01)
+    assert not permit.allowance.waiters
+
+
+@pytest.mark.parametrize("event", ["the limit is withdrawn", "the coordinator is unheard", "no answer comes"])
+async def test_a_waiting_request_is_admitted_without_a_grant(limits, event):
+    limits.set_entries(make_entries(requests_at_once=1))
+    reported = asyncio.Event()
+    limits.post = lambda _: reported.set()
+    permit = limits.admit("shop", WRITER)
+    await reported.wait()
+    if event == "the limit is withdrawn":
+        limits.set_entries({})
+    elif event == "the coordinator is unheard":
+        limits.receive(CoordinatorUnheard(("shop",)))
+    assert (permit.wait is None) == (event != "no answer comes")
+    await limits.wait_for_slot(permit, NEVER)
+    limits.set_entries(make_entries(requests_at_once=1))
     with pytest.raises(OverLimit):
         limits.admit("shop", WRITER)

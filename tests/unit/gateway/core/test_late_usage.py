@@ -15,6 +15,7 @@ from agent.logic.serving.error_responses import OverLimit
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
+from tests.unit.gateway.local_coordinator import admit, connect_coordinator
 
 SCAN = KnownModel(model_key("scan", "1"), "scan", "1", True, ())
 CHAT = KnownModel(model_key("chat", "1"), "chat", "1", True, (), kind_name="language")
@@ -32,8 +33,13 @@ class Site:
     def admit(self, running, model=SCAN):
         outcome = running.enter_context(self.recorder.request("r", "shop"))
         outcome.account = "shop"
-        self.recorder.admit(RoutingRequest(model), outcome)
+        permit = self.recorder.admit(RoutingRequest(model), outcome)
+        assert permit is None or permit.wait is None
         return outcome
+
+    async def get_slot(self):
+        connect_coordinator(self.limits)
+        self.limits.finish(await admit(self.limits, "shop", SCAN), 0, 0, is_billed=False)
 
     def has_place(self):
         with suppress(OverLimit), ExitStack() as running:
@@ -52,6 +58,7 @@ async def site():
 @pytest.mark.parametrize(("model", "has_begun"), [(SCAN, False), (CHAT, False), (CHAT, True)])
 async def test_a_run_that_goes_on_after_its_client_has_left_keeps_its_place(site, model, has_begun):
     site.limits.set_entries(ONE_PLACE)
+    await site.get_slot()
     end = asyncio.get_running_loop().create_future()
     with suppress(asyncio.CancelledError), ExitStack() as running:
         outcome = site.admit(running, model)
@@ -70,4 +77,5 @@ async def test_an_applications_first_limit_counts_the_requests_that_already_run(
         site.admit(running).status = 200
         site.limits.set_entries(ONE_PLACE)
         assert not site.has_place()
+    await site.get_slot()
     assert site.has_place()
