@@ -4,7 +4,7 @@ import json
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import httpx
 import numpy as np
@@ -12,6 +12,7 @@ import openai
 import pytest
 import tritonclient.grpc as triton
 from daemon_cluster import ROOT, that_met, wait_for
+from released_sites import released_program
 
 from agent.drivers.system.clock import wall_s
 from tests.unit.drivers.small_model_server import SmallModelServer
@@ -30,6 +31,7 @@ CHAT = {"model": "tiny", "messages": [{"role": "user", "content": "one two three
 CHAT_TOKENS = 30
 TENSORS = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]}
 INFER = "/v2/models/double/infer"
+RELEASE_0_5 = "fccbd13f8"
 
 
 class Fleet:
@@ -80,10 +82,8 @@ class Fleet:
         return [body for path, _, body in self.server.asked if path == "/alerts" and text in json.dumps(body)]
 
 
-@pytest.fixture(scope="module")
-def fleet():
-    if (to_midnight_s := -wall_s() % 86_400) < 240:  # the quotas would be renewed during a test
-        time.sleep(to_midnight_s)
+@contextmanager
+def start_fleet(site_of_0_5=""):
     with ExitStack() as stack:
         server = stack.enter_context(SmallModelServer("tiny"))
         server.routes["/alerts"] = lambda handler: handler.answer(200, {})
@@ -91,13 +91,23 @@ def fleet():
         def configure(site):
             settings = "[serving]\nthreads = 1\nworkers = 1\n"
             settings += f'[alerts]\nwebhook = "http://127.0.0.1:{server.port}/alerts"\nafter_s = 0\n'
+            if site.name == site_of_0_5:
+                site.program = released_program(site.folder / "released", RELEASE_0_5)
             if site.name == "hub":
-                site.configure(f'{settings}[upstreams.rack]\nurl = "{server.url}"', "grpc_port = 8001")
+                site.configure(f'{settings}[upstreams.rack]\nurl = "{server.url}"\nrequests = 64', "grpc_port = 8001")
             else:
                 site.configure(settings)
 
         sites = stack.enter_context(that_met({"hub": "DE", "north": "DE", "south": "DE"}, configure))
         yield Fleet(sites, server, stack.enter_context(httpx.Client(trust_env=False, timeout=60)))
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    if (to_midnight_s := -wall_s() % 86_400) < 240:  # the quotas would be renewed during a test
+        time.sleep(to_midnight_s)
+    with start_fleet() as fleet:
+        yield fleet
 
 
 def test_a_rate_that_is_used_at_one_site_refuses_every_protocol_at_another(fleet):
@@ -145,10 +155,10 @@ def test_an_open_stream_holds_its_place_and_its_tokens_until_the_client_leaves(f
     fleet.wait_for_limit(north, application, key, held=0)
 
 
-def send_burst(fleet, sites):
+def send_burst(fleet, sites, application="six"):
     """Open six streams at each site at the same moment, and return the statuses while all are still open."""
     start = threading.Barrier(6 * len(sites))
-    headers = {"Authorization": f"Bearer {fleet.tokens['six']}"}
+    headers = {"Authorization": f"Bearer {fleet.tokens[application]}"}
 
     def open_stream(site):
         url = f"http://{site.http}/v1/chat/completions"
@@ -170,7 +180,7 @@ def test_bursts_at_three_sites_run_exactly_the_limit_and_idle_slots_move_to_anot
     for sites in (fleet.sites, [north], [south], fleet.sites, [hub]):
         asked = len(fleet.server.asked)
         assert send_burst(fleet, sites) == [200] * 6 + [429] * 6 * (len(sites) - 1)
-        assert sum(path == "/v1/chat/completions" for path, _, _ in fleet.server.asked[asked:]) == 6
+        assert sum(body.get("messages") == CHAT["messages"] for _, _, body in fleet.server.asked[asked:]) == 6
         fleet.wait_for_limit(hub, "six", "requests_at_once", held=0)
 
     tensor = triton.InferInput("x", [1, 2], "FP32").set_data_from_numpy(np.ones((1, 2), np.float32))
@@ -186,6 +196,35 @@ def test_bursts_at_three_sites_run_exactly_the_limit_and_idle_slots_move_to_anot
         fleet.wait_for_limit(hub, "single", "requests_at_once", held=0)
         grpc.infer("double", [tensor], headers=headers)
     assert fleet.count_usage("six", "limited") == 24
+
+
+def test_requests_at_once_work_with_a_site_of_0_5_as_coordinator_and_as_entry_site():
+    with start_fleet(site_of_0_5="south") as fleet:
+        hub, north, south = fleet.sites
+        # Coordinators are chosen by a hash of the name. Among so many, each site gets one.
+        fleet.apply(**{f"shop-{number}": "requests_at_once = 6" for number in range(40)})
+        rows = [row for row in hub.get("/1/limits")["applications"] if row["application"].startswith("shop-")]
+        coordinated = {row["coordinator"]: row["application"] for row in rows}
+        for coordinator in ("hub", "south"):
+            name = coordinated[coordinator]
+            fleet.tokens[name] = hub.json("app", "token", "create", name, "--fleet", "--scope", "infer:*")["token"]
+            for site in (north, south, hub):
+                fleet.wait_for_limit(site, name, "requests_at_once", held=0)
+                assert 200 in send_burst(fleet, [site], name)
+
+            fleet.wait_for_limit(north, name, "requests_at_once", held=0)
+            for holder, other in ((south, north), (north, south)):
+                fleet.server.pause.clear()
+                with ExitStack() as streams:
+                    client = fleet.connect(holder, name, retries=20)
+                    for _ in range(6):
+                        streams.enter_context(client.chat.completions.create(**CHAT, stream=True))
+                    fleet.wait_for_limit(other, name, "requests_at_once", held=6)
+                    assert fleet.send(other, name, INFER, TENSORS).status_code == 429
+                fleet.server.pause.set()
+                fleet.wait_for_limit(other, name, "requests_at_once", held=0)
+
+        assert send_burst(fleet, [hub, north], coordinated["hub"]) == [200] * 6 + [429] * 6
 
 
 def test_a_quota_counts_what_was_billed_before_it_was_set_and_ends_without_retries(fleet):
