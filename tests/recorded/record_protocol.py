@@ -21,13 +21,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import cluster_id, issue_site, make_issuer, make_root, site_id
-from agent.identity.claims import Claims
-from agent.identity.gossip_encryption import Sealer
-from agent.identity.join_tokens import create_token, decode_token, make_request
-from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import Genesis
-from agent.identity.trust_log_signing import sign_entry, sign_revocation
+from agent.logic.identity.certificates import cluster_id, issue_site, make_issuer, make_root, site_id
+from agent.logic.identity.claims import Claims
+from agent.logic.identity.gossip_encryption import Sealer
+from agent.logic.identity.join_tokens import create_token, decode_token, make_request
+from agent.logic.identity.trust_log import TrustLog
+from agent.logic.identity.trust_log_entries import Genesis
+from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gossip import GOSSIP, Ack, Gossip, Nack, Ping, PingRequest
 from agent.wire.limits import PROTOCOL_VERSION
