@@ -151,11 +151,7 @@ def import_log(args: argparse.Namespace) -> int:
     client, path = admin_client(args), f"/1/samples/{args.dataset}"
     source = args.source or "*"
     dataset, page = client.get(path), client.get(f"{path}/readings", source=source)
-    if args.source and "sources" not in page:
-        raise UsageError("the agent is older than this command, and knows no --source", mend="restart or upgrade it")
-    if args.complete_until and not page["silence"]:
-        mend = "set its `silence` to that label, and run atoll reload"
-        raise UsageError(f"dataset {args.dataset} has no label for readings that nobody reports", mend=mend)
+    _check_log_options(args, page)
     form = LogFormat(**{option: value for option, value in vars(args).items() if option in LogFormat._fields})
     log = DeviceLog(
         read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, wall_s(), dataset["label_column"]
@@ -166,24 +162,19 @@ def import_log(args: argparse.Namespace) -> int:
     renamed = log.match_devices(devices, skip_unknown=args.skip_unknown)
     labels, periods = log.joined(readings, dataset["task"]), log.list_periods(devices)
     shared = {} if args.source else _find_shared_names(sources, {device for device, *_ in periods})
-    warnings = [_describe_shared_name(*named) for named in [*shared.items()][:NAMED_MAX]]
-    if complete_until > wall_s() + AHEAD_S_MAX:
-        warnings.append(
-            f"--complete-until {args.complete_until} is in the future, so all readings up to now that the log does not"
-            f" mention get the label {page['silence']!r}; check the date"
-        )
-    warn_first(args, warnings)
-    count, unknown = _send_feedback(client, path, labels), sorted(log.lines - {line for *_, line, _ in labels})
-    if is_remembered := periods and page["silence"] and dataset["task"] == "class" and "sources" in page:
+    warn_first(args, _log_warnings(args, page, shared, complete_until))
+    count = _send_feedback(client, path, labels)
+    unknown = sorted(log.lines - {line for *_, line, _ in labels})
+    is_remembered = periods and page["silence"] and dataset["task"] == "class" and "sources" in page
+    if is_remembered:
         client.post(f"{path}/periods", {"periods": periods, "source": source})
-    due = [sample_id for _, at, sample_id, *_ in readings if sample_id and at < complete_until]
-    bodies = [{"ids": ids, "until": complete_until} for ids in _batches(due)] if args.complete_until else []
-    settled = sum(client.post(f"{path}/settle", body)["settled"] for body in bodies)
+    settled = _settle_readings(client, path, readings, complete_until) if args.complete_until else 0
+    exit_code = 0 if count or settled else 1
     if args.json:
         print_json(
             {"labelled": count, "unknown": len(unknown), "settled": settled, "renamed": renamed, "shared": shared}
         )
-        return int(not (count or settled))
+        return exit_code
     print(f"Labelled {count} readings of {args.dataset} from {len(log.lines) - len(unknown)} lines.")
     for written, device in renamed.items():
         print(f"Took {written!r} for the device {device!r}.")
@@ -193,7 +184,35 @@ def import_log(args: argparse.Namespace) -> int:
         print(f"{settled} readings have become samples; those without a report are {page['silence']!r}.")
     elif page["silence"]:
         print("Jobs get new readings after feedback_days, or immediately with --complete-until.")
-    return int(not (count or settled))
+    return exit_code
+
+
+def _check_log_options(args: argparse.Namespace, page: Json) -> None:
+    """Refuse options that the agent or the dataset does not support."""
+    if args.source and "sources" not in page:
+        raise UsageError("the agent is older than this command, and knows no --source", mend="restart or upgrade it")
+    if args.complete_until and not page["silence"]:
+        mend = "set its `silence` to that label, and run atoll reload"
+        raise UsageError(f"dataset {args.dataset} has no label for readings that nobody reports", mend=mend)
+
+
+def _log_warnings(
+    args: argparse.Namespace, page: Json, shared: Mapping[str, list[str]], complete_until: float
+) -> list[str]:
+    warnings = [_describe_shared_name(*named) for named in [*shared.items()][:NAMED_MAX]]
+    if complete_until > wall_s() + AHEAD_S_MAX:
+        warnings.append(
+            f"--complete-until {args.complete_until} is in the future, so all readings up to now that the log does not"
+            f" mention get the label {page['silence']!r}; check the date"
+        )
+    return warnings
+
+
+def _settle_readings(client: AdminClient, path: str, readings: Sequence[Any], until: float) -> int:
+    """Turn the readings before ``until`` into samples; returns how many have become one."""
+    due = [sample_id for _, at, sample_id, *_ in readings if sample_id and at < until]
+    bodies = [{"ids": ids, "until": until} for ids in _batches(due)]
+    return sum(client.post(f"{path}/settle", body)["settled"] for body in bodies)
 
 
 def _print_unknown_lines(lines: Sequence[int], *, is_remembered: bool) -> None:
