@@ -35,43 +35,60 @@ def status(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"datasets": rows, "silent": silent, "unanswered": found.list_unanswered() + incomplete})
         return 0
-    nothing = f"No dataset collects{f' for {clean(args.model)}' if args.model else ''}. See docs/train/learning.md."
-    unreported = sorted({str(name) for site in sites for name in site.get("unreported", ())})
-    if unreported:
-        nothing = f"No metrics of {clean(', '.join(unreported))} yet. If that lasts, atoll status says why."
     print_table(
         ("site", "dataset", "serves", "samples", "labels", "model-labelled", "drift"),
         [_cells(row) for row in rows],
-        nothing=nothing,
+        nothing=_why_no_rows(sites, args.model),
     )
     shown = slice(1 if args.fleet else None)
     _print_quality(rows, "versions", shown)
     if not args.fleet:
         _print_quality(rows, "history", slice(-PERIODS_SHOWN, None))
-    compared = [
+    compared = _list_comparisons(rows, shown)
+    if compared:
+        _print_comparisons(compared)
+    notes = [(row["site"], f"{row['dataset']}: {note}") for row in rows for note in _notes(row)]
+    notes += [(site, group["why"]) for group in incomplete for site in group["sites"]]
+    notes += [(site, note) for site, comparison in compared for note in _comparison_notes(comparison)]
+    for site, note in (*notes, *found.describe_failures().items()):
+        print(format_site_note(site, note))
+    return 0
+
+
+def _why_no_rows(sites: list[Json], model: str | None) -> str:
+    unreported = sorted({str(name) for site in sites for name in site.get("unreported", ())})
+    if unreported:
+        return f"No metrics of {clean(', '.join(unreported))} yet. If that lasts, atoll status says why."
+    for_model = f" for {clean(model)}" if model else ""
+    return f"No dataset collects{for_model}. See docs/train/learning.md."
+
+
+def _list_comparisons(rows: list[Json], shown: slice) -> list[tuple[str, Json]]:
+    """Return the ``shown`` comparisons of each row and all that still run, each with its site."""
+    return [
         (row["site"], comparison)
         for row in rows
         for comparison in row["comparisons"]
         if comparison in row["comparisons"][shown] or comparison["verdict"] == "comparing"
     ]
-    if compared:
-        print()
-        print_table(
-            ("site", "candidate", "against", "metric", "labels", "wins", "losses", "to label", "verdict"),
-            [(site, *_comparison_cells(comparison)) for site, comparison in compared],
-            nothing="",
-            optional=("wins", "losses", "to label"),
-        )
-    notes = [(row["site"], f"{row['dataset']}: {note}") for row in rows for note in _notes(row)]
-    notes += [(site, group["why"]) for group in incomplete for site in group["sites"]]
-    for site, comparison in compared:
-        summary = (comparison.get("failures") or {}).get("summary", ())
-        notes += [(site, f"{comparison['model']}: {sentence}") for sentence in summary]
-        if why := comparison.get("reason") or comparison["obstacle"]:
-            notes.append((site, f"{comparison['model']}:{comparison['version']}: {why}"))
-    for site, note in (*notes, *found.describe_failures().items()):
-        print(format_site_note(site, note))
-    return 0
+
+
+def _print_comparisons(compared: list[tuple[str, Json]]) -> None:
+    print()
+    print_table(
+        ("site", "candidate", "against", "metric", "labels", "wins", "losses", "to label", "verdict"),
+        [(site, *_comparison_cells(comparison)) for site, comparison in compared],
+        nothing="",
+        optional=("wins", "losses", "to label"),
+    )
+
+
+def _comparison_notes(comparison: Json) -> Iterator[str]:
+    failures = comparison.get("failures") or {}
+    for sentence in failures.get("summary", ()):
+        yield f"{comparison['model']}: {sentence}"
+    if why := comparison.get("reason") or comparison["obstacle"]:
+        yield f"{comparison['model']}:{comparison['version']}: {why}"
 
 
 def _print_quality(rows: list[Json], key: str, shown: slice) -> None:
