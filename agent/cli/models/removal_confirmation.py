@@ -32,22 +32,30 @@ def confirm_losses(
     Raises:
         UsageError: sites would lose a model, and nobody is there to confirm it, or does not.
     """
-    versions = {(b.name, b.version): b for b in bodies if isinstance(b, ModelVersion)}
-    deployments = [body for body in bodies if isinstance(body, Deployment)]
-    changes: list[tuple[Body, ...]] = []
-    for one in deployments:
-        version = versions.pop((one.model, one.version), None)
-        changes.append((one,) if version is None else (one, version))
-    placed = {one.model for one in deployments}
-    changes += [(version,) for version in versions.values() if version.name not in placed]
-    rows, holdings = plan_changes(client, [*changes, *((body,) for body in bodies if isinstance(body, Stream))])
-    withdrawn = {b.model for b in bodies if isinstance(b, Deployment) and not b.is_active}
+    rows, holdings = plan_changes(client, _group_changes(bodies))
+    withdrawn = {body.model for body in bodies if isinstance(body, Deployment) and not body.is_active}
     losses = [row for row in rows if row["losing"] and row["model"] not in withdrawn]
     texts = [f"{abridged(row['losing'], NAMES_SHOWN_MAX)} would lose {clean(row['model'])}" for row in losses]
     conflicts = [*dict.fromkeys(clean(text) for row in losses for text in row.get("conflicts", ()))]
-    keep = _CORRECT if conflicts else _KEEP if texts else ""
+    keep = _KEEP if texts else ""
+    if conflicts:
+        keep = _CORRECT
     confirm(confirmation, "; ".join([*conflicts, *texts]), keep, is_needed=is_needed, holdings=holdings)
     return {row["model"]: row | {"is_confirmed": bool(texts or _refusals(holdings))} for row in rows}
+
+
+def _group_changes(bodies: Sequence[Body]) -> list[tuple[Body, ...]]:
+    """Return each deployment with its version, then the versions of other models, then the streams."""
+    versions = {(body.name, body.version): body for body in bodies if isinstance(body, ModelVersion)}
+    deployments = [body for body in bodies if isinstance(body, Deployment)]
+    changes: list[tuple[Body, ...]] = []
+    for deployment in deployments:
+        version = versions.pop((deployment.model, deployment.version), None)
+        changes.append((deployment,) if version is None else (deployment, version))
+    placed = {deployment.model for deployment in deployments}
+    changes += [(version,) for version in versions.values() if version.name not in placed]
+    changes += [(body,) for body in bodies if isinstance(body, Stream)]
+    return changes
 
 
 def plan_changes(client: AdminClient, changes: Sequence[Sequence[Body]]) -> tuple[list[Json], list[Json]]:
