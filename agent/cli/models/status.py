@@ -18,21 +18,7 @@ def status(args: argparse.Namespace) -> int:
     models = [model for model in client.get("/1/models", model=name)["models"] if version in ("", model["version"])]
     if name and not models:
         raise NotFound(f"there is no model {args.model}", mend="see atoll model list")
-    rows = []
-    for model in models:
-        key = model["name"], model["version"]
-        downloads = {row["site"]: row for row in found["downloads"] if (row["name"], row["version"]) == key}
-        states = dict.fromkeys(downloads, ("fetching", ""))
-        # Gossip says nothing of a model that waits for its server.
-        unserved = [row for row in found.get("unserved", ()) if (row["name"], row["version"]) == key]
-        states |= {row["site"]: ("loading", row["reason"]) for row in unserved}
-        states |= {site["name"]: (site["state"], site["reason"]) for site in model["sites"]}
-        for site in downloads:
-            if states[site][0] == "refused":  # gossip has no other word for a download that is stuck
-                states[site] = "fetching", f"its download keeps failing; {states[site][1]}"
-        for site, (state, reason) in states.items():
-            download = None if state == "ready" else downloads.get(site)
-            rows.append({"model": ":".join(key), "site": site, "state": state, "reason": reason, "download": download})
+    rows = [row for model in models for row in _site_rows(model, found)]
     rows.sort(key=lambda row: row["state"] == "ready")
     placement = read_placement(client, name)
     files = [row for row in _read_files(client, name) if not version or row["model"] == args.model]
@@ -48,28 +34,47 @@ def status(args: argparse.Namespace) -> int:
             }
         )
         return 0
-    print_table(
-        ("model", "site", "state", "download", "why"),
-        [
-            (
-                row["model"],
-                row["site"],
-                row["state"],
-                progress_of(row["download"]) if row["download"] else "",
-                row["reason"],
-            )
-            for row in rows[:ROWS_MAX]
-        ],
-        nothing="No site has a replica now." if placement["models"] else "Nothing is served or downloaded.",
-    )
-    if len(rows) > ROWS_MAX:
-        print(f"--json lists all {len(rows)} rows")
-    print_unanswered(found, "no progress is known of")
-    if "unanswered" not in found and (found["silent"] or found["not_asked"]):  # the agent here is older
-        print(f"no progress is known of {len(found['silent']) + found['not_asked']} sites")
+    nothing = "No site has a replica now." if placement["models"] else "Nothing is served or downloaded."
+    _print_site_rows(rows, nothing)
+    _print_silent_sites(found)
     _print_files(files, is_detailed=bool(name))
     print_placement(placement, is_detailed=bool(name))
     return 0
+
+
+def _site_rows(model: Json, found: Json) -> list[Json]:
+    """Return a row for each site that has one version of a model, downloads it or waits for its server."""
+    key = model["name"], model["version"]
+    downloads = {row["site"]: row for row in found["downloads"] if (row["name"], row["version"]) == key}
+    states = dict.fromkeys(downloads, ("fetching", ""))
+    # Gossip says nothing of a model that waits for its server.
+    unserved = [row for row in found.get("unserved", ()) if (row["name"], row["version"]) == key]
+    states |= {row["site"]: ("loading", row["reason"]) for row in unserved}
+    states |= {site["name"]: (site["state"], site["reason"]) for site in model["sites"]}
+    for site in downloads:
+        if states[site][0] == "refused":  # gossip has no other word for a download that is stuck
+            states[site] = "fetching", f"its download keeps failing; {states[site][1]}"
+    rows = []
+    for site, (state, reason) in states.items():
+        download = None if state == "ready" else downloads.get(site)
+        rows.append({"model": ":".join(key), "site": site, "state": state, "reason": reason, "download": download})
+    return rows
+
+
+def _print_site_rows(rows: list[Json], nothing: str) -> None:
+    cells = []
+    for row in rows[:ROWS_MAX]:
+        progress = progress_of(row["download"]) if row["download"] else ""
+        cells.append((row["model"], row["site"], row["state"], progress, row["reason"]))
+    print_table(("model", "site", "state", "download", "why"), cells, nothing=nothing)
+    if len(rows) > ROWS_MAX:
+        print(f"--json lists all {len(rows)} rows")
+
+
+def _print_silent_sites(found: Json) -> None:
+    print_unanswered(found, "no progress is known of")
+    if "unanswered" not in found and (found["silent"] or found["not_asked"]):  # the agent here is older
+        print(f"no progress is known of {len(found['silent']) + found['not_asked']} sites")
 
 
 def _read_files(client: AdminClient, model: str) -> list[Json]:
