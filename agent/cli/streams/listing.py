@@ -1,7 +1,7 @@
 """``atoll stream list``: the streams and sinks of this site, or of all sites."""
 
 import argparse
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
@@ -29,22 +29,38 @@ def list_streams(args: argparse.Namespace) -> int:
         print_json({"sites": sites, "silent": silent, "unanswered": found.list_unanswered()})
         return 0
     _print_tables(sites)
-    matched = {row["stream"] for site in sites for row in site["streams"]}
-    notes = []
-    for site in sites:
-        texts = [row["problem"] for row in (*site["streams"], *site["sinks"]) if row["problem"]]
-        texts += [f"{site['dropped']} events were dropped"] if site["dropped"] else []
-        failing = (row for row in site["streams"] if row.get("failed"))
-        texts += [f"{row['stream']} got no response for {row['failed']} inputs of {row['source']}" for row in failing]
-        closed = (row["source"] for row in site["streams"] if row["state"] == "withheld")
-        texts += [f"the state and metrics of {source} are shown only within its residency" for source in closed]
-        notes += [f"{site['site']}: {text}" for text in texts]
-        where = "at any site that responded" if args.fleet else "at this site"
-        unmatched = ((name, pattern) for name, pattern in site["unmatched"].items() if name not in matched)
-        notes += [f"stream {name} does not run: no [sources.{pattern}] {where}" for name, pattern in unmatched]
-    for note in dict.fromkeys([*notes, *(format_site_note(name, why) for name, why in found.failures.items())]):
+    notes = _list_notes(sites, is_fleet=args.fleet)
+    notes += [format_site_note(name, why) for name, why in found.failures.items()]
+    for note in dict.fromkeys(notes):
         print(clean(note))
     return 0
+
+
+def _list_notes(sites: Sequence[Json], *, is_fleet: bool) -> list[str]:
+    """Return what is wrong at each site, and which streams find their source at none."""
+    matched = {row["stream"] for site in sites for row in site["streams"]}
+    where = "at any site that responded" if is_fleet else "at this site"
+    notes = []
+    for site in sites:
+        notes += [f"{site['site']}: {problem}" for problem in _site_problems(site)]
+        for name, pattern in site["unmatched"].items():
+            if name not in matched:
+                notes.append(f"stream {name} does not run: no [sources.{pattern}] {where}")
+    return notes
+
+
+def _site_problems(site: Json) -> Iterator[str]:
+    for row in (*site["streams"], *site["sinks"]):
+        if row["problem"]:
+            yield row["problem"]
+    if site["dropped"]:
+        yield f"{site['dropped']} events were dropped"
+    for row in site["streams"]:
+        if row.get("failed"):
+            yield f"{row['stream']} got no response for {row['failed']} inputs of {row['source']}"
+    for row in site["streams"]:
+        if row["state"] == "withheld":
+            yield f"the state and metrics of {row['source']} are shown only within its residency"
 
 
 def _print_tables(sites: Sequence[Json]) -> None:
