@@ -44,49 +44,69 @@ def retire(args: argparse.Namespace) -> int:
     known = from_agent(client)
     site, name = known.find(args.site)
     who = clean(name or site.hex()[:8])
-    if any(row["self"] and row["id"] == site.hex() for row in known.sites):
-        raise UsageError(
-            f"{who} is this site itself",
-            why="keys that are only on this machine would go with it",
-            mend="run the command at a site that stays",
-        )
+    _refuse_own_site(known, site.hex(), who)
     if key_id(signer.public_key()) not in known.log.admins():
         raise Refused("this key is not an admin's", mend="give an admin's key with --admin-key FILE")
     successor = _successor(args, known, site)
     issuer = next((row for row in known.issuers if row["site"] == site.hex()), None)
     holdings = holdings_of(client, "retire", site=site.hex())
     result: Json = {"site": site.hex(), "name": name, "is_revoked": False, **as_json(holdings), "warnings": []}
-    result |= plan_hand_over(client, who) if issuer else {}
+    if issuer:
+        result |= plan_hand_over(client, who)
     held_backups = _warn_of_held_backups(client, name)
     result["warnings"] = [*result["warnings"], *held_backups]
-    is_running = any(row["id"] == site.hex() and not row.get("is_away") for row in known.sites)
-    if is_running and not args.force:
+    must_be_dispensable = _is_running(known, site.hex()) and not args.force
+    if must_be_dispensable:
         _require_dispensable(who, holdings)
     root = open_root(args) if issuer else None
     warn_first(args, [*result["warnings"], *warnings_of(who, holdings)])
     print_unharmed(args, holdings)
     if issuer:
         hand_over(args, client, issuer, result)
-        if not args.json:
-            print_sites(result, who)
+        _print_hand_over(args, result, who)
         if has_sites_left(result):
-            if args.json:
-                print_json(result)
             return 1
-    drained = _drain(args, known, site.hex(), checks_again=is_running and not args.force)
+    drained = _drain(args, known, site.hex(), checks_again=must_be_dispensable)
     result |= _settle_budgets(args, site.hex(), successor)
     result["usage_warnings"] = _close_usage(args, drained) if drained else []
     if issuer and root:
         _remove_issuer(client, issuer, root)
-    if site not in (known := from_agent(client)).log.revoked():
+    known = from_agent(client)
+    if site not in known.log.revoked():
         known = append_entry(
             client, known, lambda now: sign_revocation(now.log, site, args.reason, signer, wall(), name)
         )
-    is_clear = not any(holding["action"] in ("refuse", "unknown") for holding in holdings)
-    is_clear &= not held_backups and USAGE_LEFT not in result["usage_warnings"]
-    advice = "you can switch its machine off" if is_clear else "keep its disk until you have dealt with the warnings"
+    advice = _advise_on_machine(holdings, held_backups, result["usage_warnings"])
     text = f"{who} is revoked{', and its issuer key removed' if issuer else ''}; {advice}"
     return print_result(args, known, text, result | {"is_revoked": True})
+
+
+def _refuse_own_site(known: VerifiedTrustLog, site: str, who: str) -> None:
+    if any(row["self"] and row["id"] == site for row in known.sites):
+        raise UsageError(
+            f"{who} is this site itself",
+            why="keys that are only on this machine would go with it",
+            mend="run the command at a site that stays",
+        )
+
+
+def _is_running(known: VerifiedTrustLog, site: str) -> bool:
+    return any(row["id"] == site and not row.get("is_away") for row in known.sites)
+
+
+def _print_hand_over(args: argparse.Namespace, result: Json, who: str) -> None:
+    """Say how the issuer's sites have fared. JSON is printed only once, so only if the command ends here."""
+    if not args.json:
+        print_sites(result, who)
+    elif has_sites_left(result):
+        print_json(result)
+
+
+def _advise_on_machine(holdings: list[Json], held_backups: list[str], usage_warnings: list[str]) -> str:
+    may_hold_data = any(holding["action"] in ("refuse", "unknown") for holding in holdings)
+    if may_hold_data or held_backups or USAGE_LEFT in usage_warnings:
+        return "keep its disk until you have dealt with the warnings"
+    return "you can switch its machine off"
 
 
 def _warn_of_held_backups(client: AdminClient, name: str) -> list[str]:
