@@ -147,9 +147,8 @@ class BackupSchedule:
         if not settings.folder or rereads or is_ordered:
             await asyncio.gather(*(self._ask_holder(outcome, site, reread) for site in self._memory.holders))
 
-        collecting = ", ".join(name for name, dataset in core.settings.datasets.items() if dataset.collect)
-        if collecting and not settings.samples:
-            outcome.remark = f"without the samples and labels of {collecting}; backups.samples adds them"
+        if not settings.samples:
+            self._remark_on_samples_left_out(outcome)
         labels = self._labels = await list_labels(core)
         holders: list[Holder] = []
         destinations: list[Destination] = []
@@ -166,18 +165,28 @@ class BackupSchedule:
             await self._find_former_holders(outcome)
         terms = self._compute_terms(labels, await asyncio.to_thread(self._digest_settings_file))
         if is_closed:
-            outcome.waiting = f"this site {core.site.transfers.why_waiting()}"
-            if newest is not None and newest.backup.description.terms != terms:
-                outcome.warnings.append(f"its place or its settings have changed since, and {outcome.waiting}")
+            self._note_waiting(outcome, newest, terms)
             return
         if newest is None or is_ordered or self._is_due(newest.backup, terms, holders):
             newest = await self._maker.make(self._memory.began_at, terms, holders, has_residency=bool(labels))
         outcome.newest = newest.backup
         if holders:
-            allowed = [holder for holder in holders if is_within(holder.place, newest.backup.description.places, ())]
+            allowed = _holders_within_residency(holders, newest.backup)
             outcome.copies_wanted = min(settings.copies, len(allowed))
             destinations = [OtherSite(core, holder.site) for holder in allowed[:HOLDERS_TRIED_MAX]]
         await self._deliver(outcome, newest, destinations, is_ordered=is_ordered)
+
+    def _remark_on_samples_left_out(self, outcome: Round) -> None:
+        datasets = self._core.settings.datasets
+        collecting = ", ".join(name for name, dataset in datasets.items() if dataset.collect)
+        if collecting:
+            outcome.remark = f"without the samples and labels of {collecting}; backups.samples adds them"
+
+    def _note_waiting(self, outcome: Round, newest: StoredBackup | None, terms: bytes) -> None:
+        """Say why nothing is transferred now, and warn if the newest backup is outdated meanwhile."""
+        outcome.waiting = f"this site {self._core.site.transfers.why_waiting()}"
+        if newest is not None and newest.backup.description.terms != terms:
+            outcome.warnings.append(f"its place or its settings have changed since, and {outcome.waiting}")
 
     def _digest_settings_file(self) -> str:
         """The digest is keyed, because holders see the terms, and the file may have a password. Blocks."""
@@ -362,3 +371,7 @@ class BackupSchedule:
         if memory != self._memory:
             await save_memory(self._core.store, memory)
             self._memory = memory
+
+
+def _holders_within_residency(holders: Sequence[Holder], backup: Backup) -> list[Holder]:
+    return [holder for holder in holders if is_within(holder.place, backup.description.places, ())]
