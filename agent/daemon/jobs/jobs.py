@@ -147,28 +147,11 @@ class AdminJobs:
 
     def _brief(self, machine: JobMachine) -> Json:
         job, value = machine.job, machine.value
-        state: str = "waiting" if value is None else value.state
-        if job.is_cancelled:
-            state = "cancelled"
-        elif job.is_paused and not machine.is_over:
-            state = "paused"
-        reason = value.reason if value is not None else "no site runs it yet"
-        if value is None and job.code:
-            reason += f"; atoll job show {job.id} says which may run its code"
+        state = _shown_phase(machine)
         region = self._site.site_jobs.region(job.id)
         above = None if region is None or region.value is None else region.value.above
         round_ = max(value.round if value else 0, above.round if above else 0)
-        if machine.aggregation is not None and machine.aggregation.waiting_for:
-            reason = "; ".join(filter(None, (reason, f"waiting for {machine.aggregation.waiting_for}")))
-        elif job.is_cancelled:
-            reason = "" if value is None else value.reason
-        elif job.is_paused and not machine.is_over:
-            reason = "atoll job resume lets it go on"
-        elif value is not None and (machine.vacant_s(monotonic_s()) or 0.0) >= VACANT_S:
-            reason = f"no aggregator is at work; atoll job show {job.id} says why"
-        elif not reason and not machine.is_over:
-            refusal = self._site.site_jobs.refusal(job)
-            reason = f"{this_site()} takes no part: {refusal}" if refusal else ""
+        reason = self._brief_reason(machine)
         if reason and not RECIPIENT.get().may_get(job_origins(job)):  # it may count rows or name a metric
             reason = self._withheld(job)
         return {
@@ -186,6 +169,25 @@ class AdminJobs:
             "aggregator": self._name(value.aggregator) if value else None,
             "activity": machine.participant.activity,
         }
+
+    def _brief_reason(self, machine: JobMachine) -> str:
+        """Return why the job has ended or does not advance; empty if there is nothing to say."""
+        job, value = machine.job, machine.value
+        reason = "no site runs it yet" if value is None else value.reason
+        if value is None and job.code:
+            reason += f"; atoll job show {job.id} says which may run its code"
+        if machine.aggregation is not None and machine.aggregation.waiting_for:
+            return "; ".join(filter(None, (reason, f"waiting for {machine.aggregation.waiting_for}")))
+        if job.is_cancelled:
+            return "" if value is None else value.reason
+        if job.is_paused and not machine.is_over:
+            return "atoll job resume lets it go on"
+        if value is not None and (machine.vacant_s(monotonic_s()) or 0.0) >= VACANT_S:
+            return f"no aggregator is at work; atoll job show {job.id} says why"
+        if reason or machine.is_over:
+            return reason
+        refusal = self._site.site_jobs.refusal(job)
+        return f"{this_site()} takes no part: {refusal}" if refusal else ""
 
     async def job(self, job: str, rounds_max: int = -1) -> Json:
         """One job in full; ``rounds_max``: only its last rounds.
@@ -570,6 +572,14 @@ class AdminJobs:
             LoginRoute("submitter", web.get("/1/jobs/{job}/columns", columns)),
             LoginRoute("viewer", web.get("/1/jobs/{job}/watch", watch)),
         ]
+
+
+def _shown_phase(machine: JobMachine) -> str:
+    if machine.job.is_cancelled:
+        return "cancelled"
+    if machine.job.is_paused and not machine.is_over:
+        return "paused"
+    return "waiting" if machine.value is None else machine.value.state
 
 
 def _without_waiting(update: Json) -> Json:
