@@ -21,32 +21,35 @@ class DeployImpact:
 
     def __init__(self, site: Site, bodies: Sequence[Body], plans: Sequence[Json]) -> None:
         self._site = site
+        versions = [body for body in bodies if isinstance(body, ModelVersion)]
+        deployments = [body for body in bodies if isinstance(body, Deployment)]
         self._versions = site.versions.all_versions()
-        self._versions |= {(body.name, body.version): body for body in bodies if isinstance(body, ModelVersion)}
+        self._versions |= {(version.name, version.version): version for version in versions}
         self._before = {deployment.model: deployment for deployment in site.catalog.of_kind(Deployment)}
-        self._after = self._before | {body.model: body for body in bodies if isinstance(body, Deployment)}
+        self._after = self._before | {deployment.model: deployment for deployment in deployments}
+
         self._streams = {stream.name: stream.model for stream in site.catalog.of_kind(Stream) if stream.is_active}
-        wanted = {body.name: body.model if body.is_active else "" for body in bodies if isinstance(body, Stream)}
-        self._switched = {name: model for name, model in wanted.items() if self._streams.get(name, model) != model}
+        self._switched = _switched_streams(self._streams, bodies)
         self._needed = {*(self._streams | self._switched).values()}
+
         usable = {key for key, version in self._versions.items() if not version.is_retired}
-        # A job's model is served without a deployment too.
-        trained = {
-            version.name for version, _ in site.versions.published() if (version.name, version.version) in usable
-        }
-        withdrawn = {body.model for body in bodies if isinstance(body, Deployment) and not body.is_active}
-        self._losing = {plan["model"]: {*plan["losing"]} for plan in plans if plan["model"] not in withdrawn & trained}
-        retired = [body for body in bodies if isinstance(body, ModelVersion) and body.is_retired]
+        trained = _trained_models(site, usable)  # a job's model is served without a deployment too
+        withdrawn = {deployment.model for deployment in deployments if not deployment.is_active}
+        still_served = withdrawn & trained
+        self._losing = {plan["model"]: {*plan["losing"]} for plan in plans if plan["model"] not in still_served}
+
+        retired = [version for version in versions if version.is_retired]
         deployed = site.versions.deployed()
         self._outdated = {version.name for version in retired if deployed.get(version.name) != version.version}
         """Models of which an older version is retired. A site may answer with that while it fetches the newer one."""
+        lost = (withdrawn - trained) | _lost_by_retirement(retired, usable) | self._replaced_versions()
+        needed_names = {model.partition(":")[0] for model in self._needed}
+        self._lost_everywhere = lost & (self._needed | needed_names)
+
+    def _replaced_versions(self) -> set[str]:
+        """Return, as NAME:VERSION, what is deployed now and gives way to another version."""
         replaced = [old for model, old in self._before.items() if old.version != self._after[model].version]
-        self._lost_everywhere = {
-            *(withdrawn - trained),
-            *({version.name for version in retired} - {name for name, _ in usable}),
-            *(f"{version.name}:{version.version}" for version in retired),
-            *(f"{old.model}:{old.version}" for old in replaced if old.is_active),
-        } & {*self._needed, *(model.partition(":")[0] for model in self._needed)}
+        return {f"{old.model}:{old.version}" for old in replaced if old.is_active}
 
     def changes(self) -> dict[SiteId, Change]:
         """Return the change at each site that would lack a model. A usual new version affects none."""
@@ -95,3 +98,21 @@ class DeployImpact:
             name = name_of(self._site, site)
             rows += [row | {"site": name} | (if_unknown if row["action"] == "unknown" else {}) for row in told]
         return rows
+
+
+def _switched_streams(running: Mapping[str, str], bodies: Sequence[Body]) -> dict[str, str]:
+    """Return the new model of each running stream that gets another one; empty for a stream that stops."""
+    streams = [body for body in bodies if isinstance(body, Stream)]
+    wanted = {stream.name: stream.model if stream.is_active else "" for stream in streams}
+    return {name: model for name, model in wanted.items() if running.get(name, model) != model}
+
+
+def _trained_models(site: Site, usable: set[tuple[str, str]]) -> set[str]:
+    """Return the models of which a job has published a usable version."""
+    return {version.name for version, _ in site.versions.published() if (version.name, version.version) in usable}
+
+
+def _lost_by_retirement(retired: Sequence[ModelVersion], usable: set[tuple[str, str]]) -> set[str]:
+    """Return the retired versions as NAME:VERSION, and the names of the models that have no other."""
+    without_version = {version.name for version in retired} - {name for name, _ in usable}
+    return without_version | {f"{version.name}:{version.version}" for version in retired}
