@@ -231,16 +231,20 @@ class GatewayProcess:
             case UsageCounted() | UsageReportAsked():
                 self.on_usage(message)
             case gateway_control_messages.Traffic():
-                self.traffic = message
-                self.workers.placer.take_traffic(message)
-                load = message.in_flight / message.slots if message.slots else 0.0
-                counts = {one.key: _counts(one) for one in message.counted}
-                token_times = {key: (prompt, answer) for key, prompt, answer in message.token_times}
-                failing = frozenset((model.site, model.key) for model in message.failing if not model.is_one_worker)
-                failing_check = frozenset((model.site, model.key) for model in message.failing if model.fails_check)
-                self._feed(LoadMeasured(load, dict(message.service), counts, token_times, failing, failing_check))
+                self._take_traffic(message)
             case _:
                 assert_never(message)
+
+    def _take_traffic(self, traffic: gateway_control_messages.Traffic) -> None:
+        """Pass the gateway's measurements on to the placer and the site's machine."""
+        self.traffic = traffic
+        self.workers.placer.take_traffic(traffic)
+        load = traffic.in_flight / traffic.slots if traffic.slots else 0.0
+        counts = {counted.key: _counts(counted) for counted in traffic.counted}
+        token_times = {key: (prompt, answer) for key, prompt, answer in traffic.token_times}
+        failing = frozenset((model.site, model.key) for model in traffic.failing if not model.is_one_worker)
+        failing_check = frozenset((model.site, model.key) for model in traffic.failing if model.fails_check)
+        self._feed(LoadMeasured(load, dict(traffic.service), counts, token_times, failing, failing_check))
 
     async def _dial(self, message: gateway_control_messages.DialAsked) -> None:
         await self._connections.dial(message)
