@@ -8,7 +8,7 @@ If no site may get all ledgers, the report is made in parts. A ledger belongs to
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -80,23 +80,20 @@ class FleetUsage:
         absent = {site: head.changed_at for site, head in latest.items() if sites.get(site) not in lists.answers}
         copied_until = _name_owners(absent, names, sites)
         for name in sorted({names.get(receipt.site, receipt.site_name) for receipt in lost}):
-            problems[name] = f"{problems[name]}; {LOSS}" if name in problems else LOSS
+            _add_problem(problems, name, LOSS)
         for name, gap in describe_gaps(gaps, query, names):
-            problems[name] = f"{problems[name]}; {gap}" if name in problems else gap
+            _add_problem(problems, name, gap)
         if withholding := _list_withholding(lists.answers, sites):
             reported = ",".join((*query.withheld_from, next(iter(sites.values()))))
             advice = f"for the rest, repeat this report at {withholding[0]} with --withheld-from {reported}"
             lists.failures.update(dict.fromkeys(withholding, Withheld(f"some usage is {WITHHELD}; {advice}")))
-        lacking = {
-            name for listed in lists.answers.values() if listed.withheld for name in listed.withheld_applications
-        }
         unanswered = lists.list_unanswered()
         return {
             **query.spell(),
             "by": list(query.by),
             "is_complete": not (unanswered or problems),
             "unanswered": unanswered,
-            "withheld_applications": sorted(lacking),
+            "withheld_applications": _withheld_applications(lists.answers.values()),
             "problems": problems,
             "copied_until": copied_until,
             "rows": await asyncio.to_thread(list_rows, query.by, sums),
@@ -177,6 +174,14 @@ class FleetUsage:
             if page.next is not None:
                 waiting.append(replace(wanted, after=page.next))
         return sums
+
+
+def _add_problem(problems: dict[str, str], site: str, problem: str) -> None:
+    problems[site] = f"{problems[site]}; {problem}" if site in problems else problem
+
+
+def _withheld_applications(lists: Iterable[LedgerList]) -> list[str]:
+    return sorted({name for listed in lists if listed.withheld for name in listed.withheld_applications})
 
 
 def _name_owners(
