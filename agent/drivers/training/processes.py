@@ -866,9 +866,9 @@ class Trainers:
             )
         if job.id in self._erasing:
             raise Interrupted
-        folder, limits = self._folder(job.id, name) / name, None if code is None else code.limits
-        bytes_max = [one for one in (self._memory_bytes, limits and limits.memory_bytes) if one]
-        processes = 1 if code is None or is_alone or job.privacy.epsilon or self._launcher else code.processes
+        folder = self._folder(job.id, name) / name
+        processes = self._count_processes(job, code, is_alone=is_alone)
+        has_room_for_optimizers = self._memory_bytes is None or self._memory_bytes >= OPTIMIZERS_BYTES_LEAST
         start = partial(
             self._fork_server.fork,
             "trainer",
@@ -879,16 +879,29 @@ class Trainers:
             packages=None if code is None or name == READER else code.packages,
             base=None if code is None else code.base_for_folder,
             has_code=code is not None,
-            memory_bytes=min(bytes_max, default=None),
-            file_bytes=0 if limits is None else min(limits.update_bytes, limits.disk_bytes),
+            memory_bytes=self._memory_limit(code),
+            file_bytes=_file_size_limit(code),
             threads=0 if code is None else max(1, code.threads // processes),
-            uses_optimizers=_loads_compiler(job, code, processes)
-            and (self._memory_bytes is None or self._memory_bytes >= OPTIMIZERS_BYTES_LEAST),
+            uses_optimizers=_loads_compiler(job, code, processes) and has_room_for_optimizers,
         )
-        has_rows = data is not None and data.parts == 1 and not (data.is_shard or self._is_trial)
-        rows = RowFiles(self._path(job.id), may_change=not is_alone) if has_rows else None
+        rows = RowFiles(self._path(job.id), may_change=not is_alone) if self._keeps_rows(data) else None
         workers = [await start()] if processes == 1 else await _start_together(start, processes)
         return JobTrainer(workers, data, code, folder, rows)
+
+    def _count_processes(self, job: Job, code: OwnCode | None, *, is_alone: bool) -> int:
+        if code is None or is_alone or job.privacy.epsilon or self._launcher:
+            return 1
+        return code.processes
+
+    def _memory_limit(self, code: OwnCode | None) -> int | None:
+        """Return the lower of the site's limit and the limit for the job's code; None if there is neither."""
+        limits = None if code is None else code.limits
+        of_code = None if limits is None else limits.memory_bytes
+        return min((limit for limit in (self._memory_bytes, of_code) if limit), default=None)
+
+    def _keeps_rows(self, data: LocalData | None) -> bool:
+        """True if the job's choice of rows is stored, for the next trainer that reads the data."""
+        return data is not None and data.parts == 1 and not (data.is_shard or self._is_trial)
 
     async def _start_aggregation(self) -> WorkerProcess:
         self._check_open()
@@ -954,6 +967,13 @@ class Trainers:
             number = path.name.split("-")[1].split(".")[0]
             if number.isdigit() and int(number) not in recent:
                 path.unlink(missing_ok=True)
+
+
+def _file_size_limit(code: OwnCode | None) -> int:
+    """Return the size of the largest file that the job's code may write; 0 for the default."""
+    if code is None or code.limits is None:
+        return 0
+    return min(code.limits.update_bytes, code.limits.disk_bytes)
 
 
 @contextlib.asynccontextmanager
