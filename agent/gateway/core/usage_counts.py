@@ -68,24 +68,19 @@ class UsageCounts:
         application = outcome.account or LOCAL
         labels: Labels | None = ()
         routing = outcome.routing
-        if is_refused_outside and outcome.last is None:
-            pass  # it has never entered the residency, which may have no site that could keep a copy of this
-        elif routing is not None and (routing.residency or routing.bounds):
-            # No model has seen such a request, and its label may name a place without sites, which could get no report.
-            is_turned_away = outcome.last is None and (outcome.is_limited or outcome.status == FORBIDDEN)
-            own = residency if is_turned_away else routing.residency
-            labels = self._admit_labels(application, [own, *(bound.label for bound in routing.bounds)])
-        elif residency:
-            labels = self._admit_labels(application, [residency])
+        if residency or (routing is not None and (routing.residency or routing.bounds)):
+            labels = self._labels_of_request(outcome, application, residency, is_refused_outside=is_refused_outside)
 
-        is_completed = outcome.ending is Ending.ANSWERED
-        name = "completed" if is_completed else _name_error(outcome.ending, outcome.status)
         if outcome.is_limited and not outcome.is_cut_off:
             name = "limited"
         elif outcome.is_cut_short:
             name = "stopped"
-        elif not is_completed and outcome.is_rejected:
+        elif outcome.ending is Ending.ANSWERED:
+            name = "completed"
+        elif outcome.is_rejected:
             name = "rejected"
+        else:
+            name = _name_error(outcome.ending, outcome.status)
         model = "" if outcome.model is None else outcome.model.name
         requested = outcome.requested or model
         start = int(now) // QUARTER_S * QUARTER_S
@@ -111,6 +106,20 @@ class UsageCounts:
         )
         key = (start, application, model, requested, outcome.site[:NAME_CHARS_MAX], name)
         add_figures(self._rows, (labels, key), figures)
+
+    def _labels_of_request(
+        self, outcome: RequestOutcome, application: str, residency: tuple[str, ...], *, is_refused_outside: bool
+    ) -> Labels | None:
+        """Return the labels under which to count a request that is bound by some residency."""
+        if is_refused_outside and outcome.last is None:
+            return ()  # it has never entered the residency, which may have no site that could keep a copy of this
+        routing = outcome.routing
+        if routing is None or not (routing.residency or routing.bounds):
+            return self._admit_labels(application, [residency])
+        # No model has seen such a request, and its label may name a place without sites, which could get no report.
+        is_turned_away = outcome.last is None and (outcome.is_limited or outcome.status == FORBIDDEN)
+        own = residency if is_turned_away else routing.residency
+        return self._admit_labels(application, [own, *(bound.label for bound in routing.bounds)])
 
     def _note_calls(self, outcome: RequestOutcome, labels: Labels | None, request: tuple[int, str, str, str]) -> Usage:
         """Count each called model's work under its own name, and return the tokens that none of them accounts for.
