@@ -135,21 +135,39 @@ def next_committee(
     if not kept:
         return members
     free = {seat.site: seat for seat in seats if seat.site not in members}
-    lost = [site for site in members if all(seat.site != site for seat in kept)]
-    ideal = choose_committee(job, seats)
-    if may_resize and lost and len(ideal) < len(members):
-        return choose_committee(job, kept, len(ideal))
-    if may_resize and not lost and len(ideal) > len(members):
-        while len(kept) < len(ideal) and (site := choose_substitute(job, kept, list(free.values()))):
-            kept.append(free.pop(site))
-        return tuple(seat.site for seat in kept)
-    if (by := choose_substitute(job, kept, list(free.values()))) is None:
+    kept_sites = {seat.site for seat in kept}
+    lost = [site for site in members if site not in kept_sites]
+    ideal_size = len(choose_committee(job, seats))
+    if may_resize and lost and ideal_size < len(members):
+        return choose_committee(job, kept, ideal_size)
+    if may_resize and not lost and ideal_size > len(members):
+        return _grown_committee(job, kept, free, ideal_size)
+
+    substitute = choose_substitute(job, kept, list(free.values()))
+    if substitute is None:
         return members
-    if not (lost or free[by].is_metered):
-        lost = [seat.site for seat in kept if seat.is_metered and seat.is_hidden >= free[by].is_hidden]
-        if is_recovered and len(members) == 1 and kept[0].is_hidden and not free[by].is_hidden:
-            lost = list(members)
-    return tuple(by if site in lost[:1] else site for site in members)
+    replaceable = lost or _worse_members(members, kept, free[substitute], is_recovered=is_recovered)
+    return tuple(substitute if site in replaceable[:1] else site for site in members)
+
+
+def _grown_committee(job: JobId, kept: Sequence[Seat], free: dict[SiteId, Seat], size: int) -> tuple[SiteId, ...]:
+    """Add sites, which are taken out of ``free``, until the committee has ``size`` members or none is left."""
+    grown = list(kept)
+    while len(grown) < size and (site := choose_substitute(job, grown, list(free.values()))):
+        grown.append(free.pop(site))
+    return tuple(seat.site for seat in grown)
+
+
+def _worse_members(
+    members: Sequence[SiteId], kept: Sequence[Seat], substitute: Seat, *, is_recovered: bool
+) -> list[SiteId]:
+    """Return the members that should give way to ``substitute``, although they are not lost."""
+    if substitute.is_metered:
+        return []
+    has_stepped_in = is_recovered and len(members) == 1 and kept[0].is_hidden
+    if has_stepped_in and not substitute.is_hidden:
+        return list(members)
+    return [seat.site for seat in kept if seat.is_metered and seat.is_hidden >= substitute.is_hidden]
 
 
 def choose_standbys(job: JobId, seats: Sequence[Seat], alive: Container[SiteId]) -> list[Seat]:
