@@ -224,9 +224,8 @@ class Succession:
     def _recover(
         self, newest: JobValue, values: list[JobValue], absent: set[SiteId], ordered: tuple[SiteId, ...], now: float
     ) -> None:
-        answers = self._answers
         waited_s = now - self._since
-        others = [reply for site, reply in answers.items() if site != self._me]
+        others = [reply for site, reply in self._answers.items() if site != self._me]
         # A site that knows no other may have a backup from before they joined.
         has_heard_all = bool(ordered) or (bool(others) and (not absent or waited_s >= ABSENT_S))
         has_heard_enough = len(others) >= len(absent) and any(reply.is_witness for reply in others)
@@ -234,16 +233,23 @@ class Succession:
             who = self._names(absent) or "other sites"
             self._change.trouble = f"{who} may know later rounds; atoll job recover goes on without them"
             return
-        copies = {site: copy for site, reply in answers.items() if (copy := decode(reply.copy))}
+        remains = self._collect_remains(newest, values, absent, is_ordered=bool(ordered), has_heard_all=has_heard_all)
+        self._change.recover_from(remains, ordered or (self._me,), now)
+
+    def _collect_remains(
+        self, newest: JobValue, values: list[JobValue], absent: set[SiteId], *, is_ordered: bool, has_heard_all: bool
+    ) -> Remains:
+        """Return the values from which the job may go on, with the highest ballot and the sites that have copies."""
+        copies = {site: copy for site, reply in self._answers.items() if (copy := decode(reply.copy))}
         holders = sorted(copies, key=lambda site: copies[site].progress, reverse=True)
         usable = [newest, *values, *copies.values()]
-        if not ordered:  # a fetch that fails by accident must not cost a round
+        if not is_ordered:  # a fetch that fails by accident must not cost a round
             oldest = copies[holders[0]] if holders and has_heard_all else newest
             usable = [value for value in usable if value.achieved >= oldest.achieved]
         elif not absent and not copies:
             usable.append(unbegun(self._job, self._me))
-        ballot = max((reply.accepted.number for reply in answers.values() if reply.accepted), default=0)
-        self._change.recover_from(Remains(usable, ballot, holders), ordered or (self._me,), now)
+        ballot = max((reply.accepted.number for reply in self._answers.values() if reply.accepted), default=0)
+        return Remains(usable, ballot, holders)
 
     def _names(self, sites: set[SiteId]) -> str:
         names = sorted(map(self._context.name, sites))
