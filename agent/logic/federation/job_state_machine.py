@@ -365,6 +365,15 @@ class JobMachine:
                 self._woke(now)
             case _:
                 assert_never(event)
+        self._after_event(now)
+        return [
+            effect
+            for effect in self._outbox.take()
+            if not isinstance(effect, ForgetBlob) or not self.needs(effect.digest)
+        ]
+
+    def _after_event(self, now: float) -> None:
+        """Do what any event may have made due."""
         if self._volunteering.is_left_out and not self.is_over:
             self._volunteering.consider(self._refusal(), now)
         if self._vacant_since != NEVER and self.vacant_s(now) is None:
@@ -375,11 +384,6 @@ class JobMachine:
             speaks = self.aggregation is not None and not self.is_over
             why = "" if self.aggregation is None else self.aggregation.gave_up_because
             self.whole.tell(self.value, self.history.rounds, self._context, why, speaks=speaks)
-        return [
-            effect
-            for effect in self._outbox.take()
-            if not isinstance(effect, ForgetBlob) or not self.needs(effect.digest)
-        ]
 
     def _work_done(self, done: WorkDone, now: float) -> None:
         token, made = done.token, self.aggregation
