@@ -923,28 +923,7 @@ class Aggregator:
         if carried is not None:
             self._blob_pins.made(carried)
             self._outbox.emit(Label(carried, self._job.residency))
-        pool = self._cohort.pool
-        own = [(one, pool.put(one.site, one.offer.counts)) for one in self._counted]
-        counts = pooled_counts(pool, {one.site: one.offer for one in self._counted if not one.late_by})
-        pooled = metrics_from(counts)
-        content = Contributions(
-            self._job.id,
-            round_,
-            self.epoch,
-            self._me,
-            value.parameters,
-            parameters,
-            tuple(one.contribution(found if pooled else ()) for one, found in own),
-            value.contributions,
-            carried,
-            value.above.round + 1 if value.above is not None and not value.alone else 0,
-            self.left_out,
-            pooled,
-            counts if self._whole_job else None,
-            self._cohort.data_check(round_, self._counted),
-            self._is_fresh,
-            max(0, int(1000 * self._context.unix_s(now))),
-        )
+        content = self._round_contributions(parameters, carried, now)
         if summed is not None:
             content = replace(
                 content,
@@ -954,21 +933,13 @@ class Aggregator:
                 counts=summed.counts if self._whole_job else None,
                 data=summed.record.data,
             )
-        # A cycle does not compete with the result of the one before it.
-        metrics = () if self._whole_job or value.round == value.cycle.after else metrics_of_round(content).metrics
-        if metrics and self._job.coverage_by == "sites" and not self._job.regions:
-            metrics += (("sites", float(sum(not one.round for one in content.entries))),)
+        metrics = self._competing_metrics(content)
         is_stalled = has_stalled(self._job, value.best, value.round, metrics)
         rounds = round_ if is_stalled else value.cycle.after + self._job.rounds
         goes_on = not value.cycle.is_last(self._job)
         kept = carried if round_ < rounds or goes_on else None  # no round follows the last
-        content = whole = replace(content, carried=kept)
-        data = pack(content)
-        if len(data) > MESH_BODY_BYTES_MAX:  # no site could read it: many sites, many metrics
-            entries = tuple(replace(entry, metrics=(), built_in=()) for entry in content.entries)
-            content = replace(content, entries=entries)
-            data = pack(content)
-        digest = self._store(data)
+        whole = replace(content, carried=kept)
+        digest, content = self._store_contributions(whole)
         self._made = (digest, content)
         change = commit_round(
             round_,
@@ -994,6 +965,54 @@ class Aggregator:
             change = together(change, end)
         named = tuple(one for one in (parameters, digest, kept, by_site) if one is not None)
         self._secure(named, change, now)
+
+    def _round_contributions(self, parameters: Digest, carried: Digest | None, now: float) -> Contributions:
+        """Return the record of who has contributed what to the open round."""
+        value, round_ = self._value, self._value.round + 1
+        assert value.parameters is not None
+        pool = self._cohort.pool
+        own_metrics = [(update, pool.put(update.site, update.offer.counts)) for update in self._counted]
+        punctual = {update.site: update.offer for update in self._counted if not update.late_by}
+        counts = pooled_counts(pool, punctual)
+        pooled = metrics_from(counts)
+        return Contributions(
+            self._job.id,
+            round_,
+            self.epoch,
+            self._me,
+            value.parameters,
+            parameters,
+            tuple(update.contribution(found if pooled else ()) for update, found in own_metrics),
+            value.contributions,
+            carried,
+            value.above.round + 1 if value.above is not None and not value.alone else 0,
+            self.left_out,
+            pooled,
+            counts if self._whole_job else None,
+            self._cohort.data_check(round_, self._counted),
+            self._is_fresh,
+            max(0, int(1000 * self._context.unix_s(now))),
+        )
+
+    def _competing_metrics(self, content: Contributions) -> Metrics:
+        """Return the metrics with which the round competes to be the best one."""
+        # A cycle does not compete with the result of the one before it.
+        if self._whole_job or self._value.round == self._value.cycle.after:
+            return ()
+        metrics = metrics_of_round(content).metrics
+        if metrics and self._job.coverage_by == "sites" and not self._job.regions:
+            sites = sum(not entry.round for entry in content.entries)
+            metrics += (("sites", float(sites)),)
+        return metrics
+
+    def _store_contributions(self, content: Contributions) -> tuple[Digest, Contributions]:
+        """Store the record, if need be without each site's metrics; returns its digest and what was stored."""
+        data = pack(content)
+        if len(data) > MESH_BODY_BYTES_MAX:  # no site could read it: many sites, many metrics
+            entries = tuple(replace(entry, metrics=(), built_in=()) for entry in content.entries)
+            content = replace(content, entries=entries)
+            data = pack(content)
+        return self._store(data), content
 
     def work_failed(self, token: int, reason: str, culprits: tuple[Digest, ...], now: float, cause: Cause = "") -> None:
         """Average again without the updates that made the work fail; if none did, try again, then resign."""
