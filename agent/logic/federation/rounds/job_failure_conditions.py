@@ -69,10 +69,7 @@ class StalledRound:
             is_anyone_away: members that are not alive may come back.
         """
         given_up = [entry for entry in entries if entry.has_given_up]
-        is_at_work = any(
-            entry.state in ("training", "offered") and (entry.region or entry.site in alive) for entry in entries
-        )
-        if not given_up or is_at_work:
+        if not given_up or _is_anyone_at_work(entries, alive):
             self.reset()
             return ""
         self._since = min(self._since, now)
@@ -80,18 +77,28 @@ class StalledRound:
         may_approve = any(entry.awaits_approval for entry in entries)
         if may_approve and any(entry.state == "fetched" for entry in entries):
             return ""
-        others_may_succeed = any(
-            entry.state in ("fetched", "invited") or entry.reason == NO_ANSWER for entry in entries
-        )
-        if is_final and not others_may_succeed:
+        if is_final and not _may_others_succeed(entries):
             patience_s = FINAL_S
         else:
             patience_s = AWAY_S if is_anyone_away or may_approve else GIVEN_UP_S
         if now - self._since < patience_s:
             return ""
-        sites = _summary(Counter(entry.reason for entry in given_up if not entry.region))
-        regions = [f"in region {one.region}, {one.reason}" for one in given_up if one.region]
-        return "; ".join(filter(None, (sites, *regions[:REASONS_MAX])))
+        return _why_given_up(given_up)
+
+
+def _is_anyone_at_work(entries: Collection[CohortMember], alive: Collection[SiteId]) -> bool:
+    return any(entry.state in ("training", "offered") and (entry.region or entry.site in alive) for entry in entries)
+
+
+def _may_others_succeed(entries: Collection[CohortMember]) -> bool:
+    return any(entry.state in ("fetched", "invited") or entry.reason == NO_ANSWER for entry in entries)
+
+
+def _why_given_up(given_up: Collection[CohortMember]) -> str:
+    """Return the reasons of the sites, then those of the regions."""
+    sites = _summary(Counter(entry.reason for entry in given_up if not entry.region))
+    regions = [f"in region {entry.region}, {entry.reason}" for entry in given_up if entry.region]
+    return "; ".join(filter(None, (sites, *regions[:REASONS_MAX])))
 
 
 def _summary(reasons: Mapping[str, int]) -> str:
