@@ -145,26 +145,38 @@ class RowPoll:
     def _decide(self, notice: Notice, now: float) -> None:
         job = self._job
         replies = self._replies.values()
-        able = [one for one in replies if one.participates]
-        spent = [one for one in replies if one.is_spent]
+        able = [reply for reply in replies if reply.participates]
+        spent = [reply for reply in replies if reply.is_spent]
         least = terms_of(job).cohort_min if job.privacy.secure_sum else job.sites_min
-        rows = sum(one.new_rows for one in able)
-        # A site of the last round that is away, draining or too hot may train again.
+        rows = sum(reply.new_rows for reply in able)
         last = self._known(notice.round)
-        took_part = (last.entries or last.left_out) if last else ()
-        hoped = {entry.site for entry in took_part if not self._context.is_gone(entry.site)}
-        hoped -= {site for site, one in self._replies.items() if one.is_spent or one.participates}
         if len(able) >= least and rows >= self._rows_wanted:
             self._done("", now)
-        elif last and spent and len(able) + len(hoped) < least:
+            return
+        if last and spent and len(able) + len(self._sites_that_may_return(last)) < least:
             where = f"{len(spent)} of {len(spent) + len(able)} sites"
             self._done(f"the privacy budget covers no further cycle at {where}: {spent[0].reason}", now)
+            return
+        if len(able) < least:
+            self.waiting_for = f"{least} sites with rows (sites_min), {len(able)} so far{self._commonest_refusals()}"
         else:
             self.waiting_for = f"{self._rows_wanted} new rows, {rows} so far"
-            if len(able) < least:
-                reasons = Counter(one.reason for one in replies if not one.participates).most_common(2)
-                self.waiting_for = f"{least} sites with rows (sites_min), {len(able)} so far"
-                self.waiting_for += "".join(f"; at {count}: {why}" for why, count in reasons)
+        self._plan_next_poll(now)
+
+    def _sites_that_may_return(self, last: Contributions) -> set[SiteId]:
+        """A site of the last round that is away, draining or too hot may train again."""
+        took_part = last.entries or last.left_out
+        remaining = {entry.site for entry in took_part if not self._context.is_gone(entry.site)}
+        decided = {site for site, reply in self._replies.items() if reply.is_spent or reply.participates}
+        return remaining - decided
+
+    def _commonest_refusals(self) -> str:
+        reasons = Counter(reply.reason for reply in self._replies.values() if not reply.participates)
+        return "".join(f"; at {count}: {why}" for why, count in reasons.most_common(2))
+
+    def _plan_next_poll(self, now: float) -> None:
+        if self._was_declined and self._quick_polls:
+            self._quick_polls -= 1
+            self._at = now + PAUSE_MIN_S
+        else:
             self._at = now + min(max(PAUSE_MIN_S, PAUSE_SHARE * (now - self._since)), PAUSE_MAX_S)
-            if self._was_declined and self._quick_polls:
-                self._at, self._quick_polls = now + PAUSE_MIN_S, self._quick_polls - 1
