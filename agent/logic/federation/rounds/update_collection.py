@@ -449,12 +449,7 @@ class Cohort:
         place = self._regions[region] if region else sender
         entry = self.entries.get(place) or CohortMember("training", sender, region)
         is_known = entry.offer is not None and entry.offer.update == offer.update
-        is_newer_here = entry.offer is not None and not entry.late_by and not is_known
-        if region and entry.state == "fetched" and entry.offer is not None and not is_known:
-            # Keep the one that covers more rounds: its maker was told that it is here, and offers it no more.
-            is_newer_here = entry.offer.until >= offer.until
-            late = None if is_newer_here else late
-        if late is None or (not is_open and not is_known) or (late and is_newer_here):
+        if late is None or (not is_known and (not is_open or _keeps_other_update(entry, offer, region, late))):
             return OfferReply("stale")
         if is_open:
             self.entries[place] = entry
@@ -682,3 +677,13 @@ class Cohort:
     def wake_at(self) -> float:
         """When the next fetch is due."""
         return min(self._refetch.values(), default=NEVER)
+
+
+def _keeps_other_update(entry: CohortMember, offer: Offer, region: str, late_by: int) -> bool:
+    """True if the update that ``entry`` has already, which is not that of ``offer``, takes precedence."""
+    if entry.offer is None:
+        return False
+    if region and entry.state == "fetched":
+        # Keep the one that covers more rounds: its maker was told that it is here, and offers it no more.
+        return entry.offer.until >= offer.until
+    return bool(late_by) and not entry.late_by
