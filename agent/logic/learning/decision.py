@@ -62,15 +62,7 @@ def decide(metric: str, evidence: Evidence, classes: Collection[str] = (), *, is
     low, gain, high = _gain_bounds(metric, evidence)
     if high < 0:
         return Decision(Comparison.NOT_BETTER, f"its {metric} is worse")
-    has_boxes = "pictures" in evidence.known[0]
-    rows_needed = _rows_needed(metric, evidence, knows_classes=bool(classes) or has_boxes)
-    if (lacking := rows_needed - evidence.rows.total()) > 0:
-        doubt = f"{lacking} more inputs must show that it makes no rare, large errors"
-    elif not (has_boxes or is_error(metric) or len(by_class(evidence.known[0])) > 1):
-        doubt = "all labels so far are of one class"
-    elif not (has_boxes or is_error(metric)) and sum(recalls(evidence.totals[1]).values()) <= 1:
-        # If two classes are listed in the wrong order, the worse version leads.
-        doubt = doubt or "it is no better than guessing; check that `classes` are in the model's order and spelling"
+    doubt = _doubt_about_labels(metric, evidence, classes, doubt)
     is_ahead = low > 0 or (is_lead_enough and gain > 0 and evidence.disputes >= LEAD_DISPUTES_MIN)
     if is_ahead and not doubt:
         return Decision(Comparison.BETTER, "" if low > 0 else ON_A_LEAD)
@@ -79,6 +71,22 @@ def decide(metric: str, evidence: Evidence, classes: Collection[str] = (), *, is
             Comparison.NOT_BETTER, f"{DISPUTES_MAX} labelled disagreements have not shown that it is better"
         )
     return Decision(Comparison.RUNNING, doubt, PICKS_MAX_IF_LEADING) if is_ahead else Decision(Comparison.RUNNING)
+
+
+def _doubt_about_labels(metric: str, evidence: Evidence, classes: Collection[str], doubt_so_far: str) -> str:
+    """Return why the labels do not prove a gain yet, or else ``doubt_so_far``."""
+    has_boxes = "pictures" in evidence.known[0]
+    rows_needed = _rows_needed(metric, evidence, knows_classes=bool(classes) or has_boxes)
+    if (lacking := rows_needed - evidence.rows.total()) > 0:
+        return f"{lacking} more inputs must show that it makes no rare, large errors"
+    if has_boxes or is_error(metric):
+        return doubt_so_far
+    if len(by_class(evidence.known[0])) <= 1:
+        return "all labels so far are of one class"
+    if not doubt_so_far and sum(recalls(evidence.totals[1]).values()) <= 1:
+        # If two classes are listed in the wrong order, the worse version leads.
+        return "it is no better than guessing; check that `classes` are in the model's order and spelling"
+    return doubt_so_far
 
 
 def _rows_needed(metric: str, evidence: Evidence, *, knows_classes: bool) -> int:
