@@ -142,32 +142,50 @@ class HomeSelection:
         self, candidates: Sequence[HomeCandidate], connected: Collection[SiteId], now: float
     ) -> tuple[SiteId, ...]:
         """The relays to be connected to now: the homes, and perhaps a better one that is being tried."""
-        known = {one.site: one for one in candidates}
-        self._retries = {site: one for site, one in self._retries.items() if site in known}
+        known = {candidate.site: candidate for candidate in candidates}
+        self._retries = {site: failure for site, failure in self._retries.items() if site in known}
         self._leave_silent([site for site in connected if site in known and not known[site].is_alive], now)
         homes = [known[site] for site in self._chosen if site in known]
-        has_home = any(one.is_alive and one.is_public and one.site in connected for one in homes)
-        is_lan = not any(one.is_public for one in candidates)
-        most_s = NEVER if has_home or (is_lan and connected) else HOMELESS_RETRY_MAX_S * self._factor
-        retries = {
-            site: at
-            for site, one in self._retries.items()
-            if (at := one.at + min(one.pause_s, most_s) * one.share) > now
-        }
-        ready = [one for one in candidates if one.site not in retries]
+        retries = self._pending_retries(self._longest_pause_s(candidates, homes, connected), now)
+        ready = [candidate for candidate in candidates if candidate.site not in retries]
+        self._adjust_homes(homes, ready, connected, now)
+        self._chosen = {home.site: self._chosen.get(home.site, now) for home in homes}
+        self.wake_at = min([self._moves_at(), *retries.values()])
+        return tuple(self._chosen)
+
+    def _longest_pause_s(
+        self, candidates: Sequence[HomeCandidate], homes: Sequence[HomeCandidate], connected: Collection[SiteId]
+    ) -> float:
+        """Return the limit of the pause after a failure; only a site without a home has one."""
+        has_home = any(home.is_alive and home.is_public and home.site in connected for home in homes)
+        is_lan = not any(candidate.is_public for candidate in candidates)
+        if has_home or (is_lan and connected):
+            return NEVER
+        return HOMELESS_RETRY_MAX_S * self._factor
+
+    def _pending_retries(self, pause_s_max: float, now: float) -> dict[SiteId, float]:
+        """Return when each relay that is still paused may be tried again."""
+        retries = {}
+        for site, failure in self._retries.items():
+            retry_at = failure.at + min(failure.pause_s, pause_s_max) * failure.share
+            if retry_at > now:
+                retries[site] = retry_at
+        return retries
+
+    def _adjust_homes(
+        self, homes: list[HomeCandidate], ready: Sequence[HomeCandidate], connected: Collection[SiteId], now: float
+    ) -> None:
+        """Fill up ``homes``. Once all are connected, add a better one to try, or drop the one that it replaces."""
         if len(homes) < HOMES_MAX:  # sites that know no distances yet must not all take the same
             ready = self._rng.sample(ready, len(ready))
         while len(homes) < HOMES_MAX and (best := _best(ready, homes)) is not None:
             homes.append(best)
-        if len(homes) < HOMES_MAX or not all(one.site in connected for one in homes):
+        if len(homes) < HOMES_MAX or not all(home.site in connected for home in homes):
             self._better_since = NEVER
         elif len(homes) > HOMES_MAX:
             homes.remove(max(homes[:HOMES_MAX], key=_badness))
         elif (better := self._better(homes, ready, now)) is not None:
             homes.append(better)  # the worst one is kept meanwhile, because this one may refuse
-        self._chosen = {one.site: self._chosen.get(one.site, now) for one in homes}
-        self.wake_at = min([self._moves_at(), *retries.values()])
-        return tuple(self._chosen)
 
     def _moves_at(self) -> float:
         unwatched = max(0, self._count - NEAREST - ELSEWHERE)
