@@ -6,7 +6,7 @@ from typing import Any
 
 from agent.foundation.countries import folded
 from agent.foundation.errors import NotFound, Refused, Unreachable
-from agent.foundation.ids import short
+from agent.foundation.ids import SiteId, short
 from agent.logic.routing.policy_residency_labels import (
     RequestOrigin,
     applicable_policies,
@@ -139,7 +139,6 @@ def explain(
     policies = applicable_policies(view.policies, view.groups, known.name, origin)
     require_label(policies, label)
     bounds = policy_labels(policies) + application_labels(entry)
-    peer_states = {peer.site: peer for peer in peers}
     obstacles = {peer.site: peer.obstacle for peer in peers}
     text = _text(known, texts)
     request = RoutingRequest(known, label, bounds=bounds, text=text)
@@ -151,27 +150,15 @@ def explain(
         known, is_worker_up = stand_in, is_worker_up or stand_in.key in own_queues
         request = RoutingRequest(known, label, bounds=bounds, text=text)
         sites = evaluate_sites(view, request, is_worker_up=is_worker_up, obstacles=obstacles)
-    for copy in failing:
-        if copy.key == known.key and copy.rest_s:
-            peer_states[copy.site] = PeerKnown(copy.site, "open", copy.rest_s)
+    peer_states = _peer_states(known, peers, failing)
     late = {pair.site: pair for pair in pairs if pair.key == known.key}
-    heard = {one.site: one for one in loads if not one.key}
-    heard |= {one.site: one for one in loads if one.key == known.key}
-    found = [
-        _candidate(one, local_wait_ms, peer_states.get(one.site), late.get(one.site), heard.get(one.site))
-        for one in sites
-        if not one.removed
+    heard = _loads_by_site(known, loads)
+    candidates = [
+        _candidate(site, local_wait_ms, peer_states.get(site.site), late.get(site.site), heard.get(site.site))
+        for site in sites
+        if not site.removed
     ]
-    found.sort(key=lambda one: (one.rest_s > 0, one.prediction.total_ms, one.eligibility.site))
-    if text is not None:
-        found = _with_best_for_text(found)
-    spared = spared_sites([site.eligibility for site in found if not site.rest_s])
-    found.sort(key=lambda site: (site.rest_s > 0, site.eligibility.site in spared))
-    here = next((at for at, one in enumerate(found) if one.eligibility.is_local), None)
-    if view.is_draining:  # as ``Forwarding.is_better``
-        found.sort(key=lambda site: (not _relieves_drained_site(site), not site.eligibility.is_local))
-    elif here and not _is_forwarded(found[here], found[0]):
-        found.insert(0, found.pop(here))
+    found = _in_order_of_choice(candidates, has_text=text is not None, is_draining=view.is_draining)
     loads_in = () if found or known.is_unplaced else known.loads_in
     return Explanation(
         model=known,
@@ -183,6 +170,40 @@ def explain(
         text=text,
         loads_in=tuple(place for place in loads_in if is_allowed_in(view, place, request)),
     )
+
+
+def _peer_states(
+    model: KnownModel, peers: Sequence[PeerKnown], failing: Sequence[FailingModel]
+) -> dict[SiteId, PeerKnown]:
+    """Return the state of each peer; where the model is set aside, the breaker counts as open."""
+    states = {peer.site: peer for peer in peers}
+    for copy in failing:
+        if copy.key == model.key and copy.rest_s:
+            states[copy.site] = PeerKnown(copy.site, "open", copy.rest_s)
+    return states
+
+
+def _loads_by_site(model: KnownModel, loads: Sequence[LoadKnown]) -> dict[SiteId, LoadKnown]:
+    """Return the load of the model at each site, or else that of the whole site."""
+    of_sites = {load.site: load for load in loads if not load.key}
+    of_model = {load.site: load for load in loads if load.key == model.key}
+    return of_sites | of_model
+
+
+def _in_order_of_choice(
+    candidates: Sequence[SiteExplanation], *, has_text: bool, is_draining: bool
+) -> list[SiteExplanation]:
+    found = sorted(candidates, key=lambda site: (site.rest_s > 0, site.prediction.total_ms, site.eligibility.site))
+    if has_text:
+        found = _with_best_for_text(found)
+    spared = spared_sites([site.eligibility for site in found if not site.rest_s])
+    found.sort(key=lambda site: (site.rest_s > 0, site.eligibility.site in spared))
+    here = next((at for at, site in enumerate(found) if site.eligibility.is_local), None)
+    if is_draining:  # as ``Forwarding.is_better``
+        found.sort(key=lambda site: (not _relieves_drained_site(site), not site.eligibility.is_local))
+    elif here and not _is_forwarded(found[here], found[0]):
+        found.insert(0, found.pop(here))
+    return found
 
 
 def _metered_note(site: Eligibility) -> str:
