@@ -23,7 +23,7 @@ Pure: time (monotonic seconds) and randomness are passed in.
 """
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from operator import attrgetter
@@ -247,24 +247,34 @@ class SiteLatency:
                 return not self.is_trusted(site, now_s, key, application)
             return bool(self._busy_until or self.health.troubled) and self.rest_s(site, now_s, key, application) > 0
 
-        scored = [(one, self.predict(key, one, in_flight.get(one.site, 0), now_s)) for one in also if not one.removed]
+        scored = [
+            (site, self.predict(key, site, in_flight.get(site.site, 0), now_s)) for site in also if not site.removed
+        ]
         compared, resting, best_ms = 0, 0, math.inf
-        for one in sites:
-            if one.removed or one.is_local:
+        for site in sites:
+            if site.removed or site.is_local:
                 continue
-            is_last = comes_last(one.site)
+            is_last = comes_last(site.site)
             resting += is_last
             if is_last and resting > FEW:
                 continue
-            prediction = self.predict(key, one, in_flight.get(one.site, 0), now_s)
-            scored.append((one, prediction))
-            if not is_last:
-                compared, best_ms = compared + 1, min(best_ms, prediction.total_ms)
-                floor_ms = prediction.idle_ms + prediction.penalty_ms + (one.wait_us or 0) / 1000
-                if compared >= FEW and best_ms <= near_ms(floor_ms):
-                    break
+            prediction = self.predict(key, site, in_flight.get(site.site, 0), now_s)
+            scored.append((site, prediction))
+            if is_last:
+                continue
+            compared += 1
+            best_ms = min(best_ms, prediction.total_ms)
+            floor_ms = prediction.idle_ms + prediction.penalty_ms + (site.wait_us or 0) / 1000
+            if compared >= FEW and best_ms <= near_ms(floor_ms):
+                break
         if len(scored) < 2:  # noqa: PLR2004 - there is no choice
             return scored
+        return self._rank(scored, comes_last)
+
+    def _rank(
+        self, scored: list[tuple[Eligibility, Prediction]], comes_last: Callable[[SiteId], bool]
+    ) -> list[tuple[Eligibility, Prediction]]:
+        """Return the preferred sites, then those that are spared, then those that come last."""
         scored.sort(key=lambda pair: (comes_last(pair[0].site), pair[1].total_ms, pair[0].site))
         trusted = [pair for pair in scored if not comes_last(pair[0].site)]
         spared = spared_sites([site for site, _ in trusted])
