@@ -6,6 +6,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass, replace
 from functools import cached_property, lru_cache
+from itertools import chain
 from typing import Any, Final, TypeAlias
 
 import orjson
@@ -388,16 +389,21 @@ def _entry(found: Any) -> Entry:
 
 
 def _is_consistent(names: ModelNames) -> bool:
-    sizes = {one.name: len(one.classes) for one in names.columns if one.type not in (TEXT, IMAGE)}
+    has_known_types = all(column.type in (NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE) for column in names.columns)
+    has_terms_or_code = not names.columns or bool(names.terms) != bool(names.code)
+    has_sources = all(entry.path for entry in names.entries) and all(source for _, _, source in names.fields)
+    does_argument_fit = not names.argument or len(names.columns) == 1
+    return has_known_types and _do_terms_fit_columns(names) and has_terms_or_code and has_sources and does_argument_fit
+
+
+def _do_terms_fit_columns(names: ModelNames) -> bool:
+    sizes = {column.name: len(column.classes) for column in names.columns if column.type not in (TEXT, IMAGE)}
     texts = {column.name for column in names.columns if column.type == TEXT}
-    terms = [term for some in names.terms.values() for term in some]
-    return (
-        all(one.type in (NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE) for one in names.columns)
-        and all(sizes.get(term.column) == len(term.by_class) for term in terms if term.column and not term.text_steps)
-        and all(term.column in texts for term in terms if term.text_steps)
-        and all(len({*term.text_steps}) == len(term.text_steps) for term in terms)
-        and (not names.columns or bool(names.terms) != bool(names.code))
-        and all(one.path for one in names.entries)
-        and all(source for _, _, source in names.fields)
-        and (not names.argument or len(names.columns) == 1)
-    )
+    for term in chain.from_iterable(names.terms.values()):
+        if term.text_steps:
+            has_repeated_step = len({*term.text_steps}) != len(term.text_steps)
+            if term.column not in texts or has_repeated_step:
+                return False
+        elif term.column and sizes.get(term.column) != len(term.by_class):
+            return False
+    return True
