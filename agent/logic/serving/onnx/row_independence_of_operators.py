@@ -7,7 +7,7 @@ after the other. Operators that are not in ``RULES`` are unproven.
 Source: onnx/onnx ``docs/Operators.md`` and ``docs/Changelog.md`` for how defaults changed.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import product
 from math import prod
@@ -652,46 +652,66 @@ def split(use: OperatorUse) -> Sequence[Outcome]:
 def slice_(use: OperatorUse) -> Sequence[Outcome]:
     """``Slice``."""
     value, shape = use.required(), list(_shape_of_any(use))
-    is_old = use.opset < 10  # noqa: PLR2004 - a version of the operator
-    given: list[tuple[Element, ...] | None] = (
-        [_sizes(use.integers(name)) for name in ("starts", "ends", "axes")] + [None]
-        if is_old
-        else [use.elements(index) for index in (1, 2, 3, 4)]
-    )
-    starts, ends, axes, steps = given
-    if starts is None or ends is None:
-        raise Unproven("an input is missing")
-    places = _sizes(range(len(starts))) if axes is None else axes
     elements = value.elements
-    for start, end, axis, step in zip(starts, ends, places or (), steps or (ONE,) * len(starts), strict=True):
+    for start, end, axis, step in _slice_arguments(use):
         if not isinstance(axis, Size) or axis.number is None:
             raise Unproven("its axes are computed")
         place = _axis(axis.number, len(shape))
-        bounds = [one.number if isinstance(one, Size) else None for one in (start, end, step)]
-        if start == Size(0) and step == ONE and (end == shape[place] or (bounds[1] or 0) >= END):
-            continue  # all of it
-        if any(isinstance(one, Size) and one.has_rows for one in (start, end, step)):
+        if _slices_whole_axis(start, end, step, shape[place]):
+            continue
+        if any(isinstance(bound, Size) and bound.has_rows for bound in (start, end, step)):
             raise Unproven("its bounds depend on the number of rows")
         _require_no_rows(value, [place])
-        first, last, stride = bounds
-        size = shape[place].number
-        is_known = first is not None and last is not None and size is not None
-        if not is_known or not stride or (stride < 0 and (first or 0) < -(size or 0)):
-            if value.counts_rows:
-                raise Unproven("something is computed from the number of rows")
-            is_start = start == Size(0) and step == ONE and (size or 0) > 0
-            is_limit = isinstance(end, Size) and end.factor > 0 and not end.has_rows
-            limit = end if is_start and is_limit else None
-            shape[place] = use.unknown.up_to(limit) if isinstance(limit, Size) else use.unknown()
+        part = _sliced_indices(start, end, step, shape[place])
+        if part is not None:
+            elements = elements and _along(elements, shape, place, part)
+            shape[place] = Size(len(part))
+        elif value.counts_rows:
+            raise Unproven("something is computed from the number of rows")
+        else:
+            shape[place] = _unknown_slice_size(use, start, end, step, shape[place])
             elements = None
-            continue
-        part = range(size or 0)[first:last:stride]
-        elements = elements and _along(elements, shape, place, part)
-        shape[place] = Size(len(part))
     found = with_shape(shape, elements)
     if value.counts_rows and found.elements is None:
         raise Unproven("something is computed from the number of rows")
     return [found]
+
+
+def _slice_arguments(use: OperatorUse) -> Iterator[tuple[Element, Element, Element, Element]]:
+    """Return the start, end, axis and step for each axis that is sliced."""
+    if use.opset < 10:  # noqa: PLR2004 - a version of the operator
+        starts, ends, axes = (_sizes(use.integers(name)) for name in ("starts", "ends", "axes"))
+        steps = None
+    else:
+        starts, ends, axes, steps = (use.elements(index) for index in (1, 2, 3, 4))
+    if starts is None or ends is None:
+        raise Unproven("an input is missing")
+    if axes is None:
+        axes = _sizes(range(len(starts)))
+    return zip(starts, ends, axes or (), steps or (ONE,) * len(starts), strict=True)
+
+
+def _slices_whole_axis(start: Element, end: Element, step: Element, size: Size) -> bool:
+    is_past_any_end = isinstance(end, Size) and (end.number or 0) >= END
+    return start == Size(0) and step == ONE and (end == size or is_past_any_end)
+
+
+def _sliced_indices(start: Element, end: Element, step: Element, size: Size) -> range | None:
+    """Return the indices that a slice takes from an axis; None if they are not known."""
+    first, last, stride = (bound.number if isinstance(bound, Size) else None for bound in (start, end, step))
+    if first is None or last is None or size.number is None or not stride:
+        return None
+    if stride < 0 and first < -size.number:
+        return None
+    return range(size.number)[first:last:stride]
+
+
+def _unknown_slice_size(use: OperatorUse, start: Element, end: Element, step: Element, size: Size) -> Size:
+    """Return a new unknown size, which is at most ``end`` if the slice takes the beginning of the axis."""
+    takes_beginning = start == Size(0) and step == ONE and (size.number or 0) > 0
+    if takes_beginning and isinstance(end, Size) and end.factor > 0 and not end.has_rows:
+        return use.unknown.up_to(end)
+    return use.unknown()
 
 
 def _along(elements: Sequence[Element], shape: Sequence[Size], axis: int, places: Sequence[int]) -> tuple[Element, ...]:
