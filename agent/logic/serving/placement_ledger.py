@@ -253,22 +253,10 @@ class PlacementLedger:
         return replace(state, needed=model.needed if may_spread else 1, desired=1)
 
     def _device_states(self, holdings: Sequence[Holding], now: float) -> dict[str, DeviceState]:
-        held = Counter[str]()
-        pending = Counter[str]()
         starting = {self._workers[index] for index in self.expected_workers(now)}
-        changing = set(starting)
-        for holding in holdings:
-            for at in (*holding.copies, *holding.loading):
-                is_free = self._models[holding.key].is_off_gpu and self.reading(at.device).total_bytes
-                held[at.device] += 0 if is_free else holding.file_bytes
-            for at in holding.loading:
-                pending[at.device] += self.size_bytes(holding)
-                if at.device != OVERFLOW and now - self._devices[at.device].loading_since < CHANGE_S_MAX:
-                    changing.add(at.device)
-        for (key, at), since in self._leaving.items():
-            if self._has_gpus and now - since < CHANGE_S_MAX:
-                pending[at.device] -= sum(self.size_bytes(holding) for holding in holdings if holding.key == key)
-                changing.add(at.device)
+        held = self._held_bytes(holdings)
+        pending, changing = self._pending_changes(holdings, now)
+        changing |= starting
         largest = max(self.reading(name).total_bytes for name in self._devices)
         if self._has_gpus and not largest and any(self._devices[name].reading is None for name in starting):
             changing.update(self._devices)  # the GPU that works may be the last to start
@@ -291,3 +279,27 @@ class PlacementLedger:
                 is_short=is_short,
             )
         return states
+
+    def _held_bytes(self, holdings: Sequence[Holding]) -> Counter[str]:
+        """Return the size of the files that each device holds or loads."""
+        held = Counter[str]()
+        for holding in holdings:
+            for location in (*holding.copies, *holding.loading):
+                is_free = self._models[holding.key].is_off_gpu and self.reading(location.device).total_bytes
+                held[location.device] += 0 if is_free else holding.file_bytes
+        return held
+
+    def _pending_changes(self, holdings: Sequence[Holding], now: float) -> tuple[Counter[str], set[str]]:
+        """Return the net bytes that loads and unloads will take on each device, and the devices that wait for one."""
+        pending = Counter[str]()
+        changing = set[str]()
+        for holding in holdings:
+            for location in holding.loading:
+                pending[location.device] += self.size_bytes(holding)
+                if location.device != OVERFLOW and now - self._devices[location.device].loading_since < CHANGE_S_MAX:
+                    changing.add(location.device)
+        for (key, location), since in self._leaving.items():
+            if self._has_gpus and now - since < CHANGE_S_MAX:
+                pending[location.device] -= sum(self.size_bytes(holding) for holding in holdings if holding.key == key)
+                changing.add(location.device)
+        return pending, changing
