@@ -5,8 +5,9 @@ entries. A site that the trust log revokes, or that a successor replaces, is rem
 once.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from random import Random
 from typing import Protocol, assert_never
 
@@ -527,14 +528,8 @@ class SiteMembership:
         has_learned = has_learned or self.state_sync.members.root() != root
         is_full = len(reply.documents) >= DOCUMENTS_PER_MESSAGE_MAX
         errors = self._host.take_documents(reply.documents, now, has_more=is_full)
-        is_complete, has_parts = is_all_pushed and not reply.has_more, False
-        if who is not None:
-            self.state_sync.note_reply(who, reply)
-            has_parts = self.state_sync.members.note_reply(who, reply, is_complete=is_complete)
-            self._clock_heard(who, reply.wall_ms, now)
-            self._load_heard(who, reply.load_percent, now)
-            if not reply.parts:
-                self._warn_of_refusals(who, [one for one in errors if one != FORGOTTEN])
+        is_complete = is_all_pushed and not reply.has_more
+        has_parts = who is not None and self._note_sync_reply(who, reply, errors, now, is_complete=is_complete)
         has_digests = page == 0 or reply.parts or reply.member_parts
         is_useful = bool(has_learned or errors.count("") or push or has_digests)
         has_more = page < PAGES_MAX and (has_parts if is_complete else is_useful)
@@ -544,14 +539,30 @@ class SiteMembership:
             has_more = False  # another member sends the same pages; the next sync brings the rest
         if who is not None:
             self._set_paging(self._fetching_pages_until, who, now, has_more=has_more)
-        if push is None or who is None:
-            if has_more:
-                self._sync(who, endpoint, page=page + 1, reason=reason)
-            return
+        next_page = partial(self._sync, who, endpoint, page=page + 1, reason=reason) if has_more else None
+        if push is not None and who is not None:
+            self._push_then(who, endpoint, push, next_page)
+        elif next_page is not None:
+            next_page()
+
+    def _note_sync_reply(
+        self, who: SiteId, reply: SyncReply, errors: Sequence[str], now: float, *, is_complete: bool
+    ) -> bool:
+        """Note what the reply tells about its sender; True if parts of the member list remain to be compared."""
+        self.state_sync.note_reply(who, reply)
+        has_parts = self.state_sync.members.note_reply(who, reply, is_complete=is_complete)
+        self._clock_heard(who, reply.wall_ms, now)
+        self._load_heard(who, reply.load_percent, now)
+        if not reply.parts:
+            self._warn_of_refusals(who, [error for error in errors if error != FORGOTTEN])
+        return has_parts
+
+    def _push_then(self, who: SiteId, endpoint: Endpoint, push: Push, next_page: Callable[[], object] | None) -> None:
+        """Send ``push``, and ask for the next page only once it was taken."""
 
         def pushed(ended: CallEnded, _: float) -> None:
-            if has_more and isinstance(ended.reply, Done):
-                self._sync(who, endpoint, page=page + 1, reason=reason)
+            if next_page is not None and isinstance(ended.reply, Done):
+                next_page()
 
         self._host.ask(who, endpoint, push, SYNC_TIMEOUT_S, pushed)
 
