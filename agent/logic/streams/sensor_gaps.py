@@ -74,12 +74,8 @@ class GapFiller:
         gaps = [name for name in needed if name not in fresh]
         # A message may leave out an optional parameter to ask for its default.
         omitted = {name for name in gaps if needed[name].is_optional and name not in given}
-        unwatched = omitted.difference(self._source_fields, self.fields)
-        device.gaps = {name: device.gaps.get(name, 0) + 1 for name in gaps if name not in unwatched}
-        for name, count in device.gaps.items():
-            # Such code may look for a null to tell a broken sensor. A short gap is filled if it would spoil windows.
-            if needed[name].type == READINGS and name in given and (self._window == 1 or count > LEFT_OUT_MAX):
-                needed[name] = replace(needed[name], takes_gaps=True)
+        self._count_gaps(device, gaps, omitted)
+        needed |= self._bindings_taking_gaps(device, needed, given)
         self._devices.put(key, device, len(orjson.dumps(device)))
         recent = {name: value for name, (value, then) in device.last.items() if abs(at - then) <= self._stale_after_s}
         row = dict(given)
@@ -87,16 +83,32 @@ class GapFiller:
         lacking = [name for name in to_fill if not self._fill(row, name, needed[name], recent.get(name))]
         if is_early:
             lacking += [name for name in to_fill if name not in given]
-        if not fresh:  # a row of only old values would be made up, and so would a table model's answer to none
-            lacking += [
-                name for name in gaps if name not in given or needed[name].column or not needed[name].takes_gaps
-            ]
+        if not fresh:
+            lacking += _lacking_without_fresh_value(gaps, needed, given)
         if not lacking:
             device.left_out = 0
             return row
         # Other kinds of device and message share the topic, such as a lamp or a battery's report.
         device.left_out += bool(needed.keys() & given or (device.last and not recent))
         raise LeftOut(lacking[0], given)
+
+    def _count_gaps(self, device: _Device, gaps: Sequence[str], omitted: set[str]) -> None:
+        """Count for how many readings in a row each watched field has had no value."""
+        unwatched = omitted.difference(self._source_fields, self.fields)
+        device.gaps = {name: device.gaps.get(name, 0) + 1 for name in gaps if name not in unwatched}
+
+    def _bindings_taking_gaps(
+        self, device: _Device, needed: Mapping[str, Binding], given: Mapping[str, Any]
+    ) -> dict[str, Binding]:
+        """Return new bindings for the fields whose gap is passed on to code that takes whole readings.
+
+        Such code may look for a null to tell a broken sensor. A short gap is filled if it would spoil windows.
+        """
+        return {
+            name: replace(needed[name], takes_gaps=True)
+            for name, count in device.gaps.items()
+            if needed[name].type == READINGS and name in given and (self._window == 1 or count > LEFT_OUT_MAX)
+        }
 
     @property
     def has_seen_fields(self) -> bool:
@@ -139,6 +151,16 @@ class GapFiller:
         else:
             return False
         return True
+
+
+def _lacking_without_fresh_value(
+    gaps: Sequence[str], needed: Mapping[str, Binding], given: Mapping[str, Any]
+) -> list[str]:
+    """Return the gaps that rule out a reading which has no value at all.
+
+    A row of only old values would be made up, and so would a table model's answer to none.
+    """
+    return [name for name in gaps if name not in given or needed[name].column or not needed[name].takes_gaps]
 
 
 def _is_blank(value: Any) -> bool:
