@@ -97,17 +97,10 @@ def figures(
     has_other_doors: bool,
 ) -> Iterator[dict[str, Any]]:
     """Yield the figures of each span. ``days`` cover the spans, and each begins with nobody inside."""
-    if kind == "line":
-        levels = dict(
-            level for day in days for level in _line_levels(totals, *day, now, has_other_doors=has_other_doors)
-        )
-    else:
-        levels = {at: _Level(quarter.present, quarter.entered_s) for at, quarter in totals.quarters.items()}
+    levels = _levels_by_quarter(kind, totals, days, now, has_other_doors=has_other_doors)
     for start, planned_end in spans:
         end = min(planned_end, now)
-        gaps = _gaps(totals, start, end)
-        if gaps and gaps[-1][1] == now and now - UNSAVED_S < gaps[-1][0] != start:
-            gaps.pop()
+        gaps = _confirmed_gaps(totals, start, end, now)
         starts = range(start, planned_end, QUARTER_S)
         quarters = [totals.quarters[at] for at in starts if at in totals.quarters]
         blind_s = sum(until - since for since, until in gaps)
@@ -118,9 +111,34 @@ def figures(
             row |= _sum_up(kind, quarters, [levels[at] for at in starts if at in levels], known_s)
         if gaps and gaps[-1][1] == end and kind == "zone":
             row["occupancy"] = None
-        longest = sorted(sorted(gaps, key=lambda gap: gap[0] - gap[1])[:GAPS_MAX])
-        listed = [[round(since), round(until)] for since, until in longest if until - since >= 1]
-        yield row | {"seen_s": round(seen_s), "blind_s": round(blind_s), "gaps": listed}
+        yield row | {"seen_s": round(seen_s), "blind_s": round(blind_s), "gaps": _list_longest(gaps)}
+
+
+def _levels_by_quarter(
+    kind: str, totals: Totals, days: Sequence[tuple[int, int]], now: float, *, has_other_doors: bool
+) -> "dict[int, _Level]":
+    if kind != "line":
+        return {at: _Level(quarter.present, quarter.entered_s) for at, quarter in totals.quarters.items()}
+    levels: dict[int, _Level] = {}
+    for day in days:
+        levels.update(_line_levels(totals, *day, now, has_other_doors=has_other_doors))
+    return levels
+
+
+def _confirmed_gaps(totals: Totals, start: int, end: float, now: float) -> list[tuple[float, float]]:
+    """Return the gaps of a span, without the last moments, whose counts may just not be saved yet."""
+    gaps = _gaps(totals, start, end)
+    if gaps:
+        since, until = gaps[-1]
+        if until == now and since > now - UNSAVED_S and since != start:
+            gaps.pop()
+    return gaps
+
+
+def _list_longest(gaps: Sequence[tuple[float, float]]) -> list[list[int]]:
+    """Return the longest gaps in the order of time, in whole seconds."""
+    longest = sorted(gaps, key=lambda gap: gap[0] - gap[1])[:GAPS_MAX]
+    return [[round(since), round(until)] for since, until in sorted(longest) if until - since >= 1]
 
 
 def _sum_up(kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], known_s: float) -> dict[str, Any]:
