@@ -98,22 +98,12 @@ def bindings(signature: Signature, keys: Collection[str], fields: Sequence[str])
     keys = fields or keys
     inputs = _inputs(signature)
     required = [binding for binding in inputs if not binding.is_optional]
-    matched = {binding.name: key for binding in inputs if (key := key_for(binding.name, keys))}
-    if (names := names_of(signature)) and names.argument and (key := key_for(names.argument, keys)):
-        matched.setdefault(inputs[0].name, key)  # its name in the version that the model has replaced
+    matched = _match_keys(signature, inputs, keys)
     is_named = all(binding.name in matched for binding in required) and (matched or not inputs)
     if not is_named and len(required) <= 1:
         only = replace((required or inputs)[0], is_optional=False)
-        is_tensor = only.column is None and kinds_of(signature).inputs[only.name] == "tensor"
-        if not only.type and only.column is None:
-            return [replace(only, fields=fields, type=READINGS)]
-        if len(fields) == 1 or (fields and (is_tensor or only.lists)) or (is_tensor and len(keys) == 1):
-            return [replace(only, fields=[*keys])]
-        if is_tensor:
-            raise UsageError(
-                f"model {signature.name!r} does not name the fields that it takes, and a reading has {len(keys)}",
-                mend="list them in the stream's `fields`, in the model's order",
-            )
+        if (sole_binding := _bind_only_input(signature, only, keys, fields)) is not None:
+            return [sole_binding]
     if fields and not is_named:
         missing = ", ".join(binding.name for binding in required or inputs if binding.name not in matched)
         raise UsageError(
@@ -122,6 +112,33 @@ def bindings(signature: Signature, keys: Collection[str], fields: Sequence[str])
         )
     used = [binding for binding in inputs if binding.name in matched or not binding.is_optional] or inputs[:1]
     return [replace(binding, fields=[matched.get(binding.name, binding.name)]) for binding in used]
+
+
+def _match_keys(signature: Signature, inputs: Sequence[Binding], keys: Collection[str]) -> dict[str, str]:
+    """Return the key that has each input's name, by input."""
+    matched = {binding.name: key for binding in inputs if (key := key_for(binding.name, keys))}
+    names = names_of(signature)
+    if names and names.argument and (key := key_for(names.argument, keys)):
+        matched.setdefault(inputs[0].name, key)  # its name in the version that the model has replaced
+    return matched
+
+
+def _bind_only_input(
+    signature: Signature, only: Binding, keys: Collection[str], fields: Sequence[str]
+) -> Binding | None:
+    """Bind a model's only input, whose name no key has; None if it can be bound only by name."""
+    is_tensor = only.column is None and kinds_of(signature).inputs[only.name] == "tensor"
+    if not only.type and only.column is None:
+        return replace(only, fields=fields, type=READINGS)
+    takes_chosen_fields = len(fields) == 1 or (fields and (is_tensor or only.lists))
+    if takes_chosen_fields or (is_tensor and len(keys) == 1):
+        return replace(only, fields=[*keys])
+    if is_tensor:
+        raise UsageError(
+            f"model {signature.name!r} does not name the fields that it takes, and a reading has {len(keys)}",
+            mend="list them in the stream's `fields`, in the model's order",
+        )
+    return None
 
 
 def _inputs(signature: Signature) -> list[Binding]:
