@@ -260,31 +260,19 @@ class SettingsRollouts:
     # --- what is wanted --------------------------------------------------------------------------
     def _changes(self, view: SiteView) -> list[_Change]:
         """One for each name that concerns this site."""
-        kept = {body_of(one).name: one for one in self.state.kept}
-        newest = {body.name: (one, body) for one, body in view.documents if one.author in view.admins}
-        # A database from a backup has older documents than those that have passed here.
-        for name, one in kept.items():
-            if name not in newest or (newest[name][0].stamp < one.stamp and one.author in view.admins):
-                newest[name] = one, body_of(one)
-        aside = tuple(one for one in self.state.aside if one.author in view.admins)
+        kept = {body_of(document).name: document for document in self.state.kept}
+        aside = tuple(document for document in self.state.aside if document.author in view.admins)
         self.state = replace(self.state, aside=aside)
-        newest |= {body_of(one).name: (one, body_of(one)) for one in aside}
-        passed = {one.name: one.id for one in self.state.outcomes if one.stage is Stage.PASSED}
-
-        def is_wanted(document: Document, body: FleetSettings) -> bool:
-            return _is_for_me(body, view) and document.author in view.admins
-
+        passed = {outcome.name: outcome.id for outcome in self.state.outcomes if outcome.stage is Stage.PASSED}
         found = []
-        for name, (document, signed) in newest.items():
-            body, target = signed, document if is_wanted(document, signed) else None
-            if target is None and name in kept and not is_wanted(kept[name], body_of(kept[name])):
-                # Its author was removed, or this site has changed; how a newer version fares does not matter.
-                body = _withdrawn(body_of(kept[name]), is_urgent=kept[name].author not in view.admins)
-            if target is not None or name in kept or (name in passed and passed[name] == attempt_id(body)):
+        for name, (document, signed) in _newest_documents(view, kept, aside).items():
+            body, target = _body_and_target(view, document, signed, kept.get(name))
+            has_passed = name in passed and passed[name] == attempt_id(body)
+            if target is not None or name in kept or has_passed:
                 found.append(_Change(body, attempt_id(body), target, document in aside))
-        known = {*kept, *(one.name for one in self.state.outcomes)}
-        found.sort(key=lambda one: (one.body.name not in known, one.body.name))
-        self.surplus = [one.body.name for one in found[SETTINGS_PER_SITE_MAX:]]
+        known = {*kept, *(outcome.name for outcome in self.state.outcomes)}
+        found.sort(key=lambda change: (change.body.name not in known, change.body.name))
+        self.surplus = [change.body.name for change in found[SETTINGS_PER_SITE_MAX:]]
         return found[:SETTINGS_PER_SITE_MAX]
 
     def _verdict(self, change: _Change) -> Verdict:
@@ -435,6 +423,34 @@ class SettingsRollouts:
         requests = view.health.requests
         attempt.part.failed_models = requests.name_failed(attempt.requests_before, trial.baseline.failing)
         return LocalVersion(state, why, requests.add_up(trial.baseline.failing), trial.baseline.counts)
+
+
+def _newest_documents(
+    view: SiteView, kept: Mapping[str, Document], aside: Sequence[Document]
+) -> dict[str, tuple[Document, FleetSettings]]:
+    """Return the document that counts for each name, with its body."""
+    newest = {body.name: (document, body) for document, body in view.documents if document.author in view.admins}
+    # A database from a backup has older documents than those that have passed here.
+    for name, document in kept.items():
+        if name not in newest or (newest[name][0].stamp < document.stamp and document.author in view.admins):
+            newest[name] = document, body_of(document)
+    return newest | {body_of(document).name: (document, body_of(document)) for document in aside}
+
+
+def _body_and_target(
+    view: SiteView, newest: Document, body: FleetSettings, kept: Document | None
+) -> tuple[FleetSettings, Document | None]:
+    """Return the body that governs the change, and the document to apply; None if this site should have none."""
+    if _is_wanted(view, newest, body):
+        return body, newest
+    if kept is not None and not _is_wanted(view, kept, body_of(kept)):
+        # Its author was removed, or this site has changed; how a newer version fares does not matter.
+        return _withdrawn(body_of(kept), is_urgent=kept.author not in view.admins), None
+    return body, None
+
+
+def _is_wanted(view: SiteView, document: Document, body: FleetSettings) -> bool:
+    return _is_for_me(body, view) and document.author in view.admins
 
 
 def _is_for_me(body: FleetSettings, view: SiteView) -> bool:
