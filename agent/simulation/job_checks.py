@@ -7,6 +7,7 @@ updates that were named, each commit fenced by its epoch and made safe before it
 """
 
 import json
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -430,22 +431,37 @@ def _best(evidence: JobRecording) -> Iterator[str]:
     last = max(evidence.chosen, key=lambda choice: choice.ballot, default=None)
     if last is None or evidence.region or last.value.recoveries:
         return  # regions have none; a recovery may lose rounds
-    scores = {number: one for number, one in _scores(evidence).items() if number > last.value.cycle.after}
-    for number, (_, content) in chain(evidence)[0].items():
-        for entry in (entry for entry in content.entries if not entry.round):
-            measured = () if evidence.is_secure else metrics_of(entry.site, content.base)
-            if not entry.region and entry.metrics != tuple(m for m in measured if m[1] == m[1]):
-                yield f"round {number} tells other metrics of a site than it found"
-    final, best = last.value.final, last.value.best
-    if final is not None and "score" in (of_it := dict(final.metrics)):
-        scores[final.round] = of_it["score"], of_it["holdout"]
+    scores = {number: score for number, score in _scores(evidence).items() if number > last.value.cycle.after}
+    yield from _metrics_of_sites(evidence)
+    final = last.value.final
+    if final is not None and "score" in (final_metrics := dict(final.metrics)):
+        scores[final.round] = final_metrics["score"], final_metrics["holdout"]
         yield from _final(evidence, final)
-    highest = [None, *(scores[one][0] for _, one, _ in _contest(evidence, scores))][-1]
-    if (best is None) != (highest is None):
+    yield from _best_has_highest_score(evidence, last.value.best, scores)
+
+
+def _metrics_of_sites(evidence: JobRecording) -> Iterator[str]:
+    """Check that each round records the metrics that its sites have measured."""
+    for number, (_, content) in chain(evidence)[0].items():
+        for entry in content.entries:
+            if entry.round or entry.region:
+                continue
+            measured = () if evidence.is_secure else metrics_of(entry.site, content.base)
+            if entry.metrics != tuple((name, value) for name, value in measured if not math.isnan(value)):
+                yield f"round {number} tells other metrics of a site than it found"
+
+
+def _best_has_highest_score(
+    evidence: JobRecording, best: Evaluation | None, scores: Mapping[int, tuple[float, float]]
+) -> Iterator[str]:
+    leading_scores = [scores[leader][0] for _, leader, _ in _contest(evidence, scores)]
+    if best is None and not leading_scores:
+        return
+    if best is None or not leading_scores:
         yield "the best round is not known, or no round was evaluated"
-    elif best is not None and best.round not in scores:
+    elif best.round not in scores:
         yield f"round {best.round} is called the best, and has no score"
-    elif best is not None and highest is not None and abs(scores[best.round][0] - highest) > ROUNDING:
+    elif abs(scores[best.round][0] - leading_scores[-1]) > ROUNDING:
         yield f"round {best.round} is called the best, and another has a higher score"
 
 
