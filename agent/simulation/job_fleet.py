@@ -89,7 +89,7 @@ class TightLoop(Exception):
 class Fleet:
     """The sites of one run; ``job_world.JobWorld`` causes their faults."""
 
-    def __init__(self, rng: Random, scenario: JobScenario, parts: JobsUnderTest) -> None:  # noqa: PLR0915 - one statement a part
+    def __init__(self, rng: Random, scenario: JobScenario, parts: JobsUnderTest) -> None:
         """Nothing happens before ``run``."""
         self.rng, self.scenario, self._parts = rng, scenario, parts
         self.faults = Faults(scenario.loss, scenario.duplicate, 0.002, scenario.delay_mean_s)
@@ -102,49 +102,11 @@ class Fleet:
             Region(name, choose_committee(JOB, [s for s in seats if s.region == name], 3))
             for name in (self.region(n) for n in range(scenario.regions))
         ]
-        idle = [rng.random() < scenario.idle_sites for _ in ids]
-        workers = [n for n, is_idle in enumerate(idle) if not is_idle]
-        enough = scenario.sites_min + scenario.gone + scenario.turnover + 1
-        enough += scenario.committee if scenario.recover else 0
-        for n in rng.sample(range(len(ids)), len(ids)):
-            if len(workers) < min(len(ids), enough) and idle[n]:
-                idle[n] = False
-                workers.append(n)
+        idle = _draw_idle_sites(rng, scenario)
         self.sites = [JobSite(n, site, idle[n]) for n, site in enumerate(ids)]
         self.by_id = sorted(range(len(ids)), key=lambda n: ids[n])
         self.index = {site: n for n, site in enumerate(ids)}
-        self.job = Job(
-            id=JOB,
-            recipe="simulated",
-            dataset="simulated",
-            committee=committee,
-            rounds=scenario.rounds,
-            epochs=1,
-            batch=1,
-            learning_rate=0.1,
-            seed=1,
-            sites_min=self._least(regions, idle),
-            round_timeout_s=120.0,
-            publish=scenario.publish,
-            residency=(),
-            staleness_max=scenario.staleness_max,
-            outer=scenario.outer,
-            regions=tuple(regions),
-            local_rounds_max=scenario.local_rounds_max,
-            ranges=scenario.ranges,
-            correction=scenario.correction,
-            best="score",
-            sites_per_round=scenario.sites_per_round,
-            patience=scenario.patience,
-            repeat=scenario.repeat,
-            publish_if_worse=not scenario.is_gated,
-            evaluate_only=scenario.evaluate_only,
-            start=named(START) if scenario.evaluate_only else b"",
-        )
-        if scenario.has_code:
-            self.job = replace(self.job, recipe=RECIPE, code=named(CODE), base=named(BASE))
-        if scenario.secure_sum:
-            self.job = replace(self.job, privacy=Privacy(secure_sum=True), region_sites_min=3)
+        self.job = _simulated_job(scenario, committee, regions, sites_min=self._least(regions, idle))
         rounds = scenario.rounds * (scenario.repeat.cycles_max if scenario.repeat else 1)
         self.evidence = JobRecording(committee, rounds, scenario.staleness_max, carries(self.job))
         self.evidence.sites_per_round = scenario.sites_per_round
@@ -152,13 +114,8 @@ class Fleet:
         self.books = {JOB: self.evidence}
         """Evidence of the whole job, and of each region."""
         self.committees = {JOB: committee}
-        for one in regions:
-            within = regional(self.job, one)
-            self.committees[within.id] = one.committee
-            self.books[within.id] = JobRecording(
-                one.committee, within.rounds, scenario.staleness_max, blobs=self.evidence.blobs, region=one.name
-            )
-            self.evidence.regions[one.name] = self.books[within.id]
+        for region in regions:
+            self._add_region(region)
         self.jobs = [self.job]
         if scenario.again:
             self.jobs.append(replace(self.job, id=AGAIN))
@@ -182,6 +139,15 @@ class Fleet:
         self.cut: tuple[float, frozenset[SiteId]] | None = None
         self.asks = 0
         self.finished_at: float | None = None
+
+    def _add_region(self, region: Region) -> None:
+        """Record the committee and the evidence of a region's own job."""
+        within = regional(self.job, region)
+        self.committees[within.id] = region.committee
+        self.books[within.id] = JobRecording(
+            region.committee, within.rounds, self.scenario.staleness_max, blobs=self.evidence.blobs, region=region.name
+        )
+        self.evidence.regions[region.name] = self.books[within.id]
 
     # --- start and crash -------------------------------------------------------------------------
     def crash(self, site: JobSite) -> None:
@@ -603,3 +569,55 @@ class Fleet:
             site.callers[call] = (source, payload.call)
             event = job_events.Called(call, self.sites[source].id, payload.message)
             self.feed(site, event)
+
+
+def _draw_idle_sites(rng: Random, scenario: JobScenario) -> list[bool]:
+    """Return for each site whether it is idle; enough sites work for the job to survive the scenario's losses."""
+    idle = [rng.random() < scenario.idle_sites for _ in range(scenario.sites)]
+    enough = scenario.sites_min + scenario.gone + scenario.turnover + 1
+    if scenario.recover:
+        enough += scenario.committee
+    working = idle.count(False)
+    for index in rng.sample(range(scenario.sites), scenario.sites):
+        if working < enough and idle[index]:
+            idle[index] = False
+            working += 1
+    return idle
+
+
+def _simulated_job(
+    scenario: JobScenario, committee: tuple[SiteId, ...], regions: list[Region], *, sites_min: int
+) -> Job:
+    job = Job(
+        id=JOB,
+        recipe="simulated",
+        dataset="simulated",
+        committee=committee,
+        rounds=scenario.rounds,
+        epochs=1,
+        batch=1,
+        learning_rate=0.1,
+        seed=1,
+        sites_min=sites_min,
+        round_timeout_s=120.0,
+        publish=scenario.publish,
+        residency=(),
+        staleness_max=scenario.staleness_max,
+        outer=scenario.outer,
+        regions=tuple(regions),
+        local_rounds_max=scenario.local_rounds_max,
+        ranges=scenario.ranges,
+        correction=scenario.correction,
+        best="score",
+        sites_per_round=scenario.sites_per_round,
+        patience=scenario.patience,
+        repeat=scenario.repeat,
+        publish_if_worse=not scenario.is_gated,
+        evaluate_only=scenario.evaluate_only,
+        start=named(START) if scenario.evaluate_only else b"",
+    )
+    if scenario.has_code:
+        job = replace(job, recipe=RECIPE, code=named(CODE), base=named(BASE))
+    if scenario.secure_sum:
+        job = replace(job, privacy=Privacy(secure_sum=True), region_sites_min=3)
+    return job
