@@ -137,39 +137,49 @@ class JobWorld(Fleet):
         return bool(site.tombstones()) and self.evidence.buried > 0
 
     def _judge_end(self) -> None:
-        evidence = self.evidence
         for site in self.sites:
-            site_jobs = site.site_jobs
-            if site.is_gone or site_jobs is None:
-                continue
-            rounds = len(site.rows("rounds"))
-            is_over = all(machine.is_over for machine in site_jobs.machines.values())
-            is_short = rounds < self._rounds_expected and not self._is_buried_elsewhere(site)
-            if not is_over or (is_short and not self.scenario.cancel):
-                evidence.unfinished.append(
-                    f"site {site.index} has {rounds} rounds, "
-                    f"{'over' if is_over else 'not over'}, long after the last fault"
-                )
-            elif site_jobs.wake_at() != NEVER:
-                evidence.after_the_end.append(f"site {site.index} still wants to be woken")
-        if evidence.unfinished:
+            self._judge_whether_finished(site)
+        if self.evidence.unfinished:
             return
+        self._judge_silence()
+        for site in self.sites:
+            self._judge_leftovers(site)
+
+    def _judge_whether_finished(self, site: JobSite) -> None:
+        site_jobs = site.site_jobs
+        if site.is_gone or site_jobs is None:
+            return
+        rounds = len(site.rows("rounds"))
+        is_over = all(machine.is_over for machine in site_jobs.machines.values())
+        is_short = rounds < self._rounds_expected and not self._is_buried_elsewhere(site)
+        if not is_over or (is_short and not self.scenario.cancel):
+            state = "over" if is_over else "not over"
+            self.evidence.unfinished.append(
+                f"site {site.index} has {rounds} rounds, {state}, long after the last fault"
+            )
+        elif site_jobs.wake_at() != NEVER:
+            self.evidence.after_the_end.append(f"site {site.index} still wants to be woken")
+
+    def _judge_silence(self) -> None:
+        """Let the last calls end, and then expect no further one."""
         self.network.run_until(self.network.now + 60.0)
         before = self.asks
         self.network.run_until(self.network.now + 120.0)
         if self.asks != before:
-            evidence.after_the_end.append(f"{self.asks - before} calls after the end")
-        for site in self.sites:
-            if site.is_gone or site.machine is None:
-                continue
-            best = None if site.machine.value is None else site.machine.value.best
-            result = set() if best is None else {best.parameters}
-            data = {digest: evidence.blobs[digest] for digest in sorted(site.blobs - result)}
-            kinds = Counter(one.split(b"\0", 1)[0] for one in data.values() if one.startswith(KINDS))
-            kinds[b"update"] += sum(bool(book.updates.keys() & data) for book in self.books.values())
-            served = (b"update", b"part", b"range", b"carried", b"masked")
-            if any(kinds[kind] for kind in served) or kinds[b"mean"] + kinds[b"initial"] > 1:
-                evidence.leftovers.append(f"site {site.index} keeps {dict(kinds)}")
+            self.evidence.after_the_end.append(f"{self.asks - before} calls after the end")
+
+    def _judge_leftovers(self, site: JobSite) -> None:
+        """Note a site that keeps blobs which only the rounds needed."""
+        if site.is_gone or site.machine is None:
+            return
+        best = None if site.machine.value is None else site.machine.value.best
+        result = set() if best is None else {best.parameters}
+        data = {digest: self.evidence.blobs[digest] for digest in sorted(site.blobs - result)}
+        kinds = Counter(blob.split(b"\0", 1)[0] for blob in data.values() if blob.startswith(KINDS))
+        kinds[b"update"] += sum(bool(book.updates.keys() & data) for book in self.books.values())
+        served = (b"update", b"part", b"range", b"carried", b"masked")
+        if any(kinds[kind] for kind in served) or kinds[b"mean"] + kinds[b"initial"] > 1:
+            self.evidence.leftovers.append(f"site {site.index} keeps {dict(kinds)}")
 
     # --- faults ----------------------------------------------------------------------------------
     def _some_fault(self) -> None:
