@@ -136,29 +136,34 @@ def columns_of(
         elif name in declared:
             columns[name] = _classes(cells, parts, LabelEncoder(name, declared[name]))
         else:
-            chosen = choose_reading(readings, cells.stated, settled)
             is_exact = wanted.get(name) == EXACT
             column = _Source(cells, name, parts, "" if is_exact else wanted.get(name, ""), is_exact)
-            try:
-                columns[name] = (
-                    _as_numbers(column, [chosen] if chosen else readings, time_column) if readings else _as_text(column)
-                )
-            except ColumnUnclear as unclear:
-                columns[name] = Typed(unclear)
-                if is_lenient and column.wanted not in ("grey", "rgb"):
-                    found = _without_misfits(column, settled, time_column, may_be_text=not readings)
-                    note = f"cells that do not fit, which count as missing; one is: {unclear.what}; {unclear.why}"
-                    columns[name] = Typed(unclear) if found is None else replace(found, misfits=note)
-            if is_lenient and column.wanted and columns[name].kind == EMPTY:
-                kind = DATES if column.wanted.endswith("date") else NUMBERS
-                columns[name] = replace(columns[name], kind=kind)
-            if not is_lenient and _are_thousands_doubtful(column, readings, chosen):
-                columns[name] = replace(columns[name], caveat=THOUSANDS)
-            columns[name] = _note_stated(columns[name], cells, is_lenient=is_lenient)
+            columns[name] = _infer_column(column, readings, settled, time_column, is_lenient=is_lenient)
         parts.clear()
     if not is_lenient:
         _check_total(cells, [one.values for one in columns.values()])
     return columns
+
+
+def _infer_column(
+    column: "_Source", readings: Sequence[Reading], settled: Collection[Reading], time_column: str, *, is_lenient: bool
+) -> Typed:
+    """Read a column without declared classes; ``readings`` are those that fit all its cells."""
+    chosen = choose_reading(readings, column.cells.stated, settled)
+    try:
+        typed = _as_numbers(column, [chosen] if chosen else readings, time_column) if readings else _as_text(column)
+    except ColumnUnclear as unclear:
+        typed = Typed(unclear)
+        if is_lenient and column.wanted not in ("grey", "rgb"):
+            found = _without_misfits(column, settled, time_column, may_be_text=not readings)
+            if found is not None:
+                note = f"cells that do not fit, which count as missing; one is: {unclear.what}; {unclear.why}"
+                typed = replace(found, misfits=note)
+    if is_lenient and column.wanted and typed.kind == EMPTY:
+        typed = replace(typed, kind=DATES if column.wanted.endswith("date") else NUMBERS)
+    if not is_lenient and _are_thousands_doubtful(column, readings, chosen):
+        typed = replace(typed, caveat=THOUSANDS)
+    return _note_stated(typed, column.cells, is_lenient=is_lenient)
 
 
 def written_cells(cells: Cells, name: str) -> list[str] | None:
@@ -314,41 +319,68 @@ def _without_misfits(
     """
     cells = [plain(cell) for cell in column.texts()]
     rows = Counter(cell for cell in cells if cell.strip() not in MISSING)
-    fits = {
-        one: sum(count for cell, count in rows.items() if one.cell.fullmatch(cell))
-        for one in (DATE_READINGS if column.wanted == "date" else READINGS)
-        if not contradicts(column.cells.stated, one)
-    }
+    fits = _count_fitting_rows(column, rows)
     most = max(fits.values())
-    are_few = most > 1 and rows.total() - most <= max(1, most // MISFITS_SHARE)
-    if column.wanted == "text" or (may_be_text and not column.wanted and not are_few):
-        texts = (cell.strip() for part in column.parts for cell in _as_written(part))
-        return Typed([one if column.cells.has_sure_text or one.isascii() else "" for one in texts])
-    best = [one for one in fits if fits[one] == most]
+    are_misfits_few = most > 1 and rows.total() - most <= max(1, most // MISFITS_SHARE)
+    if column.wanted == "text" or (may_be_text and not column.wanted and not are_misfits_few):
+        return _as_lenient_text(column)
+
+    best = [reading for reading in fits if fits[reading] == most]
     chosen = best[0] if best[0] in UNAMBIGUOUS else choose_reading(best, column.cells.stated, settled)
     if chosen:
         best = [chosen]
-    meanings = {cell: {_number(one, cell) for one in best} for cell in rows}
-    sure = {cell: one.pop() for cell, one in meanings.items() if len(one) == 1}
-    if 2 * sum(count for cell, count in rows.items() if cell not in sure) > max(2, rows.total()):
+    sure = _unambiguous_numbers(rows, best)
+    ambiguous_rows = sum(count for cell, count in rows.items() if cell not in sure)
+    if 2 * ambiguous_rows > max(2, rows.total()):
         return None
-    values = {cell: one for cell, one in sure.items() if one is not None}
+
+    values = {cell: number for cell, number in sure.items() if number is not None}
     numbers = np.array([values.get(cell, nan) for cell in cells], np.float64)
     is_date = best[0] in DATE_READINGS
     if column.wanted == "excel_date" and not is_date:
         numbers[(numbers < 1) | (numbers >= SERIALS_END)] = nan
         numbers = _days_of_serials(column, numbers)
-    if column.wanted == "int64":  # it has no value for a missing cell
-        whole = {cell: int(one) for cell, one in values.items() if abs(one) < 2**63 and one % 1 == 0}
-        kept: NDArray[Any] = np.array([whole.get(cell, 0) for cell in cells], np.int64)
-    else:
-        with np.errstate(over="ignore"):
-            kept = numbers.astype(np.float32) if column.wanted in ("", "float32") else numbers
+    kept = _lenient_integers(cells, values) if column.wanted == "int64" else _in_precision(numbers, column.wanted)
     ranks = None
     if column.name == column_name(time_column):
         ranks = torch.from_numpy(np.unique(numbers, return_inverse=True)[1])
     has_dates = column.wanted.endswith("date") or (is_date and 2 * most > rows.total())
     return Typed(torch.from_numpy(kept), DATES if has_dates else NUMBERS, ranks=ranks)
+
+
+def _count_fitting_rows(column: _Source, rows: Mapping[str, int]) -> dict[Reading, int]:
+    """Return how many rows fit each reading that the column may have; ``rows`` counts them by cell."""
+    readings = DATE_READINGS if column.wanted == "date" else READINGS
+    return {
+        reading: sum(count for cell, count in rows.items() if reading.cell.fullmatch(cell))
+        for reading in readings
+        if not contradicts(column.cells.stated, reading)
+    }
+
+
+def _as_lenient_text(column: _Source) -> Typed:
+    """Read a column as text. If the file's encoding is in doubt, a cell beyond ASCII counts as missing."""
+    texts = (cell.strip() for part in column.parts for cell in _as_written(part))
+    return Typed([text if column.cells.has_sure_text or text.isascii() else "" for text in texts])
+
+
+def _unambiguous_numbers(cells: Collection[str], readings: Sequence[Reading]) -> dict[str, float | None]:
+    """Return the number of each cell on which all ``readings`` agree; None if none of them fits it."""
+    meanings = {cell: {_number(reading, cell) for reading in readings} for cell in cells}
+    return {cell: numbers.pop() for cell, numbers in meanings.items() if len(numbers) == 1}
+
+
+def _lenient_integers(cells: Sequence[str], values: Mapping[str, float]) -> NDArray[Any]:
+    """Return the cells as int64. That type has no value for a missing cell, which becomes 0."""
+    whole = {cell: int(number) for cell, number in values.items() if abs(number) < 2**63 and number % 1 == 0}
+    return np.array([whole.get(cell, 0) for cell in cells], np.int64)
+
+
+def _in_precision(numbers: Numbers, wanted: str) -> NDArray[Any]:
+    if wanted not in ("", "float32"):
+        return numbers
+    with np.errstate(over="ignore"):
+        return numbers.astype(np.float32)
 
 
 def _number(reading: Reading, cell: str) -> float | None:
