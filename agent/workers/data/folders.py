@@ -201,25 +201,12 @@ class Folder:
     def _examine_images(self, channels: int | None, links: Mapping[Path, Path]) -> ImageFiles:
         """Drop the damaged images, scale the boxes, and return the column."""
         facts = self._read_all(self._examine)
-        pairs = list(zip(self.samples, facts, strict=True))
         if self._is_lenient:
-            is_deep = 2 * sum(fact.is_deep for fact in facts) > len(facts)
-            odd = (one for one, fact in pairs if fact.is_deep != is_deep)
-            self._skipped += [f"{one.file}: most images have other bits a pixel" for one in odd]
-            fits = [fact.is_deep == is_deep for fact in facts]
-            pairs, self.readable = [*compress(pairs, fits)], [*compress(self.readable, fits)]
-            self.samples, facts = [one for one, _ in pairs], [fact for _, fact in pairs]
-        # COCO does not say whether boxes are drawn on the upright photo. Its sizes tell, if some photo lies on its
-        # side.
-        is_turned = not any(one.size == fact.stored != fact.upright for one, fact in pairs)
+            facts = self._drop_other_depths(facts)
+        pairs = list(zip(self.samples, facts, strict=True))
+        is_turned = self._are_boxes_upright(pairs)
         sizes = [fact.upright if is_turned else fact.stored for fact in facts]
-        if not is_turned and any(one.size == fact.upright != fact.stored for one, fact in pairs):
-            raise DatasetUnreadable(
-                f"cannot read the boxes in {self._folder}",
-                why="some are drawn on upright photos, and some on photos as they are stored",
-                mend="apply the EXIF orientation to the photos, and export the boxes again",
-            )
-        depths = {fact.is_deep: one.file for one, fact in pairs}
+        depths = {fact.is_deep: sample.file for sample, fact in pairs}
         if len(depths) > 1:
             raise ImagesUnsuitable(
                 f"cannot train on {self._folder}",
@@ -228,8 +215,7 @@ class Folder:
             )
         if self.samples[0].boxes is not None:
             self._columns[BOXES] = list(map(_in_pixels, self.samples, sizes))
-        files = [one.file for one in self.samples]
-        linked = (one for one in files if links and not links.keys().isdisjoint((one, *one.parents)))
+        files = [sample.file for sample in self.samples]
         return ImageFiles(
             self._folder,
             files,
@@ -237,8 +223,31 @@ class Folder:
             is_deep=True in depths,
             size=sizes[0] if len({*sizes}) == 1 else None,
             is_turned=is_turned,
-            outside=[self._folder / one for one in linked],
+            outside=[self._folder / file for file in _behind_links(files, links)],
         )
+
+    def _drop_other_depths(self, facts: Sequence[ImageFacts]) -> list[ImageFacts]:
+        """Drop the images with other bits a pixel than most have; returns the facts of the rest."""
+        pairs = list(zip(self.samples, facts, strict=True))
+        is_deep = 2 * sum(fact.is_deep for fact in facts) > len(facts)
+        odd = (sample for sample, fact in pairs if fact.is_deep != is_deep)
+        self._skipped += [f"{sample.file}: most images have other bits a pixel" for sample in odd]
+        fits = [fact.is_deep == is_deep for fact in facts]
+        self.samples = [*compress(self.samples, fits)]
+        self.readable = [*compress(self.readable, fits)]
+        return [*compress(facts, fits)]
+
+    def _are_boxes_upright(self, pairs: Sequence[tuple[Sample, ImageFacts]]) -> bool:
+        """COCO does not say whether boxes are drawn on the upright photo. Its sizes tell, if some photo is sideways."""
+        if not any(sample.size == fact.stored != fact.upright for sample, fact in pairs):
+            return True
+        if any(sample.size == fact.upright != fact.stored for sample, fact in pairs):
+            raise DatasetUnreadable(
+                f"cannot read the boxes in {self._folder}",
+                why="some are drawn on upright photos, and some on photos as they are stored",
+                mend="apply the EXIF orientation to the photos, and export the boxes again",
+            )
+        return False
 
     def _examine(self, sample: Sample) -> ImageFacts:
         facts = examine(self._folder / sample.file)
@@ -258,6 +267,13 @@ class Folder:
             where = self._folder / file if _of_column(classes, column) else self._folder
             raise encoder.undeclared(str(where), undeclared, NO_CLASSES if is_open else "")
         return [[numbers[name] for name in one.classes] for one in self.samples]
+
+
+def _behind_links(files: Sequence[Path], links: Mapping[Path, Path]) -> list[Path]:
+    """Return the files that are links, or lie in a folder that is one."""
+    if not links:
+        return []
+    return [file for file in files if not links.keys().isdisjoint((file, *file.parents))]
 
 
 def found_classes(path: Path) -> dict[str, list[str]]:
