@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from types import MappingProxyType
+from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
@@ -51,6 +52,9 @@ from agent.workers.data.joined_columns import joined
 from agent.workers.data.json_lines import read_json
 from agent.workers.data.sqlite_query import read_query
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
+
+if TYPE_CHECKING:
+    from agent.workers.data.folders import Folder
 
 FOLDER = "folder"
 """The ``group_column`` of a folder of files."""
@@ -131,11 +135,7 @@ def read_local_data(
         # The persons of a folder are in no column, so any name will do for them.
         _check_fit(data, form, time_column, FOLDER if is_by_person else group_column)
         if form is Format.IDX:
-            tables = read_idx_images(data, is_for_recipe=is_for_recipe)
-            if rows:
-                rows.require_same([torch.as_tensor(one[name]) for one in tables for name in one])
-                for one in tables:
-                    one.reads.clear()
+            tables = _idx_tables(data, rows, is_for_recipe=is_for_recipe)
         elif path.is_dir():
             from agent.workers.data.folders import Folder, are_paths_wanted  # noqa: PLC0415 - Pillow
 
@@ -154,14 +154,7 @@ def read_local_data(
                 collected=Path(data.samples) if data.samples else None,
                 collected_origin=Path(data.samples_origin) if data.samples_origin else None,
             )
-            first = partial(_folder_rows, data, folder.samples, group_column)
-            groups = [one.group if group_column else one.pair or str(one.file) for one in folder.samples]
-            persons = _persons_of_files(data, folder.samples) if is_by_person or data.minimum.person else []
-            if is_by_person:
-                first, groups = partial(_folder_rows, data, folder.samples, "", persons), persons
-            trained, held = rows.split(first, folder.readable, groups) if rows else first()
-            tables = folder.table(trained), folder.table(held)
-            _note_persons(tables, (trained, held), persons, is_by_person=is_by_person)
+            tables = _folder_tables(data, folder, group_column, rows, is_by_person=is_by_person)
         else:
             tables = _file_tables(
                 data,
@@ -192,6 +185,33 @@ def read_local_data(
             mend="bind fewer rows or columns, or allow more memory",
         ) from None
     tables[0].is_training = True
+    return tables
+
+
+def _idx_tables(data: LocalData, rows: JobRows | None, *, is_for_recipe: bool) -> tuple[ColumnTable, ColumnTable]:
+    tables = read_idx_images(data, is_for_recipe=is_for_recipe)
+    if rows:
+        rows.require_same([torch.as_tensor(table[name]) for table in tables for name in table])
+        for table in tables:
+            table.reads.clear()
+    return tables
+
+
+def _folder_tables(
+    data: LocalData, folder: "Folder", group_column: str, rows: JobRows | None, *, is_by_person: bool
+) -> tuple[ColumnTable, ColumnTable]:
+    """Split a folder's samples into those to train on and those held out."""
+    samples = folder.samples
+    persons = _persons_of_files(data, samples) if is_by_person or data.minimum.person else []
+    if is_by_person:
+        groups = persons
+        first_split = partial(_folder_rows, data, samples, "", persons)
+    else:
+        groups = [sample.group if group_column else sample.pair or str(sample.file) for sample in samples]
+        first_split = partial(_folder_rows, data, samples, group_column)
+    trained, held = rows.split(first_split, folder.readable, groups) if rows else first_split()
+    tables = folder.table(trained), folder.table(held)
+    _note_persons(tables, (trained, held), persons, is_by_person=is_by_person)
     return tables
 
 
@@ -309,26 +329,15 @@ def _file_tables(
     path = Path(data.path)
     files = _selected_cells(data, form, classes, job_rows, is_lenient=is_lenient)
     random, count = Random(0), sum(cells.count for cells in files)  # noqa: S311 - not a secret
-    groups = (
-        [group for cells in files for group in _groups(cells, group_column, is_lenient=is_lenient)]
-        if group_column
-        else None
-    )
+    groups = _groups_of_files(files, group_column, is_lenient=is_lenient) if group_column else None
     person = group_column if is_by_person else data.minimum.person
-    persons = [_person_key(key) for cells in files for key in _groups(cells, person, is_lenient=True)] if person else []
-    groups = persons if is_by_person else groups
-    columns, skipped = dict[str, Typed](), list[str]()
-    for cells in files:
-        texts = {name: "text" for name, column in columns.items() if column.kind == TEXT}
-        found = columns_of(cells, classes, {**texts, **types}, time_column, is_lenient=is_lenient)
-        if data.hidden:
-            found.pop(column_name(data.hidden), None)
-        skipped += [*cells.skipped, *(column.misfits for column in found.values() if column.misfits)]
-        columns = joined(columns, found) if columns else found
-        cells.columns.clear()  # the tables keep ``files``, for the places of their rows
+    persons = _persons_of_rows(files, person) if person else []
+    if is_by_person:
+        groups = persons
+    columns, skipped = _joined_columns(data, files, classes, types, time_column, is_lenient=is_lenient)
     infos = [
-        ColumnInfo(name, one.kind, one.caveat, is_like_cell=is_value(name), notation=one.notation)
-        for name, one in sorted(columns.items())
+        ColumnInfo(name, column.kind, column.caveat, is_like_cell=is_value(name), notation=column.notation)
+        for name, column in sorted(columns.items())
     ]
 
     def first_split() -> Rows:
@@ -344,16 +353,54 @@ def _file_tables(
         return trained, held
 
     rows = job_rows.split(first_split, groups=groups, is_by_time=bool(time_column) and groups is None)
-    parts: tuple[dict[str, Column | ColumnUnclear], ...] = ({}, {})
-    while columns:  # column by column, so that at most one is in memory twice
-        name, column = columns.popitem()
-        for part, chosen in zip(parts, rows, strict=True):
-            part[name] = _rows(column.values, chosen)
+    parts = _move_into_parts(columns, rows)
     tables = ColumnTable(parts[0], len(rows[0]), infos, skipped), ColumnTable(parts[1], len(rows[1]), infos)
     _note_persons(tables, rows, persons, is_by_person=is_by_person)
     if data.cycle:
         tables[0].place, tables[1].place = (partial(_place, files, chosen) for chosen in rows)
     return tables
+
+
+def _groups_of_files(files: Sequence[Cells], column: str, *, is_lenient: bool) -> list[str]:
+    return [group for cells in files for group in _groups(cells, column, is_lenient=is_lenient)]
+
+
+def _persons_of_rows(files: Sequence[Cells], column: str) -> list[str]:
+    return [_person_key(group) for cells in files for group in _groups(cells, column, is_lenient=True)]
+
+
+def _joined_columns(
+    data: LocalData,
+    files: Sequence[Cells],
+    classes: Mapping[str, Sequence[str]],
+    types: Mapping[str, str],
+    time_column: str,
+    *,
+    is_lenient: bool,
+) -> tuple[dict[str, Typed], list[str]]:
+    """Return the columns of all files, and notes on what was skipped. The files lose their cells."""
+    columns: dict[str, Typed] = {}
+    skipped: list[str] = []
+    for cells in files:
+        texts = {name: "text" for name, column in columns.items() if column.kind == TEXT}
+        found = columns_of(cells, classes, {**texts, **types}, time_column, is_lenient=is_lenient)
+        if data.hidden:
+            found.pop(column_name(data.hidden), None)
+        skipped += cells.skipped
+        skipped += [column.misfits for column in found.values() if column.misfits]
+        columns = joined(columns, found) if columns else found
+        cells.columns.clear()  # the tables keep ``files``, for the places of their rows
+    return columns, skipped
+
+
+def _move_into_parts(columns: dict[str, Typed], rows: Rows) -> tuple[dict[str, Column | ColumnUnclear], ...]:
+    """Empty ``columns`` into the part to train on and the part that is held out."""
+    parts: tuple[dict[str, Column | ColumnUnclear], ...] = ({}, {})
+    while columns:  # column by column, so that at most one is in memory twice
+        name, column = columns.popitem()
+        for part, chosen in zip(parts, rows, strict=True):
+            part[name] = _rows(column.values, chosen)
+    return parts
 
 
 def _selected_cells(
