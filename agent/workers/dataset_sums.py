@@ -8,7 +8,7 @@ import os
 import re
 import secrets
 import sys
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -94,44 +94,32 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
     Raises:
         AtollError: the data cannot be read or are too few. Only the error's summary may leave the site.
     """
-    lists = [set(map(column_name, some)) for some in (allowed, request.columns)]
+    allowed_names = set(map(column_name, allowed))
+    requested_names = set(map(column_name, request.columns))
 
     def is_wanted(name: str) -> bool:
-        return all(ALL in names or name in names for names in lists)
+        return all(ALL in names or name in names for names in (allowed_names, requested_names))
 
     path = Path(data.path)
-    classes = {name: some for name, some in request.listed_classes().items() if is_wanted(name)}
-    declared = {LABEL: [], LABELS: [], **classes} if path.is_dir() else classes
-    # With int64, a single empty cell would make the column unclear, which would reveal that cell.
-    types = {
-        name: "float64" if one == "int64" else one
-        for name, one in request.types.items()
-        if is_wanted(column_name(name))
-    }
+    classes = {name: listed for name, listed in request.listed_classes().items() if is_wanted(name)}
     is_cell_by_cell = bool(request.epsilon) and not path.is_dir()
     if is_cell_by_cell:
-        types = {name: "text" for name in lists[1] if is_wanted(name) and name not in classes}
-    read = partial(
-        read_local_data,
-        classes={name: [*some, *NO_CLASSES] for name, some in declared.items()},
-        types=types,
-        group_column=request.group_column,
-        is_lenient=bool(request.epsilon),
-        is_by_person=bool(request.group_column),
-    )
-    tables, minimum = _counted_tables(read, data, request)
+        types = {name: "text" for name in requested_names if is_wanted(name) and name not in classes}
+    else:
+        types = _types_to_read(request, is_wanted)
+    tables, minimum = _counted_tables(_table_reader(path, request, classes, types), data, request)
     rows = _checked_rows(tables, minimum)
     infos = tables[0].infos
-    if len(wanted := [one for one in infos if is_wanted(one.name)]) > DESCRIBED_COLUMNS_MAX:
+    wanted = [info for info in infos if is_wanted(info.name)]
+    if len(wanted) > DESCRIBED_COLUMNS_MAX:
         raise Unsuitable(f"it has more than {DESCRIBED_COLUMNS_MAX:,} columns; ask for some by name")
     if minimum != NO_MINIMUM and not request.epsilon:  # with noise, no cell may decide which columns leave
         wanted = [info for info in wanted if _has_enough_values(tables, info, classes.get(info.name, ()), minimum)]
     form = format_of(path)
     policy = EgressPolicy(is_guarded=data.has_floor or bool(request.epsilon) or request.sites_min > 1)
-    told = policy.told_names(infos, {*lists[0], *lists[1], *classes}, are_all_allowed=True)
+    told = policy.told_names(infos, {*allowed_names, *requested_names, *classes}, are_all_allowed=True)
     has_sure_names = path.is_dir() or (form in WITH_NAMES and not policy.is_guarded)
     columns: list[ColumnSums] = []
-    histograms = 0
     for at, info in enumerate(wanted):
         if form is Format.IDX and info.name == LABEL:
             column = _numbered_labels(tables, classes.get(LABEL))
@@ -139,15 +127,45 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
             column = _as_requested(tables, info.name, request)
         else:
             column = _column(tables, info.name, info.kind, len(classes.get(info.name, ())))
-        # Buckets of columns with few values are always sent, because they show whether the mean would reveal a small
-        # count.
-        if len(column.buckets) > CELL_ROWS_MIN * BUCKET.size:
-            histograms += 1
-            column = column if histograms <= HISTOGRAMS_MAX else replace(column, buckets=b"")
         if not (has_sure_names or info.name in told) or len(info.name) > COLUMN_CHARS_MAX:
             column = replace(column, name=f"number {at + 1}")
         columns.append(column)
-    return DataSums(rows, tuple(columns), is_by_person=bool(minimum.persons))
+    return DataSums(rows, tuple(_limit_histograms(columns)), is_by_person=bool(minimum.persons))
+
+
+def _types_to_read(request: StatisticsRequest, is_wanted: Callable[[str], bool]) -> dict[str, str]:
+    # With int64, a single empty cell would make the column unclear, which would reveal that cell.
+    return {
+        name: "float64" if type_ == "int64" else type_
+        for name, type_ in request.types.items()
+        if is_wanted(column_name(name))
+    }
+
+
+def _table_reader(
+    path: Path, request: StatisticsRequest, classes: Mapping[str, Sequence[str]], types: Mapping[str, str]
+) -> Callable[[LocalData], Sequence[ColumnTable]]:
+    declared = {LABEL: [], LABELS: [], **classes} if path.is_dir() else classes
+    return partial(
+        read_local_data,
+        classes={name: [*listed, *NO_CLASSES] for name, listed in declared.items()},
+        types=types,
+        group_column=request.group_column,
+        is_lenient=bool(request.epsilon),
+        is_by_person=bool(request.group_column),
+    )
+
+
+def _limit_histograms(columns: Sequence[ColumnSums]) -> Iterator[ColumnSums]:
+    """Yield the columns, without the buckets of any histogram after the first ``HISTOGRAMS_MAX``.
+
+    Buckets of columns with few values are always sent, because they show whether the mean would reveal a small count.
+    """
+    histograms = 0
+    for column in columns:
+        is_histogram = len(column.buckets) > CELL_ROWS_MIN * BUCKET.size
+        histograms += is_histogram
+        yield replace(column, buckets=b"") if is_histogram and histograms > HISTOGRAMS_MAX else column
 
 
 def _checked_rows(tables: Sequence[ColumnTable], minimum: Minimum) -> int:
