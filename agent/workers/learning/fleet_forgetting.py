@@ -1,7 +1,7 @@
 """Erases the persons of several orders of the fleet in all data sets, with one search for all of them."""
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any
 
@@ -89,26 +89,36 @@ class FleetForgetting:
         if not has_key:
             for request in row.request_ids:
                 owners.update(self._by_request.get((row.application, request), ()))
-            # Any cell may be the key, but a bare number is more likely a measurement.
-            cells = (written_key(cell) for cell in (row.cells or {}).values() if isinstance(cell, str))
-            keys.update(cell for cell in cells if any(map(str.isalpha, cell)))
+            keys.update(_possible_keys(row))
 
-        resembled = {wanted for key in keys for form in loose_forms(key) for wanted in self._by_form.get(form, ())}
-        owners = {key for key in owners if not _is_later(row, self._latest_by_key[key])}
-        resembled = {key for key in resembled if not _is_later(row, self._latest_by_key[key])}
+        owners = self._covering(owners, row)
+        resembled = self._covering(self._resembled_by(keys), row)
         if self._terms.similar == "erase":
             owners |= resembled
         address = (collector.name, place_of(row))
-        for key in () if self._terms.similar else resembled:
-            self._similar[key].add(address)
+        if not self._terms.similar:
+            for key in resembled:
+                self._similar[key].add(address)
         for key in owners:
-            self._erased[key].add(address)
-            self._by_place[place_of(row)].add(key)
-            for request in row.request_ids:
-                self._by_request[row.application, request].add(key)
+            self._note_owner(key, collector, row)
         if owners or has_key or collector.terms.model not in self._models_with_persons:
             return bool(owners)
         return True if self._terms.unsearchable else None
+
+    def _resembled_by(self, keys: Iterable[str]) -> set[str]:
+        """Return the wanted keys that are another spelling of one of ``keys``."""
+        return {wanted for key in keys for form in loose_forms(key) for wanted in self._by_form.get(form, ())}
+
+    def _covering(self, keys: Iterable[str], row: Sample) -> set[str]:
+        """Return the keys whose erasure reaches up to the time of ``row``."""
+        return {key for key in keys if not _is_later(row, self._latest_by_key[key])}
+
+    def _note_owner(self, key: str, collector: Collector, row: Sample) -> None:
+        """Note the row as erased for ``key``, and remember how to find its copies that have no key."""
+        self._erased[key].add((collector.name, place_of(row)))
+        self._by_place[place_of(row)].add(key)
+        for request in row.request_ids:
+            self._by_request[row.application, request].add(key)
 
     def _report(self, key: str, found: dict[Collector, Found], at: float) -> dict[str, Any]:
         erased = self._erased[compared_key(key)]
@@ -125,6 +135,12 @@ class FleetForgetting:
             "similar": sorted({dataset for dataset, _ in similar}),
             "journal": pack(addition).hex(),
         }
+
+
+def _possible_keys(row: Sample) -> list[str]:
+    """Return the cells that may be a key. Any cell may be, but a bare number is more likely a measurement."""
+    cells = (written_key(cell) for cell in (row.cells or {}).values() if isinstance(cell, str))
+    return [cell for cell in cells if any(map(str.isalpha, cell))]
 
 
 def _is_later(row: Sample, until: float) -> bool:
