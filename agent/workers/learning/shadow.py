@@ -196,45 +196,60 @@ class Shadow:
         labelled = self._lacking([sample for sample, _ in self._labelled.values()])
         stored = self._lacking([*self._stored.values()])
         self._backlog = deque(labelled + stored)
-        if (metric := metric_for(collector.task, self.candidate.metric)) is None:
-            self._obstacle = (
-                f"the rollout's metric does not fit these labels; use {' or '.join(METRICS[collector.task])}"
-            )
-        elif (
-            state := (
-                metric,
-                self._revision,
-                self.candidate.elsewhere,
-                is_lead_enough,
-                *map(len, (self._cases, self._live, self._is_new)),
-            )
-        ) != self._decided_by:
-            self._decide(metric, now_s, is_lead_enough=is_lead_enough)
-            self._decided_by = state
+        self._decide_if_changed(now_s, is_lead_enough=is_lead_enough)
+
         held = [*map(self._store.sample, self._store.held(self.candidate.holder))]
         unlabelled = [sample for sample in held if sample.label is None]
         verdict, doubt, picks_max = self._decision
         room = min(UNLABELLED_MAX - sum(not sample.teacher for sample in unlabelled), picks_max - len(self._picked))
         self._room = 0 if is_previous else max(0, room)
         lasting_doubt = self._checks.doubt()
-        doubt = lasting_doubt or (self._last_checks(len(stored)) if verdict is Comparison.BETTER else doubt)
-        self._note_scored(now_s, is_closing=verdict is Comparison.BETTER and self._knows_contract and not lasting_doubt)
-        locked = f"the restored samples wait for `atoll dataset release {collector.name}`" * collector.awaits_release
+        is_better = verdict is Comparison.BETTER
+        if lasting_doubt:
+            doubt = lasting_doubt
+        elif is_better:
+            doubt = self._last_checks(len(stored))
+        self._note_scored(now_s, is_closing=is_better and self._knows_contract and not lasting_doubt)
         self._partial = _describe_partial(sum(map(len, labelled)), len(self._labelled))
-        refused = _REFUSED * (self.candidate.is_served_refused and not is_previous)
-        obstacle = refused or locked or self._obstacle or collector.bias() or self._partial or doubt
-        self.report = self.report | {"unlabelled": len(unlabelled), "obstacle": obstacle}
-        has_gaps = collector.normal_class and len(labelled) > UNSCORED_SHARE_MAX * len(self._labelled)
-        has_stood = now_s >= self._decided_s + STANDING_S and not has_gaps
-        is_settled = has_stood or (not labelled and now_s >= self._labelled_s + QUIET_S)
+        self.report = self.report | {"unlabelled": len(unlabelled), "obstacle": self._first_obstacle() or doubt}
         days = (PREVIOUS_DAYS_MAX if is_previous else DAYS_MAX) + collector.terms.feedback_days
-        is_accepted = verdict is Comparison.BETTER and not doubt
-        if is_settled and (is_accepted or (verdict is Comparison.NOT_BETTER and not is_previous)):
+        is_accepted = is_better and not doubt
+        is_rejected = verdict is Comparison.NOT_BETTER and not is_previous
+        if self._is_verdict_settled(len(labelled), now_s) and (is_accepted or is_rejected):
             self._end(self._decision)
         elif now_s > self._begun_s + self._uptime.off_s + days * DAY_S:
             self._time_out(days)
-        elif verdict is Comparison.BETTER:  # labels that keep coming must not delay the last check
+        elif is_better:  # labels that keep coming must not delay the last check
             self._backlog = deque(stored + labelled)
+
+    def _decide_if_changed(self, now_s: float, *, is_lead_enough: bool) -> None:
+        """Decide again if anything has changed that the last decision was based on."""
+        task = self._collector.task
+        metric = metric_for(task, self.candidate.metric)
+        if metric is None:
+            self._obstacle = f"the rollout's metric does not fit these labels; use {' or '.join(METRICS[task])}"
+            return
+        sizes = map(len, (self._cases, self._live, self._is_new))
+        state = (metric, self._revision, self.candidate.elsewhere, is_lead_enough, *sizes)
+        if state != self._decided_by:
+            self._decide(metric, now_s, is_lead_enough=is_lead_enough)
+            self._decided_by = state
+
+    def _first_obstacle(self) -> str:
+        """Return the most important thing that holds up the comparison; empty if nothing does."""
+        collector = self._collector
+        if self.candidate.is_served_refused and not self.candidate.is_previous:
+            return _REFUSED
+        if collector.awaits_release:
+            return f"the restored samples wait for `atoll dataset release {collector.name}`"
+        return self._obstacle or collector.bias() or self._partial
+
+    def _is_verdict_settled(self, unscored: int, now_s: float) -> bool:
+        """True if the verdict has stood long enough, or all labels are scored and no more are coming."""
+        has_gaps = self._collector.normal_class and unscored > UNSCORED_SHARE_MAX * len(self._labelled)
+        has_stood = now_s >= self._decided_s + STANDING_S and not has_gaps
+        is_quiet = not unscored and now_s >= self._labelled_s + QUIET_S
+        return has_stood or is_quiet
 
     def review(self) -> dict[str, Any]:
         """Return the report, the labelled cases on which the versions differ, and the results of the checks."""
