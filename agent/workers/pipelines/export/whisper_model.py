@@ -108,12 +108,7 @@ def generation_settings(model: Any) -> dict[str, Any]:
     if (beams := given.get("num_beams") or BEAMS) > BEAMS_MAX:
         raise Unsupported(f"its num_beams is above {BEAMS_MAX}")
     tasks = given.get("task_to_id", {}) if languages else {}
-    language, task = (given.get("language") or "").lower().strip("<|>"), given.get("task") or ""
-    if not language and not task:
-        forced = given.get("forced_decoder_ids") or getattr(model.config, "forced_decoder_ids", None)
-        tokens = {token for _, token in forced or ()}
-        language = next((code for code, token in languages.items() if token in tokens), "")
-        task = next((name for name, token in tasks.items() if token in tokens), "")
+    language, task = _language_and_task(model, given, languages, tasks)
     end, first_time = given["eos_token_id"], given.get("max_initial_timestamp_index")
     return {
         "start": given["decoder_start_token_id"],
@@ -132,6 +127,21 @@ def generation_settings(model: Any) -> dict[str, Any]:
         "positions": model.config.max_target_positions,
         "tokens_max": given.get("max_new_tokens") or given.get("max_length") or TOKENS,
     }
+
+
+def _language_and_task(
+    model: Any, given: dict[str, Any], languages: dict[str, int], tasks: dict[str, int]
+) -> tuple[str, str]:
+    """Return the language and the task that the model is set to, by name or else by its forced tokens."""
+    language = (given.get("language") or "").lower().strip("<|>")
+    task = given.get("task") or ""
+    if language or task:
+        return language, task
+    forced = given.get("forced_decoder_ids") or getattr(model.config, "forced_decoder_ids", None)
+    tokens = {token for _, token in forced or ()}
+    language = next((code for code, token in languages.items() if token in tokens), "")
+    task = next((name for name, token in tasks.items() if token in tokens), "")
+    return language, task
 
 
 def _heads(attention: Any, rows: Tensor) -> Tensor:
