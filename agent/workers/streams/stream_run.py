@@ -225,30 +225,15 @@ class StreamRun:
         """Return the state, the problems and the counters."""
         source, now = self.source, monotonic_s()
         counts = self._counts + Counter(asdict(source.counts) if source else {})
-        problems = [self._problem] if self._problem and self._may_run.is_set() else []
-        if source is not None and (fault := source.fault) is not None:
-            evidence = f"source {self.spec.name} fails: {fault.evidence}"
-            problems.insert(0, StreamProblem("stream-source", evidence, fault.remedy))
-        if source is not None and (warning := source.file_warning):
-            evidence = f"the latest file of source {self.spec.name} {warning[0]}"
-            problems.append(StreamProblem("stream-file", evidence, warning[1], is_advice=True))
-        problems += input_problems(self._stream.name, source, wall_s()) if source else []
-        problems += self.totals.problems((self._stream.name, self.spec.name)) if self.totals else []
-        told = {problem.evidence for problem in problems}
-        problems += [problem for problem in self._sensors.problems(now) if problem.evidence not in told]
-        if self._is_alive and self._may_run.is_set():
-            problems += self._checks.problems(self._stream, self.spec.name, self._fps, self._devices())
-        is_failing = any(not problem.is_advice for problem in problems)
-        # A folder may stay empty for days.
-        has_begun = counts["received"] or (source is not None and source.is_queued and not source.is_subscribing)
-        state: RunState = "failing" if is_failing else "running" if has_begun else "starting"
+        problems = self._list_problems(now)
+        state = self._run_state(problems, counts["received"])
         since = max(now - RECENT_S, self._recent[0][0] if len(self._recent) == RECENT_MAX else self._began_at)
         lags = [lag_s for at, lag_s in self._recent if at > since]
         devices = self._devices()
         return RunStatus(
             self._stream.name,
             self.spec.name,
-            state if self._may_run.is_set() else "paused",
+            state,
             tuple(problems),
             self._version,
             self._served_by,
@@ -259,6 +244,36 @@ class StreamRun:
             device_states=None,  # the worker adds them
             **{key: counts[key] for key in ("analysed", "still", "skipped", "damaged", "failed", "events")},
         )
+
+    def _list_problems(self, now: float) -> list[StreamProblem]:
+        """Return what is wrong with the run; a fault of the source comes first."""
+        source = self.source
+        problems = [self._problem] if self._problem and self._may_run.is_set() else []
+        if source is not None:
+            if (fault := source.fault) is not None:
+                evidence = f"source {self.spec.name} fails: {fault.evidence}"
+                problems.insert(0, StreamProblem("stream-source", evidence, fault.remedy))
+            if warning := source.file_warning:
+                evidence = f"the latest file of source {self.spec.name} {warning[0]}"
+                problems.append(StreamProblem("stream-file", evidence, warning[1], is_advice=True))
+            problems += input_problems(self._stream.name, source, wall_s())
+        if self.totals:
+            problems += self.totals.problems((self._stream.name, self.spec.name))
+        told = {problem.evidence for problem in problems}
+        problems += [problem for problem in self._sensors.problems(now) if problem.evidence not in told]
+        if self._is_alive and self._may_run.is_set():
+            problems += self._checks.problems(self._stream, self.spec.name, self._fps, self._devices())
+        return problems
+
+    def _run_state(self, problems: list[StreamProblem], received: int) -> RunState:
+        if not self._may_run.is_set():
+            return "paused"
+        if any(not problem.is_advice for problem in problems):
+            return "failing"
+        # A folder may stay empty for days.
+        source = self.source
+        is_listening = source is not None and source.is_queued and not source.is_subscribing
+        return "running" if received or is_listening else "starting"
 
     async def _await_model(self) -> None:
         """Report a missing or unfit model even while the source sends nothing."""
