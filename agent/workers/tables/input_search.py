@@ -172,19 +172,30 @@ def _describe_column(use: ColumnUse, label: Any, cells: Any) -> InputColumn:
         return replace(column, type=TEXT, dtype="object", is_prose=use.is_prose)
     column = _add_categories(column, use, cells)
     values = [value for value in column.categories if value is not None]
-    if not all(isinstance(value, str | int | float) for value in values):
-        why = f"they are of the type {type(values[0]).__name__}"
-        raise UsageError(f"requests cannot name the categories of {column.name!r}", why=why, mend="make them texts")
-    if any(isinstance(value, int) and abs(value) >= -MISSING_CODE for value in values):
-        why = "integers of 2^53 or more lose digits"
-        raise UsageError(f"requests cannot name the categories of {column.name!r}", why=why, mend="make them texts")
-    # A fraction has too many spellings to be the name of a class.
-    has_fractions = any(isinstance(value, float) and not value.is_integer() for value in values)
-    has_clash = OTHERS in values or ("" in values and None in column.categories)
-    if values and not (use.is_open or has_fractions or has_clash):
+    _require_nameable(column.name, values)
+    if values and not use.is_open and _can_be_classes(column, values):
         return replace(column, type=CLASS)
-    is_text = _has_texts(values) or _has_texts(cells) or (cells.dtype.kind == "O" and not values and not cells.count())
+    is_empty_text = cells.dtype.kind == "O" and not values and not cells.count()
+    is_text = _has_texts(values) or _has_texts(cells) or is_empty_text
     return replace(column, type=TEXT if is_text else NUMBER)
+
+
+def _require_nameable(name: str, categories: Sequence[Any]) -> None:
+    """Refuse categories that a request could not spell."""
+    if not all(isinstance(value, str | int | float) for value in categories):
+        why = f"they are of the type {type(categories[0]).__name__}"
+    elif any(isinstance(value, int) and abs(value) >= -MISSING_CODE for value in categories):
+        why = "integers of 2^53 or more lose digits"
+    else:
+        return
+    raise UsageError(f"requests cannot name the categories of {name!r}", why=why, mend="make them texts")
+
+
+def _can_be_classes(column: InputColumn, categories: Sequence[Any]) -> bool:
+    # A fraction has too many spellings to be the name of a class.
+    has_fractions = any(isinstance(value, float) and not value.is_integer() for value in categories)
+    has_clash = OTHERS in categories or ("" in categories and None in column.categories)
+    return not (has_fractions or has_clash)
 
 
 def _describe_hashed(column: InputColumn, cells: Any) -> InputColumn:
