@@ -80,8 +80,8 @@ class BaseModel:
             AttemptFailed: a tensor has another shape, or a parameter is neither in the file nor shared.
         """
         state = model.state_dict(keep_vars=True)
-        shared = {one.data_ptr() for name, one in state.items() if is_shared(name, share)}
-        trained = {_without_peft(name) for name, one in state.items() if one.requires_grad and one.data_ptr() in shared}
+        shared = {tensor.data_ptr() for name, tensor in state.items() if is_shared(name, share)}
+        trained = _trained_names(state, shared)
         sources = {
             own: name
             for own, name in _stored_names(self._tensors, state).items()
@@ -89,15 +89,13 @@ class BaseModel:
         }
         # Weights that are tied have several names, and the file has one of them.
         filled = {state[own].data_ptr() for own in sources}
-        lacking = dict.fromkeys(self._tensors)
-        for name in sources.values():
-            lacking.pop(name, None)
+        used = set(sources.values())
+        lacking = dict.fromkeys(name for name in self._tensors if name not in used)
         has_read = self._is_folder and any(
             self._holds(name, state[own]) and _is_learned(state[own]) for own, name in sources.items()
         )
         if has_read:
-            read = _parts_of_transformers(model)
-            self._fill({own: one for own, one in state.items() if not own.startswith(read)}, sources, filled)
+            self._fill(_outside_transformers(model, state), sources, filled)
         else:
             _refuse_derived_adapters(model)
             self._fill(state, sources, filled)
@@ -106,17 +104,25 @@ class BaseModel:
                 continue
             is_replaced = ORIGINAL in name and _without_peft(name) in trained
             if parameter.data_ptr() not in filled and not is_replaced:
-                # ``from_pretrained`` gives the tensors of some models new names.
-                same = (one for one in (*lacking, *self._tensors) if has_read and self._holds(one, parameter))
-                if (found := next(same, None)) is None:
-                    raise _unfit(
-                        f"{name!r} of the model is neither in the base nor in share",
-                        f"the base has {_some(lacking or self._tensors)}",
-                        "correct share in the job file, or the names in the model",
-                    )
-                lacking.pop(found, None)
+                lacking.pop(self._find_renamed(name, parameter, lacking, has_read=has_read), None)
             parameter.requires_grad = False
         return [*lacking]
+
+    def _find_renamed(self, name: str, parameter: Tensor, lacking: Mapping[str, None], *, has_read: bool) -> str:
+        """Return the file's name for a parameter: ``from_pretrained`` gives the tensors of some models new names.
+
+        Raises:
+            AttemptFailed: the file does not have it, or transformers has not read the file.
+        """
+        if has_read:
+            for stored in (*lacking, *self._tensors):
+                if self._holds(stored, parameter):
+                    return stored
+        raise _unfit(
+            f"{name!r} of the model is neither in the base nor in share",
+            f"the base has {_some(lacking or self._tensors)}",
+            "correct share in the job file, or the names in the model",
+        )
 
     def _fits(self, name: str, place: Tensor, *, is_trained: bool) -> bool:
         """Whether a tensor belongs in this place; a new head, which is trained and shared, may have another shape."""
@@ -153,6 +159,18 @@ class BaseModel:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # the file cannot be written to, and is not
             return torch.frombuffer(content, dtype=TYPES[stored.dtype]).reshape(stored.shape)
+
+
+def _trained_names(state: Mapping[str, Tensor], shared: Collection[int]) -> set[str]:
+    """Return the names, without PEFT's additions, of what is trained; ``shared`` has addresses of tensors."""
+    return {
+        _without_peft(name) for name, tensor in state.items() if tensor.requires_grad and tensor.data_ptr() in shared
+    }
+
+
+def _outside_transformers(model: nn.Module, state: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    prefixes = _parts_of_transformers(model)
+    return {name: tensor for name, tensor in state.items() if not name.startswith(prefixes)}
 
 
 def _is_learned(tensor: Tensor) -> bool:
