@@ -4,7 +4,7 @@ import io
 import math
 import time
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, redirect_stderr, redirect_stdout, suppress
 from dataclasses import replace
 from functools import partial
@@ -22,8 +22,10 @@ from agent.logic.serving.named.model_names import (
     INTEGER,
     NUMBER,
     TEXT,
+    Cell,
     Column,
     ModelNames,
+    Prediction,
     Term,
     fits,
 )
@@ -140,29 +142,32 @@ class _Search:
     def names(self, digest: str) -> ModelNames:
         """Return the note, with terms if they can be proven and are few enough."""
         watch, reached = self._watched()
-        targets = [one for one in self._columns if self._is_needless(one) and self._is_target(one)]
-        needed = [one for one in self._columns if one not in targets and self._is_needed(one, reached)]
-        fillers = {one.name: filler(one) for one in self._columns if one not in needed}
+        targets = [column for column in self._columns if self._is_needless(column) and self._is_target(column)]
+        needed = [column for column in self._columns if column not in targets and self._is_needed(column, reached)]
+        fillers = {column.name: filler(column) for column in self._columns if column not in needed}
         if not needed or not all(self._gives(row | fillers, found) for row, found in self._known):
             raise Unproven(NOT_ALONE)
-        base = {one.name: self._made_up(one) for one in self._columns}
-        columns = tuple(replace(one, may_be_missing=self._may_be_missing(one)) for one in needed)
-        unused = tuple(
-            (replace(one, type=INTEGER, classes=()) if one.classes else one, fillers[one.name])
-            for one in self._columns
-            if one.name in fillers
+        base = {column.name: self._made_up(column) for column in self._columns}
+        columns = tuple(replace(column, may_be_missing=self._may_be_missing(column)) for column in needed)
+        unused = self._unused_columns(fillers)
+        with_code = ModelNames(columns, self._prediction(targets, base), code=digest, unused=unused)
+        terms = self._terms(columns, base | fillers) if _may_be_linear(columns, watch) else {}
+        return _first_that_fits(with_code, terms)
+
+    def _unused_columns(self, fillers: Mapping[str, Cell]) -> tuple[tuple[Column, Cell], ...]:
+        """Return the columns that a request need not give, each with the cell that stands in for it."""
+        return tuple(
+            (replace(column, type=INTEGER, classes=()) if column.classes else column, fillers[column.name])
+            for column in self._columns
+            if column.name in fillers
         )
+
+    def _prediction(self, targets: Sequence[Column], base: Row) -> Prediction | None:
         prediction = self._targets.prediction(targets)
         if prediction is not None and prediction.values:  # these have numbers
             output = self._output(self._row)
-            prediction = Targets(self._unfitted, self._table, self._model, output, base).prediction(targets)
-        found = [ModelNames(columns, prediction, code=digest, unused=unused)]
-        not_linear = watch.not_linear | watch.escaped
-        if not any(one.type in (TEXT, IMAGE) or one.name in not_linear for one in columns) and (
-            terms := self._terms(columns, base | fillers)
-        ):
-            found.insert(0, replace(found[0], code="", terms=terms))
-        return next((one for one in found if fits(one.written())), ModelNames(tensors_only=TOO_MANY))
+            return Targets(self._unfitted, self._table, self._model, output, base).prediction(targets)
+        return prediction
 
     # --- single rows -----------------------------------------------------------------------------
     def _table(self, row: Row) -> ColumnTable:
@@ -277,6 +282,20 @@ class _Search:
             return {}
         rest = iter(terms)
         return {name: tuple(next(rest) for _ in range(one[0].numel())) for name, one in self._example.items()}
+
+
+def _may_be_linear(columns: Sequence[Column], watch: ColumnWatch) -> bool:
+    not_linear = watch.not_linear | watch.escaped
+    return not any(column.type in (TEXT, IMAGE) or column.name in not_linear for column in columns)
+
+
+def _first_that_fits(with_code: ModelNames, terms: dict[str, tuple[Term, ...]]) -> ModelNames:
+    """Return the note with terms, or else that with code, or else one that says that both are too large."""
+    if terms:
+        with_terms = replace(with_code, code="", terms=terms)
+        if fits(with_terms.written()):
+            return with_terms
+    return with_code if fits(with_code.written()) else ModelNames(tensors_only=TOO_MANY)
 
 
 def _is_same(one: Tensor, other: Tensor) -> bool:
