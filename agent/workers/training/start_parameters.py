@@ -1,6 +1,6 @@
 """Sets a model's first parameters from the file that the job names as ``start``."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import torch
 from torch import nn
@@ -31,35 +31,57 @@ def start_from(content: bytes, model: nn.Module, share: Sequence[str], class_cou
         raise _differs(f"it is no safetensors file: {error}", "name another one") from None
     given.pop(GUARD_TENSOR, None)
     state = model.state_dict()
-    shared = {name: one for name, one in state.items() if is_shared(name, share)}
+    shared = {name: tensor for name, tensor in state.items() if is_shared(name, share)}
+    missing = _missing_names(given, shared)
+    _narrow_to_given_classes(given, shared, class_counts)
+    if why := _describe_faults(given, shared, state, missing):
+        mend = "keep Model and share as they were; to train only a part, name the file as base"
+        raise _differs(why, mend)
+    with torch.no_grad():
+        for name, tensor in given.items():
+            place = shared[name]
+            is_mean = tensor.is_floating_point() and not place.is_floating_point()
+            place.copy_(tensor.round() if is_mean else tensor)
+
+
+def _missing_names(given: Mapping[str, torch.Tensor], shared: Mapping[str, torch.Tensor]) -> list[str]:
     # Files have a tied weight under one of its names only.
-    places = {one.data_ptr() for name, one in shared.items() if name in given}
-    missing = [name for name, one in shared.items() if one.data_ptr() not in places]
+    places = {tensor.data_ptr() for name, tensor in shared.items() if name in given}
+    return [name for name, tensor in shared.items() if tensor.data_ptr() not in places]
+
+
+def _narrow_to_given_classes(
+    given: Mapping[str, torch.Tensor], shared: dict[str, torch.Tensor], class_counts: Collection[int]
+) -> None:
+    """Replace each shared tensor that has rows for more classes than the file by a view of its first rows."""
     for name in sorted(given.keys() & shared.keys()):
         old, new = given[name].shape, shared[name].shape
         if old and new and old[1:] == new[1:] and old[0] < new[0] and new[0] in class_counts:
             shared[name] = shared[name][: old[0]]
             print(f"start has {name} for the first {old[0]} of {new[0]} classes; the others begin untrained")  # noqa: T201 - into the job's log
+
+
+def _describe_faults(
+    given: Mapping[str, torch.Tensor],
+    shared: Mapping[str, torch.Tensor],
+    state: Mapping[str, torch.Tensor],
+    missing: list[str],
+) -> str:
+    """Return all the ways in which the file does not fit the model; empty if it fits."""
     shapes = [
-        f"{name} has {list(one.shape)} instead of {list(shared[name].shape)}"
-        for name, one in sorted(given.items())
-        if name in shared and one.shape != shared[name].shape
+        f"{name} has {list(tensor.shape)} instead of {list(shared[name].shape)}"
+        for name, tensor in sorted(given.items())
+        if name in shared and tensor.shape != shared[name].shape
     ]
+    not_finite = [name for name, tensor in given.items() if not tensor.isfinite().all()]
     faults = {
         "it lacks ": missing,
         "the model lacks ": sorted(given.keys() - state.keys()),
         "share leaves out ": sorted(given.keys() & state.keys() - shared.keys()),
         "": shapes,
-        "not all numbers are finite in ": sorted(name for name, one in given.items() if not one.isfinite().all()),
+        "not all numbers are finite in ": sorted(not_finite),
     }
-    if why := "; ".join(start + _some(names) for start, names in faults.items() if names):
-        mend = "keep Model and share as they were; to train only a part, name the file as base"
-        raise _differs(why, mend)
-    with torch.no_grad():
-        for name, one in given.items():
-            place = shared[name]
-            is_mean = one.is_floating_point() and not place.is_floating_point()
-            place.copy_(one.round() if is_mean else one)
+    return "; ".join(start + _some(names) for start, names in faults.items() if names)
 
 
 def _some(names: Collection[str]) -> str:
