@@ -897,28 +897,19 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     os.environ |= dict.fromkeys(("OMP_NUM_THREADS", *POOL_VARIABLES), str(wanted.threads))
     folder, datasets = Path(wanted.folder), [Path(path) for path in (wanted.dataset, wanted.samples) if path]
     rank, gpu_files = _join_others(wanted, channel.fileno())
-    opened, device = OpenDevices(gpu_start.__name__, wanted.device), f"cuda:{rank.local}"
-    if gpu_files is not None:
-        opened.open(device, gpu_files)
-    elif wanted.gpu >= 0 and rank.network == "private":
-        opened.failures[device] = (
-            f"the job needs {rank.processes} GPU(s) from training.gpu = {wanted.gpu} on, which the agent's"
-            " CUDA_VISIBLE_DEVICES lacks; change one of them"
-        )
+    device = f"cuda:{rank.local}"
+    opened = _open_gpu(wanted, rank, device, gpu_files)
     packages = (Path(wanted.packages),) if wanted.packages else ()
-    for one in packages:
-        add_packages(one)
-    source = _source_folder(folder, rank)
-    shutil.rmtree(source, ignore_errors=True)
-    source.mkdir()
+    for package_folder in packages:
+        add_packages(package_folder)
     base = (Path(wanted.base),) if wanted.base else ()
-    for one in base:
-        link_weights(source, one)
+    source = _make_source_folder(folder, rank, base)
     readable, writable, devices = [*packages, *base, *opened.read], [folder], [*opened.files]
     has_network = rank.processes > 1 and rank.network != "sealed"
-    if has_nccl := has_network and rank.network == "open":
-        readable += [path for one in NCCL_READS if (path := Path(one)).exists()]
-        writable += [SHARED_MEMORY] * SHARED_MEMORY.exists()
+    has_nccl = has_network and rank.network == "open"
+    if has_nccl:
+        readable += _existing(NCCL_READS)
+        writable += _existing([SHARED_MEMORY])
         devices += character_devices([INFINIBAND])
     sandbox = confine(
         read=(*(path for dataset in datasets for path in paths_read(dataset)), *readable),
@@ -960,3 +951,30 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     channel.send(FROM_TRAINER.pack(TrainerReady(f"torch {torch.__version__}", sandbox, used, passed_over)))
     trainer = Trainer(folder, lambda progress: channel.send(FROM_TRAINER.pack(progress)), seal, wanted.threads, rank)
     serve_requests(channel, TO_TRAINER, FROM_TRAINER, trainer.answer)
+
+
+def _open_gpu(wanted: ForkRequest, rank: Rank, device: str, gpu_files: Sequence[Path] | None) -> OpenDevices:
+    """Open this rank's GPU, if it has one, or note why it lacks the one that it should have."""
+    opened = OpenDevices(gpu_start.__name__, wanted.device)
+    if gpu_files is not None:
+        opened.open(device, gpu_files)
+    elif wanted.gpu >= 0 and rank.network == "private":
+        opened.failures[device] = (
+            f"the job needs {rank.processes} GPU(s) from training.gpu = {wanted.gpu} on, which the agent's"
+            " CUDA_VISIBLE_DEVICES lacks; change one of them"
+        )
+    return opened
+
+
+def _make_source_folder(folder: Path, rank: Rank, bases: Sequence[Path]) -> Path:
+    """Make a new folder for the job's code, with links to the weights of its base model."""
+    source = _source_folder(folder, rank)
+    shutil.rmtree(source, ignore_errors=True)
+    source.mkdir()
+    for base in bases:
+        link_weights(source, base)
+    return source
+
+
+def _existing(paths: Iterable[str | Path]) -> list[Path]:
+    return [path for path in map(Path, paths) if path.exists()]
