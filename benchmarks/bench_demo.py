@@ -88,8 +88,8 @@ _SHARES: list[tuple[Any, Any]] = []
 def _shares() -> list[tuple[Any, Any]]:
     import torch
 
-    from agent.cli.demo import mnist_partitioning
-    from agent.cli.demo.story import SEED
+    from agent.features.demo.cli import mnist_partitioning
+    from agent.features.demo.cli.story import SEED
 
     if not _SHARES:
         torch.set_num_threads(1)

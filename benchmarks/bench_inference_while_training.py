@@ -20,7 +20,7 @@ import psutil
 from daemon_cluster import Daemon, that_met, wait_for, write_digits
 from report import Row, publish, row
 
-from agent.cli.demo.triton_client import FileTypes
+from agent.features.demo.cli.triton_client import FileTypes
 
 CODE = """
 import torch

@@ -34,7 +34,7 @@ from serving_site import times_model
 from wan_cluster import five_sites, truths_s
 from wan_switch import why_not
 
-from agent.cli.demo.triton_client import FileTypes
+from agent.features.demo.cli.triton_client import FileTypes
 from agent.simulation.routing_world import RoutingScenario, p99_s, run_world
 from tests.unit.workers.small_decoder import language_folder
 

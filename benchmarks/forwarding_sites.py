@@ -12,7 +12,7 @@ from contextlib import closing
 from http.client import HTTPConnection
 from typing import Any
 
-from agent.cli.demo.cluster import Cluster, until
+from agent.cli.shared.demo_cluster import Cluster, until
 
 
 def _is_up(site: Any) -> bool | None:

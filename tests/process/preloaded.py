@@ -261,7 +261,7 @@ def load(*, has_children: bool) -> None:
         from agent.logic.hardware import machine_type_profiles  # noqa: PLC0415
 
         for module in pkgutil.walk_packages(agent.cli.__path__, "agent.cli."):
-            if module.name != "agent.cli.demo.triton_client":  # a site runs without numpy
+            if module.name != "agent.features.demo.cli.triton_client":  # a site runs without numpy
                 importlib.import_module(module.name)
         for name in IMPORTED_LATE:
             importlib.import_module(name)

@@ -9,7 +9,7 @@ STARTS = re.compile(
     r"|subprocess_(exec|shell)\b|\bos\.(system|popen|spawn\w+|posix_spawnp?)\b"
 )
 SUPERVISED = {
-    "cli/demo/cluster.py": 1,  # the demo's sites
+    "cli/shared/demo_cluster.py": 1,  # the demo's sites
     "cli/serve/keeper.py": 1,  # the local site's agent
     "cli/serve/local_site.py": 1,  # its keeper
     "daemon/page/commands.py": 1,  # a command, which converses with the web UI

@@ -133,6 +133,6 @@ def version(args: argparse.Namespace) -> int:
 
 def demo(args: argparse.Namespace) -> int:
     """Run a small cluster on this machine."""
-    from agent.cli.demo.command import main as run_demo  # noqa: PLC0415 - starts a whole cluster
+    from agent.features.demo.cli.command import main as run_demo  # noqa: PLC0415 - starts a whole cluster
 
     return run_demo(args.arguments)

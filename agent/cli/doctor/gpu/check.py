@@ -22,12 +22,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from agent import __version__
-from agent.cli.demo.cluster import DemoFailed
 from agent.cli.doctor.findings import Finding, fine_if, not_measured
 from agent.cli.doctor.gpu import steps
 from agent.cli.doctor.gpu.trial_site import Sections, TrialSite
 from agent.cli.doctor.machine import machine_findings
 from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings
+from agent.cli.shared.demo_cluster import DemoFailed
 from agent.cli.shared.service_user import service_user
 from agent.cli.shared.text_files import create_private, unwritable
 from agent.config.settings import SiteSettings

@@ -10,8 +10,8 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Any, Final
 
-from agent.cli.demo.cluster import DemoSite, DemoSiteProperties, until
 from agent.cli.shared.client import read_body
+from agent.cli.shared.demo_cluster import DemoSite, DemoSiteProperties, until
 from agent.foundation.errors import AtollError, UsageError
 
 MODELS: Final = Path(__file__).with_name("models")

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from agent.cli.demo.mnist_partitioning import Images
-from agent.cli.demo.triton_client import classify
+from agent.features.demo.cli.mnist_partitioning import Images
+from agent.features.demo.cli.triton_client import classify
 from agent.foundation.errors import Unreachable
 
 REFUSAL = "model is not ready: being loaded"

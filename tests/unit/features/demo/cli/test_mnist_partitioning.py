@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from agent.cli.demo import mnist_partitioning
-from agent.cli.demo.cluster import DemoFailed
+from agent.cli.shared.demo_cluster import DemoFailed
+from agent.features.demo.cli import mnist_partitioning
 
 
 def images(count: int = 4000, side: int = 2) -> mnist_partitioning.Images:

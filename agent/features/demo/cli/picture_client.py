@@ -7,8 +7,8 @@ from typing import Any
 
 from PIL import Image
 
-from agent.cli.demo.cluster import DemoFailed
-from agent.cli.demo.mnist_partitioning import Images
+from agent.cli.shared.demo_cluster import DemoFailed
+from agent.features.demo.cli.mnist_partitioning import Images
 from agent.logic.serving.error_responses import OK
 
 BUSY = 503

@@ -9,9 +9,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from agent.cli.demo.cluster import DemoFailed
-from agent.cli.demo.story import Story
+from agent.cli.shared.demo_cluster import DemoFailed
 from agent.drivers.system.extras import require
+from agent.features.demo.cli.story import Story
 from agent.foundation.errors import AtollError
 
 INTERRUPTED = 130

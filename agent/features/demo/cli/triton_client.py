@@ -12,9 +12,9 @@ import numpy as np
 import tritonclient.http as triton
 from tritonclient.utils import InferenceServerException
 
-from agent.cli.demo.cluster import DemoFailed
-from agent.cli.demo.mnist_partitioning import Images
+from agent.cli.shared.demo_cluster import DemoFailed
 from agent.drivers.system.extras import install_advice
+from agent.features.demo.cli.mnist_partitioning import Images
 from agent.foundation.errors import Unreachable
 
 

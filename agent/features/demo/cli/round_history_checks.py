@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from agent.cli.demo.cluster import DemoFailed
+from agent.cli.shared.demo_cluster import DemoFailed
 
 Json = dict[str, Any]
 

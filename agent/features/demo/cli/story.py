@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import agent
-from agent.cli.demo import mnist_partitioning
-from agent.cli.demo.cluster import Cluster, DemoFailed, DemoSite, memory_bytes, until
-from agent.cli.demo.round_history_checks import check_history, check_masked, compare, counted_names
-from agent.cli.demo.screen import Screen
+from agent.cli.shared.demo_cluster import Cluster, DemoFailed, DemoSite, memory_bytes, until
 from agent.drivers.processes.file_confinement import can_confine_files
+from agent.features.demo.cli import mnist_partitioning
+from agent.features.demo.cli.round_history_checks import check_history, check_masked, compare, counted_names
+from agent.features.demo.cli.screen import Screen
 from agent.logic.bundles.answer_checks import HELD_OUT
 
 Json = dict[str, Any]
@@ -140,7 +140,7 @@ class Story:
 
     # --- 2 ---------------------------------------------------------------------------------------
     def _serve(self) -> None:
-        from agent.cli.demo import triton_client  # noqa: PLC0415 - numpy and the Triton client
+        from agent.features.demo.cli import triton_client  # noqa: PLC0415 - numpy and the Triton client
 
         screen, cluster = self.screen, self._cluster
         screen.step("A real model spreads to the sites that its deployment names")
@@ -194,7 +194,7 @@ class Story:
         self._prove(f"a site without the model had it served by the nearest that has it ({answer.served_by})")
 
     def _serve_from_hidden_site(self) -> None:
-        from agent.cli.demo import triton_client  # noqa: PLC0415 - numpy and the Triton client
+        from agent.features.demo.cli import triton_client  # noqa: PLC0415 - numpy and the Triton client
 
         screen, cluster = self.screen, self._cluster
         hidden = next(site for site in cluster.sites if site.place.is_hidden)
@@ -346,7 +346,7 @@ class Story:
 
     # --- 5 ---------------------------------------------------------------------------------------
     def _finish(self) -> None:
-        from agent.cli.demo import triton_client  # noqa: PLC0415 - numpy and the Triton client
+        from agent.features.demo.cli import triton_client  # noqa: PLC0415 - numpy and the Triton client
 
         screen, cluster = self.screen, self._cluster
         screen.step("What was learned is published and served everywhere")
@@ -376,7 +376,7 @@ class Story:
 
     def _ask_with_pictures(self, job: Json, runner: DemoSite, asker: DemoSite) -> None:
         """Let one site run the job's ``predict``, and send files to another."""
-        from agent.cli.demo.picture_client import ask  # noqa: PLC0415 - Pillow
+        from agent.features.demo.cli.picture_client import ask  # noqa: PLC0415 - Pillow
 
         if job["final"]["answers_checked_on"] != HELD_OUT:
             raise DemoFailed("no site has checked the model's predictions before it was published")
@@ -397,7 +397,7 @@ class Story:
 
     def _stream(self, site: DemoSite) -> None:
         """Let the new model watch a folder at the site that runs its ``predict``."""
-        from agent.cli.demo.picture_client import png  # noqa: PLC0415 - Pillow
+        from agent.features.demo.cli.picture_client import png  # noqa: PLC0415 - Pillow
 
         screen, cluster = self.screen, self._cluster
         screen.step("A stream: images in, events out")
@@ -477,7 +477,7 @@ class Story:
 
     # --- 6 ---------------------------------------------------------------------------------------
     def _return(self) -> None:
-        from agent.cli.demo import triton_client  # noqa: PLC0415 - numpy and the Triton client
+        from agent.features.demo.cli import triton_client  # noqa: PLC0415 - numpy and the Triton client
 
         screen, victim = self.screen, self._killed
         assert victim is not None

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 import agent
-from agent.cli.demo.cluster import DemoFailed
+from agent.cli.shared.demo_cluster import DemoFailed
 
 ALPHA = 0.3
 SAMPLES_MIN = 200

@@ -3,8 +3,8 @@ from typing import Any
 
 import pytest
 
-from agent.cli.demo.cluster import DemoFailed
-from agent.cli.demo.round_history_checks import check_history, compare, counted_names
+from agent.cli.shared.demo_cluster import DemoFailed
+from agent.features.demo.cli.round_history_checks import check_history, compare, counted_names
 
 Json = dict[str, Any]
 

@@ -1,0 +1,11 @@
+"""The optional features, each in a folder with a ``manifest.py``. CONTRIBUTING.md shows how to add one.
+
+The core imports none of them: ``agent.drivers.system.feature_registry`` finds them by these names.
+"""
+
+# fmt: off
+NAMES = (
+    "demo",
+)
+"""In the order in which a site wires them; it closes them in the reverse order."""
+# fmt: on

@@ -1,0 +1,1 @@
+"""``atoll demo``: a cluster of real sites on this machine."""
