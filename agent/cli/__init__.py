@@ -1,4 +1,4 @@
 """The ``atoll`` command line: a thin, quick client of the admin API, and the verbs that need no agent.
 
-Each feature's folder lists its commands in ``commands.txt``. A command's function is imported only when it runs.
+Each folder lists its commands in ``commands.txt``. A command's function is imported only when it runs.
 """

@@ -5,7 +5,6 @@
 
 import argparse
 import contextlib
-import importlib
 import sys
 from collections.abc import Callable, Sequence
 from typing import cast
@@ -13,6 +12,7 @@ from typing import cast
 from agent.cli import parser
 from agent.cli.shared import standard_streams, unexpected_errors
 from agent.cli.shared.linux_commands import check_platform
+from agent.drivers.system import feature_registry
 from agent.foundation.errors import AtollError
 
 Verb = Callable[[argparse.Namespace], int]
@@ -22,10 +22,10 @@ INTERRUPTED = 130
 
 
 def verb_of(run: str) -> Verb:
-    """The function of ``module:function`` in ``agent.cli``."""
+    """The function of ``module:function``. The module is in ``agent.cli``, unless it has a feature's full name."""
     check_platform(run)
-    module, _, function = run.partition(":")
-    return cast("Verb", getattr(importlib.import_module(f"agent.cli.{module}"), function))
+    is_of_feature = run.startswith(f"{feature_registry.PACKAGE}.")
+    return cast("Verb", feature_registry.load(run if is_of_feature else f"agent.cli.{run}"))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

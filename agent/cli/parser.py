@@ -1,8 +1,8 @@
-"""Builds the command line from the table ``commands.txt`` of each folder: commands, arguments and functions.
+"""Builds the command line from the table ``commands.txt`` of each folder and feature.
 
 Rule: a wrong argument is found here, before anything is read or sent, and ends with exit code 2.
-Functions are named as ``module:function`` of ``agent.cli`` and imported only when they run, so that
-``atoll status`` pays for nothing but itself.
+Functions are named as ``module:function`` of ``agent.cli`` or of their feature, and imported only when they run, so
+that ``atoll status`` pays for nothing but itself.
 """
 
 import argparse
@@ -17,10 +17,10 @@ from typing import Any, NoReturn
 
 from agent import __version__
 from agent.cli.shared import argument_types, help_text
+from agent.drivers.system.feature_registry import ListedFeature, list_features
 from agent.foundation.errors import UsageError
 
 PROGRAM = "atoll"
-DEMO = "demo"
 _TYPES = {"int": int, **vars(argument_types)}
 
 # Two blanks separate the columns of a table. A line that begins with ``#`` is a comment.
@@ -187,19 +187,34 @@ def build(*, is_asking: bool = False, is_raising: bool = False) -> argparse.Argu
     return top
 
 
+def _list_tables() -> Iterator[tuple[Path, ListedFeature | None]]:
+    """Yield each table with its feature. That of ``shared`` comes first, because the others use its arguments."""
+    for path in sorted(Path(__file__).parent.glob(f"*/{TABLE}"), key=lambda path: (path.parent.name != "shared", path)):
+        yield path, None
+    for feature in list_features():
+        if feature.manifest.commands.table:
+            yield feature.folder / feature.manifest.commands.table, feature
+
+
+def _qualify_function(head: str, feature: ListedFeature | None) -> str:
+    """Give the function in the line of a feature's command the full name of its module."""
+    words, run, *about = head.split("  ", 2)
+    return "  ".join([words, feature.qualify(run), *about]) if feature and ":" in run else head
+
+
 def _commands() -> list[tuple[str, list[str]]]:
     """The line of each command with the lines of its arguments, in the order of the help."""
     shared: dict[str, list[str]] = {}
     commands = []
-    # The table of ``shared`` comes first, because the others use its arguments.
-    for path in sorted(Path(__file__).parent.glob(f"*/{TABLE}"), key=lambda one: (one.parent.name != "shared", one)):
+    for path, feature in _list_tables():
         table = path.read_text(encoding="utf-8")
         for block in table.replace("\n  ", "\0").splitlines():
             head, *lines = block.split("\0")
             if head.startswith("@"):
                 shared[head] = lines
             elif head and not head.startswith("#"):
-                commands.append((head, [one for name in lines for one in shared.get(name, [name])]))
+                arguments = [argument for line in lines for argument in shared.get(line, [line])]
+                commands.append((_qualify_function(head, feature), arguments))
     by_path = {head.partition("  ")[0]: (head, lines) for head, lines in commands}
     for head, _ in commands:
         alias, _, original = head.partition("  =")
@@ -207,7 +222,7 @@ def _commands() -> list[tuple[str, list[str]]]:
             original_head, lines = by_path[original]
             run = original_head.split("  ")[1]
             by_path[alias] = f"{alias}  {run}  The same as `{PROGRAM} {original}`.", _without_examples(lines)
-    order = " ".join(help_text.GROUPS.values()).split()
+    order = [verb for verbs in help_text.group_verbs().values() for verb in verbs]
     return sorted(by_path.values(), key=lambda command: order.index(command[0].partition(" ")[0]))
 
 
@@ -245,7 +260,7 @@ def _argument(spec: str, kind: str, *, is_asking: bool) -> tuple[list[str], dict
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
     """The verb (``run``) and its options; ends the process with code 2 on wrong usage.
 
-    The demo has a command line of its own, so what follows its name is passed on untouched.
+    What follows a verb that has its own parser is passed on untouched.
     """
     is_asking = sys.stdin is not None and sys.stdin.isatty()
     # ``build(is_asking=False)`` would miss what the cache holds for ``build()``.
@@ -254,8 +269,8 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 
 def _parse(top: argparse.ArgumentParser, arguments: Sequence[str]) -> argparse.Namespace:
     common = argparse.Namespace(config=None, socket=None, context=None, json=False, arguments=())
-    if arguments and arguments[0] == DEMO:
-        common.run, common.arguments = "site.lifecycle:demo", tuple(arguments[1:])
+    if arguments and arguments[0] in {verb.name for verb in help_text.list_feature_verbs() if verb.has_own_parser}:
+        common.run, common.arguments = _verbs(top)[arguments[0]].get_default("run"), tuple(arguments[1:])
         return common
     command, rest = _named_command(top, arguments)
     if _verbs(command) and rest and rest[0] == "help":

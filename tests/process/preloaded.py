@@ -258,9 +258,13 @@ def load(*, has_children: bool) -> None:
         import agent.daemon.run  # noqa: PLC0415
         import tests.cpu_time  # noqa: F401, PLC0415
         from agent.drivers.system import age_encryption, keystore  # noqa: PLC0415
+        from agent.drivers.system.feature_registry import list_features  # noqa: PLC0415
         from agent.logic.hardware import machine_type_profiles  # noqa: PLC0415
 
-        for module in pkgutil.walk_packages(agent.cli.__path__, "agent.cli."):
+        modules = [*pkgutil.walk_packages(agent.cli.__path__, "agent.cli.")]
+        for feature in list_features():
+            modules += pkgutil.walk_packages([str(feature.folder / "cli")], feature.qualify("cli."))
+        for module in modules:
             if module.name != "agent.features.demo.cli.triton_client":  # a site runs without numpy
                 importlib.import_module(module.name)
         for name in IMPORTED_LATE:

@@ -2,11 +2,13 @@
 
 ``tests/unit/<package>/test_<module>.py`` tests ``agent/<package>/<module>.py``; a longer name
 (``test_<module>_<aspect>.py``) tests an aspect of it. Since test files need names of their own, the
-package may stand before the module (``test_identity_admin.py``).
+package or the feature may stand before the module (``test_identity_admin.py``).
 """
 
 import re
 from pathlib import Path
+
+from agent.features import NAMES
 
 ROOT = Path(__file__).parents[2]
 UNIT = ROOT / "tests/unit"
@@ -26,9 +28,10 @@ def test_every_unit_test_belongs_to_a_module() -> None:
     for path in sorted(UNIT.rglob("test_*.py")):
         package = ROOT / "agent" / path.parent.relative_to(UNIT)
         stem = path.stem.removeprefix("test_")
+        prefixes = {package.name, *(name for name in NAMES if package.is_relative_to(ROOT / "agent/features" / name))}
         names = {
             "_".join(words[:length])
-            for words in (stem.split("_"), stem.removeprefix(f"{package.name}_").split("_"))
+            for words in (stem.split("_"), *(stem.removeprefix(f"{prefix}_").split("_") for prefix in prefixes))
             for length in range(1, len(words) + 1)
         }
         if not any((package / f"{name}.py").is_file() or (package / name).is_dir() for name in names):
@@ -61,6 +64,11 @@ def _imports(path: Path) -> set[str]:
     if path == ROOT / "agent/cli/parser.py":  # its tables name the modules of the commands
         text += "".join(table.read_text() for table in path.parent.glob("*/commands.txt"))
     found = {f"agent.cli.{name}" for name in COMMAND.findall(text)} | {*MODULE.findall(text)}
+    if path == ROOT / "agent/drivers/system/feature_registry.py":  # it loads the manifests, and what they name
+        found |= {f"agent.features.{name}.manifest" for name in NAMES}
+    if path.match("features/*/manifest.py"):
+        text_of_tables = "".join(table.read_text() for table in path.parent.glob("*/commands.txt"))
+        found |= {f"agent.features.{path.parent.name}.{name}" for name in COMMAND.findall(text + text_of_tables)}
     for module, names in IMPORT.findall(text):
         found |= {module, *(f"{module}.{name}" for name in re.findall(r"\w+", names))}
         found |= set() if module else {*re.findall(r"[\w.]+", names)}

@@ -1,4 +1,4 @@
-"""The demo's sites: five state folders, five loopback addresses, five real daemons."""
+"""Real sites on this machine, each with its state folder and loopback address, for the demo and the GPU check."""
 
 import contextlib
 import secrets

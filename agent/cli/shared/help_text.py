@@ -5,8 +5,11 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import takewhile
 from os.path import commonprefix
 
+from agent.drivers.system.feature_registry import list_features
+from agent.foundation.feature_manifest import Verb
+
 GROUPS = {
-    "Get started": "serve demo init run token join ui",
+    "Get started": "serve init run token join ui",
     "Work from a laptop or a pipeline": "invite login logout context",
     "Serve models": "model infer chat embed rerank rollout route app usage limits",
     "Train models": "job dataset erasure label learning",
@@ -16,7 +19,7 @@ GROUPS = {
     "Operate sites": "site enrol reload restart drain undrain stop leave upgrade backup backups restore recover blobs",
     "Manage trust and compliance": "trust admin issuer renew publisher submitter reviewer code policy audit witnesses",
 }
-"""The verbs by task, in the order of the help. Every verb must be here."""
+"""The core's verbs by task, in the order of the help. Each must be here; a feature's are in its manifest."""
 MEANINGS = {
     "init": "setup bootstrap",
     "run": "start up server daemon launch",
@@ -54,6 +57,20 @@ class Formatter(argparse.HelpFormatter):
         return text if text.startswith(_EXAMPLES) else super()._fill_text(text, width, indent)
 
 
+def list_feature_verbs() -> list[Verb]:
+    """Return the verbs that features add."""
+    return [verb for feature in list_features() for verb in feature.manifest.commands.verbs]
+
+
+def group_verbs() -> dict[str, list[str]]:
+    """Return all verbs by task, in the order of the help."""
+    groups = {title: names.split() for title, names in GROUPS.items()}
+    for verb in list_feature_verbs():
+        names = groups[verb.group]
+        names.insert(names.index(verb.before) if verb.before else len(names), verb.name)
+    return groups
+
+
 def examples_section(examples: Sequence[str]) -> str | None:
     """Return the end of a command's help; None if it has no examples."""
     return _EXAMPLES + "\n".join(f"  {example}" for example in examples) if examples else None
@@ -62,7 +79,7 @@ def examples_section(examples: Sequence[str]) -> str | None:
 def overview(top: argparse.ArgumentParser, verbs: Iterable[argparse.Action], options: list[argparse.Action]) -> str:
     """Return the help of ``atoll`` itself."""
     by_name = {verb.dest: verb for verb in verbs}
-    sections = {title: [by_name[name] for name in names.split()] for title, names in GROUPS.items()}
+    sections = {title: [by_name[name] for name in names] for title, names in group_verbs().items()}
     formatter = Formatter(top.prog)
     formatter.add_usage("%(prog)s [OPTIONS] VERB ...", (), ())
     formatter.add_text(top.description)
@@ -107,7 +124,8 @@ def _meant(parent: str, typed: str, commands: Collection[str]) -> list[str]:
     verbs = [verb for command in below if " " not in (verb := command.removeprefix(f"{parent} "))]
     if typed in verbs:  # but for capitals
         return [f"{parent} {typed}"]
-    by_meaning = [f"{program} {command}" for command, words in MEANINGS.items() if typed in words.split()]
+    meanings = MEANINGS | {verb.name: verb.meanings for verb in list_feature_verbs()}
+    by_meaning = [f"{program} {command}" for command, words in meanings.items() if typed in words.split()]
     return (
         [command for command in below if command.endswith(f" {typed}")]  # as in `atoll push`, which lacks a word
         or [f"{parent} {verb}" for verb in verbs if typed in SYNONYMS.get(verb, "").split()]

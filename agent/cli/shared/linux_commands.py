@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from agent.drivers.system.feature_registry import list_features
 from agent.drivers.system.platforms import require_linux
 
 _SITE: Final = (
@@ -31,3 +32,6 @@ def check_platform(run: str) -> None:
     for beginning, (why, mend) in _REASONS.items():
         if run.startswith(beginning) and run not in _PORTABLE:
             require_linux("this command", why, mend)
+    for feature in list_features():
+        if run in map(feature.qualify, feature.manifest.commands.need_linux):
+            require_linux("this command", *_SITE)

@@ -129,10 +129,3 @@ def version(args: argparse.Namespace) -> int:
     else:
         print(f"atoll {__version__}")
     return 0
-
-
-def demo(args: argparse.Namespace) -> int:
-    """Run a small cluster on this machine."""
-    from agent.features.demo.cli.command import main as run_demo  # noqa: PLC0415 - starts a whole cluster
-
-    return run_demo(args.arguments)

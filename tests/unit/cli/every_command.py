@@ -99,7 +99,8 @@ def load_everything():
     root = Path(agent.__file__).parent
     for path in sorted(root.rglob("*.py")):
         inner = path.relative_to(root).with_suffix("").parts
-        if inner[0] not in {"workers", "simulation", "__main__"}:
+        layer = inner[2] if inner[0] == "features" and len(inner) > 2 else inner[0]
+        if inner[0] not in {"simulation", "__main__"} and layer != "workers":
             importlib.import_module(".".join(["agent", *inner]).removesuffix(".__init__"))
     for name in ("locale", "rich.console", "rich.table", "encodings.idna", "encodings.cp1252", "encodings.ascii"):
         importlib.import_module(name)

@@ -6,7 +6,6 @@ and every claim that is printed was checked; the first that does not hold ends t
 
 import argparse
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 
 from agent.cli.shared.demo_cluster import DemoFailed
@@ -17,7 +16,7 @@ from agent.foundation.errors import AtollError
 INTERRUPTED = 130
 
 
-def main(arguments: Sequence[str]) -> int:
+def demo(command: argparse.Namespace) -> int:
     """Run the demo; 0 if everything it shows was true."""
     parser = argparse.ArgumentParser(
         prog="atoll demo", description="Run five sites on this machine and show what they do."
@@ -27,7 +26,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--data", type=Path, help="directory with MNIST as IDX files (default .cache/mnist)")
     parser.add_argument("--folder", type=Path, help="where the sites keep their state (default: a new one in /tmp)")
     parser.add_argument("--figures", type=Path, help="also write the measured results as JSON")
-    args = parser.parse_args(list(arguments))
+    args = parser.parse_args(list(command.arguments))
     if not 3 <= args.rounds <= 50:  # noqa: PLR2004 - one before the kill, one with it, one after
         parser.error("--rounds: from 3 to 50")
     require("demo", "the demo cannot run here")

@@ -1,0 +1,52 @@
+"""Finds the optional features by the names in ``agent.features``, and imports what their manifests refer to.
+
+This is the core's only way to a feature.
+"""
+
+from collections.abc import Callable, Iterable
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from agent.foundation.feature_manifest import Manifest, Reference
+
+PACKAGE: Final = "agent.features"
+
+
+class ListedFeature(NamedTuple):
+    """A feature of this program."""
+
+    name: str
+    folder: Path
+    manifest: Manifest
+
+    def qualify(self, reference: Reference) -> str:
+        """Return the reference with the full name of its module."""
+        return f"{PACKAGE}.{self.name}.{reference}"
+
+
+@cache
+def list_features() -> tuple[ListedFeature, ...]:
+    """Return the features in the order of their list. This imports only their manifests."""
+    package = import_module(PACKAGE)
+    features: dict[str, ListedFeature] = {}
+    for name in package.NAMES:
+        manifest: Manifest = import_module(f"{PACKAGE}.{name}.manifest").MANIFEST
+        missing = ", ".join(required for required in manifest.requires if required not in features)
+        assert not missing, f"the feature {name} requires {missing}, which must come before it in {PACKAGE}.NAMES"
+        features[name] = ListedFeature(name, Path(package.__path__[0], name), manifest)
+    return tuple(features.values())
+
+
+def load(qualified: str) -> Any:
+    """Import ``module:name``, where the module has its full name."""
+    module, _, name = qualified.partition(":")
+    return getattr(import_module(module), name)
+
+
+def load_all(references_of: Callable[[Manifest], Iterable[Reference]]) -> list[Any]:
+    """Import what all features have declared at one extension point, in the order of their list."""
+    return [
+        load(feature.qualify(reference)) for feature in list_features() for reference in references_of(feature.manifest)
+    ]
