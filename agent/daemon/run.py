@@ -7,7 +7,6 @@ import sys
 from pathlib import Path
 
 from agent.config.stored_documents import StoredDocuments
-from agent.daemon.alerts.feature import wire_alerts
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.audit.feature import wire_audit
 from agent.daemon.backups.feature import wire_backups
@@ -43,6 +42,7 @@ from agent.daemon.witnesses.feature import wait_for_witnesses, wire_witnesses
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
+from agent.features.alerts.daemon.feature import wire_alerts
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 

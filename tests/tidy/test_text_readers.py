@@ -11,8 +11,8 @@ LEFT_OUT = {"simulation", "demo"}
 
 READERS = {
     "daemon/models/gateway_proxy.py": {"_context"},
-    "daemon/alerts/causes.py": {"Causes._of_machine"},
-    "workers/alert_delivery.py": {"_secret"},
+    "features/alerts/daemon/causes.py": {"Causes._of_machine"},
+    "features/alerts/workers/alert_delivery.py": {"_secret"},
     "workers/streams/sinks/connections.py": {"_secret"},
     "workers/streams/sources/camera_access.py": {"CameraAccess._trusted", "CameraAccess._verifying"},
     "installer/installer.py": {"Installer._root_certificate"},

@@ -13,10 +13,10 @@ from aiosmtpd.controller import Controller
 from daemon_cluster import wait_for
 
 from agent.config.sections.monitoring import AlertsPart, ReceiverPart
-from agent.daemon.alerts.delivery import send
 from agent.drivers.network.http_proxy import Proxy
-from agent.workers.alert_delivery import Order, deliver
-from tests.unit.workers.test_alert_delivery import MESSAGE, Mailbox, certificate
+from agent.features.alerts.daemon.delivery import send
+from agent.features.alerts.workers.alert_delivery import Order, deliver
+from tests.unit.features.alerts.workers.test_alert_delivery import MESSAGE, Mailbox, certificate
 
 pytestmark = pytest.mark.process
 

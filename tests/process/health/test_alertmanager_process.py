@@ -15,10 +15,10 @@ import pytest
 from daemon_cluster import ROOT, new_address, wait_for
 
 from agent.config.read import parse
-from agent.daemon.alerts import alerting
 from agent.drivers.database.store import Store
-from agent.logic.site.alerts import alerts
-from tests.unit.daemon.alerts.test_alerting import DISK, IDS, Mesh
+from agent.features.alerts.daemon import alerting
+from agent.features.alerts.logic import alerts
+from tests.unit.features.alerts.daemon.test_alerting import DISK, IDS, Mesh
 
 pytestmark = pytest.mark.process
 PROGRAM = "prometheus-alertmanager"

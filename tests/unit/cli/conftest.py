@@ -15,7 +15,6 @@ from aiohttp import web
 
 from agent import __version__
 from agent.cli.main import main
-from agent.daemon.alerts.alerting import Alerting
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.health.drain import Drain
@@ -30,6 +29,7 @@ from agent.daemon.trust.join_server import TokenRequest
 from agent.daemon.trust.log_commands import AdminTrust
 from agent.daemon.upgrades.status import AdminUpgrade
 from agent.drivers.system import keystore
+from agent.features.alerts.daemon.alerting import Alerting
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.catalog.deployment_impact import list_shared_files

@@ -5,13 +5,13 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from agent import daemon
-from agent.daemon.alerts.causes import cause_of
 from agent.daemon.api.derived import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.health import doctor, status
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import reasons_of
+from agent.features.alerts.daemon.causes import cause_of
 
 CAMERA = Finding("camera-streams", "problem", "the camera 'gate' sends no frames", "check its cable")
 CLOCK = Finding("clock", "problem", "+45 s", "set it", reasons=["the clock here is 45 s ahead"])

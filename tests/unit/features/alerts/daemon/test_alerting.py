@@ -8,14 +8,14 @@ from unittest.mock import AsyncMock
 import pytest
 
 from agent.config.sections.monitoring import AlertsPart, ReceiverPart
-from agent.daemon.alerts import alerting as module
-from agent.daemon.alerts.alerting import Alerting
-from agent.daemon.alerts.delivery import receiver
 from agent.drivers.database.store import Store
+from agent.features.alerts.daemon import alerting as module
+from agent.features.alerts.daemon.alerting import Alerting
+from agent.features.alerts.daemon.delivery import receiver
+from agent.features.alerts.logic.alerts import Alert, Cause, gone
+from agent.features.alerts.logic.messages import compose
 from agent.foundation.errors import Busy, Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
-from agent.logic.site.alerts.alerts import Alert, Cause, gone
-from agent.logic.site.alerts.messages import compose
 from agent.wire.messagepack_codec import pack
 from agent.wire.origin import Origin
 from tests.unit.virtual_time import until

@@ -24,8 +24,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from agent.config.sections.monitoring import ReceiverPart
-from agent.workers.alert_delivery import DeliveryResult, Order, deliver
-from agent.workers.alert_forms import Event
+from agent.features.alerts.workers.alert_delivery import DeliveryResult, Order, deliver
+from agent.features.alerts.workers.alert_forms import Event
 
 EVIL = "a\nBcc: x@y.z\r\n\x1b[2Jß"
 MESSAGE = {
@@ -103,7 +103,7 @@ def test_secrets_come_from_the_environment_and_stay_out_of_errors(hook, monkeypa
         assert "private-part" not in repr(result)
         assert result.retry_after_s == (30 if "429/" in url else 0)
     monkeypatch.setenv("URL", f"{hook}/200")
-    monkeypatch.setattr("agent.workers.alert_delivery.is_loopback", lambda _: False)
+    monkeypatch.setattr("agent.features.alerts.workers.alert_delivery.is_loopback", lambda _: False)
     assert "would be sent unencrypted" in received(format="slack", url_variable="URL").problem
     assert len(Hook.got) == 1
 

@@ -6,8 +6,18 @@ from typing import Any
 
 import pytest
 
+from agent.features.alerts.logic.alerts import (
+    ALERTS_MAX,
+    DAY_S,
+    ELSEWHERE,
+    MESH,
+    SETTLE_S,
+    Alerts,
+    Cause,
+    gone,
+    senders,
+)
 from agent.foundation.ids import SiteId
-from agent.logic.site.alerts.alerts import ALERTS_MAX, DAY_S, ELSEWHERE, MESH, SETTLE_S, Alerts, Cause, gone, senders
 
 DISK, CLOCK = (Cause("disk", "the disk fills up", "free some"), Cause("clock", "it is wrong", "set it"))
 PARIS, ROME = SiteId(b"p" * 32), SiteId(b"r" * 32)

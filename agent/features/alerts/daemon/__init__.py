@@ -1,4 +1,4 @@
 """Collects what is wrong and has the messages about it delivered.
 
-What to tell is decided in ``agent.logic.site.alerts``.
+What to tell is decided in ``agent.features.alerts.logic``.
 """

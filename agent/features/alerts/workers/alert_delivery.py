@@ -31,10 +31,10 @@ from urllib.parse import SplitResult, urlsplit
 from agent.config.field_validators import is_loopback, split_host_port, webhook_url
 from agent.drivers.network.http_proxy import Proxy, ProxyRefused
 from agent.drivers.system.clock import wall_s
+from agent.features.alerts.workers import alert_forms
 from agent.foundation.errors import UsageError
 from agent.foundation.secret_redaction import redacted
 from agent.foundation.text_file_encoding import decode_text
-from agent.workers import alert_forms
 
 TIMEOUT_S: Final = 10.0
 """For each answer of the server."""
@@ -65,7 +65,7 @@ class Order:
     channel: str
     """``mail``, ``webhook`` or ``receiver NAME``."""
     settings: Mapping[str, Any]
-    """The mail settings that ``agent.daemon.alerts.delivery`` passes on, or the fields of a ``ReceiverPart``."""
+    """The mail settings that ``agent.features.alerts.daemon.delivery`` passes on, or the fields of a ``ReceiverPart``."""
     message: alert_forms.Message
     events: Sequence[Mapping[str, Any]] = ()
     """The fields of each ``alert_forms.Event``."""

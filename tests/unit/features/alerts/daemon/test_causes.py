@@ -8,15 +8,15 @@ import pytest
 
 from agent.config.sections.site import SitePart
 from agent.config.settings import SiteSettings
-from agent.daemon.alerts import causes as module
-from agent.daemon.alerts.causes import REBOOT_S, Causes, cause_of, gone_sites
 from agent.daemon.core.findings import Finding, Reader, for_each
 from agent.daemon.models.health import refused_models, rollout_checks
 from agent.daemon.trust.log_commands import AdminTrust
 from agent.drivers.database.store import Store
 from agent.drivers.hardware.nvml import NvmlReading
+from agent.features.alerts.daemon import causes as module
+from agent.features.alerts.daemon.causes import REBOOT_S, Causes, cause_of, gone_sites
+from agent.features.alerts.logic.alerts import ELSEWHERE, MESH, SETTLE_S, SITES
 from agent.foundation.ids import SiteId
-from agent.logic.site.alerts.alerts import ELSEWHERE, MESH, SETTLE_S, SITES
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
 from tests.unit.logic.site.sites_of_one_cluster import World

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 import pytest
 from markdown_it import MarkdownIt
 
-from agent.workers.alert_forms import Event, address, bodies
+from agent.features.alerts.workers.alert_forms import Event, address, bodies
 
 MARKUP = "<!channel> <@U1|bob> @everyone *a* [x](https://a.example) ```` <at>Al</at> {{DATE(2020)}} &lt; \x1b"
 TEXTS = [MARKUP, "🔥" * 50_000, '"\n' * 50_000, "`" * 5000, "&" * 50_000]

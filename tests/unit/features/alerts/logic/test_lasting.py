@@ -1,8 +1,8 @@
 """What is repeated of other sites' alerts, and what receivers get that follow each cause."""
 
-from agent.logic.site.alerts.alerts import SITES, Alert, Cause
-from agent.logic.site.alerts.lasting import CONFIRMED_S, OVER_S, UNCONFIRMED_S, LastingAlerts
-from agent.logic.site.alerts.messages import CAUSES_SHOWN, compose
+from agent.features.alerts.logic.alerts import SITES, Alert, Cause
+from agent.features.alerts.logic.lasting import CONFIRMED_S, OVER_S, UNCONFIRMED_S, LastingAlerts
+from agent.features.alerts.logic.messages import CAUSES_SHOWN, compose
 
 
 def alert(key: str, *, is_open: bool = True) -> Alert:

@@ -25,7 +25,7 @@ SUMMARY_CHARS_MAX: Final = 1024
 SUPPRESS_EMBEDS: Final = 1 << 2
 FIRING_S: Final = 900.0
 """Alertmanager resolves an alert that is not repeated within this time. It covers a restart of the site that sends it,
-until the other sites have told it again what is still wrong (``agent.logic.site.alerts.lasting``)."""
+until the other sites have told it again what is still wrong (``agent.features.alerts.logic.lasting``)."""
 TEST_FIRING_S: Final = 120.0
 """Longer than Alertmanager's usual wait of 30 s before it notifies."""
 _NOTHING: Final = "\u200b"

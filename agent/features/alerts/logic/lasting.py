@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from agent.logic.site.alerts.alerts import DAY_S, Alert
-from agent.logic.site.alerts.messages import CAUSES_SHOWN
+from agent.features.alerts.logic.alerts import DAY_S, Alert
+from agent.features.alerts.logic.messages import CAUSES_SHOWN
 
 REPEAT_S: Final = 120.0
 """Pause between two repeats to Alertmanager."""

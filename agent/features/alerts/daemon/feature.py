@@ -1,11 +1,11 @@
 """Wires the alerts."""
 
 from agent.config.proxy_settings import proxy_of
-from agent.daemon.alerts.alerting import Alerting
-from agent.daemon.alerts.causes import Causes
 from agent.daemon.api.derived import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.hardware.machine_sensors import MachineSensors
+from agent.features.alerts.daemon.alerting import Alerting
+from agent.features.alerts.daemon.causes import Causes
 from agent.logic.site.application_entries import list_entries
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import is_within

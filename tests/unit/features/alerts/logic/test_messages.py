@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from agent.logic.site.alerts.alerts import SITES, Alert, Cause
-from agent.logic.site.alerts.messages import KEPT_S, MESSAGES_MAX, RETRY_S, AlertOutbox, compose
+from agent.features.alerts.logic.alerts import SITES, Alert, Cause
+from agent.features.alerts.logic.messages import KEPT_S, MESSAGES_MAX, RETRY_S, AlertOutbox, compose
 
 DISK = Cause("disk", "the disk fills up", "free some")
 BOTH = ("webhook", "mail")

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Annotated, Final
 
-from agent.logic.site.alerts.alerts import Alert, Cause
+from agent.features.alerts.logic.alerts import Alert, Cause
 from agent.wire.limits import ALERT_RECEIVERS_MAX
 from agent.wire.messagepack_codec import AtMost
 

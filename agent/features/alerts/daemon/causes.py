@@ -1,4 +1,4 @@
-"""Collects what is wrong at this site, and which others are gone, for ``agent.logic.site.alerts.alerts``.
+"""Collects what is wrong at this site, and which others are gone, for ``agent.features.alerts.logic.alerts``.
 
 Most causes are findings of the features. The rest need the disk or the GPU's driver, so they are looked for only here.
 """
@@ -19,13 +19,13 @@ from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.drivers.hardware.nvml import read_nvml
 from agent.drivers.network.gateway_certificate import SERVED_DAYS_MIN
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
+from agent.features.alerts.logic.alerts import ELSEWHERE, MESH, Cause, gone
 from agent.foundation.database_write_requests import Put
 from agent.foundation.disk_space import fills_up
 from agent.foundation.errors import AtollError
 from agent.foundation.text_file_encoding import plain_pem
 from agent.logic.hardware.expected_gpu_count import KnownGpus
 from agent.logic.hardware.undervoltage import is_undervolted
-from agent.logic.site.alerts.alerts import ELSEWHERE, MESH, Cause, gone
 from agent.logic.site.site import Site
 
 GROUPS: Final[Mapping[Scope, str]] = {"site": "", "models": "models", "cluster": MESH, "elsewhere": ELSEWHERE}

@@ -1,0 +1,1 @@
+"""The process that sends one message, and the forms that receivers expect."""

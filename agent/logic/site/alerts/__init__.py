@@ -1,4 +1,0 @@
-"""Decides what to tell the operator, and when.
-
-Causes are collected and messages are sent by ``agent.daemon.alerts``.
-"""
