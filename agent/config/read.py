@@ -6,10 +6,10 @@ from operator import attrgetter
 from pathlib import Path
 
 from agent.config.delegation import problems_of_fleet
-from agent.config.field_validators import is_loopback, is_nobodys, program_name, split_host_port
+from agent.config.feature_sections import problems_of_features
+from agent.config.field_validators import is_nobodys, program_name
 from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.sections.datasets import NO_PATH, DatasetPart
-from agent.config.sections.monitoring import AlertsPart, ReceiverPart
 from agent.config.sections.streams import problems_of_brokers, problems_of_endpoints
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError
@@ -114,7 +114,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from problems_of_fleet(settings)
     yield from _problems_of_network(settings)
     yield from _problems_of_page(settings)
-    yield from _problems_of_alerts(settings.alerts)
+    yield from problems_of_features(settings)
     yield from _problems_of_review(settings)
     yield from problems_of_sandbox(settings)
     yield from _problems_of_launcher(settings)
@@ -265,43 +265,3 @@ def _problems_of_review(settings: SiteSettings) -> Iterator[Problem]:
     needed, named = settings.review.needed, len(settings.review.reviewers)
     if needed > max(1, named):
         yield Problem(("review", "needed"), f"review.needed is {needed}, but review.reviewers names only {named}")
-
-
-def _problems_of_alerts(alerts: AlertsPart) -> Iterator[Problem]:
-    for key, needed in (
-        ("webhook_secret_file", "webhook"),
-        ("mail_to", "mail_server"),
-        ("mail_user", "mail_password_file"),
-    ):
-        if getattr(alerts, key) and not getattr(alerts, needed):
-            yield Problem(("alerts", key), f"alerts.{key} needs alerts.{needed} as well")
-    for name, receiver in alerts.receivers.items():
-        for text in _problems_of_receiver(receiver):
-            yield Problem(("alerts", "receivers", name), f"alerts.receivers.{name} {text}")
-    host, _ = split_host_port(alerts.mail_server or "") or ("", 0)
-    if alerts.mail_password_file and alerts.mail_security == "none" and not is_loopback(host):
-        yield Problem(
-            ("alerts", "mail_tls"),
-            "alerts.mail_tls is none, so the password would be sent unencrypted: use starttls or tls",
-        )
-
-
-def _problems_of_receiver(receiver: ReceiverPart) -> Iterator[str]:
-    form = receiver.format
-    urls = [key for key in ("url", "url_file", "url_variable") if getattr(receiver, key)]
-    keys = [key for key in ("key_file", "key_variable") if getattr(receiver, key)]
-    for given in (urls, keys):
-        if len(given) > 1:
-            yield f"has {' and '.join(given)}; keep one"
-    if form in ("slack", "teams", "discord"):
-        if receiver.url or not urls:
-            yield "needs url_file or url_variable, and no url: the address of such a webhook is a secret"
-        if keys:
-            yield f"has {keys[0]}, but the format {form} takes no key"
-    elif form == "pagerduty":
-        if not keys:
-            yield "needs the integration key, in key_file or key_variable"
-    elif not urls:
-        yield "needs url, url_file or url_variable"
-    if receiver.user and not (form == "alertmanager" and keys):
-        yield "has a user, which only the format alertmanager takes, with its password as the key"

@@ -1,20 +1,21 @@
 """The settings of one site: the sections of ``atoll.toml``, and the paths that follow from them.
 
-The keys are declared in ``agent.config.sections``.
+The keys are declared in ``agent.config.sections``, and by the features.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import MappingProxyType
-from typing import Annotated
+from typing import Annotated, TypeVar
 
+from agent.config.feature_sections import load_sections, with_feature_sections
 from agent.config.field_validators import IS_NAME, split_host_port
 from agent.config.sections.backups import BackupsPart
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
 from agent.config.sections.erasure import ErasurePart
 from agent.config.sections.maintenance import MaintenancePart
-from agent.config.sections.monitoring import AlertsPart, LogPart, TracingPart
+from agent.config.sections.monitoring import LogPart, TracingPart
 from agent.config.sections.network import DiscoveryPart, ListenPart, MembershipPart, NetworkPart, RelayPart
 from agent.config.sections.people import (
     LoginPart,
@@ -42,8 +43,11 @@ from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit
 from agent.wire.internal.learning_messages import LABELLED
 
+T = TypeVar("T")
+
 
 @dataclass(frozen=True, slots=True)
+@with_feature_sections
 class SiteSettings:
     """One site's whole configuration, checked. ``SiteSettings()`` is the defaults."""
 
@@ -80,7 +84,6 @@ class SiteSettings:
     page: PagePart = section(PagePart)
     login: LoginPart = section(LoginPart)
     tracing: TracingPart = section(TracingPart)
-    alerts: AlertsPart = section(AlertsPart)
     log: LogPart = section(LogPart)
 
     def __post_init__(self) -> None:
@@ -92,6 +95,11 @@ class SiteSettings:
         }
         if placed:
             object.__setattr__(self, "datasets", MappingProxyType({**self.datasets, **placed}))
+
+    def get_section(self, part: type[T]) -> T:
+        """Return the section of a feature, by its dataclass."""
+        found: T = getattr(self, load_sections()[part].name)
+        return found
 
     @property
     def state_dir(self) -> Path:

@@ -1,9 +1,10 @@
-"""``atoll run``: lists the features of a site, and runs it until it is told to stop."""
+"""``atoll run``: wires the features of a site, and runs it until it is told to stop."""
 
 import asyncio
 import logging
 import os
 import sys
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from agent.config.stored_documents import StoredDocuments
@@ -12,7 +13,7 @@ from agent.daemon.audit.feature import wire_audit
 from agent.daemon.backups.feature import wire_backups
 from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.feature import wire_core
-from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
 from agent.daemon.core.restart import start_after_failure, start_again
 from agent.daemon.enrolment.feature import wire_enrolment
@@ -41,8 +42,8 @@ from agent.daemon.usage.feature import wire_usage
 from agent.daemon.witnesses.feature import wait_for_witnesses, wire_witnesses
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
+from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.alerts.daemon.feature import wire_alerts
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 
@@ -52,6 +53,11 @@ SWITCH_INTERVAL_S = 0.0005
 """Longest time that a thread keeps the interpreter when another needs it (Python's default: 5 ms).
 The store's thread needs it for microseconds around each fsync, and a forwarded request waits for
 that."""
+
+Wire = Callable[[Core], Awaitable[Feature]]
+# Imported with this module, so that ``atoll doctor`` notices a feature that does not load.
+_WIRINGS: list[Wire] = load_all(lambda manifest: manifest.daemon)
+_LATE_WIRINGS: list[Wire] = load_all(lambda manifest: manifest.late_daemon)
 
 
 def main(stored: StoredDocuments, config: Path | None = None) -> int:
@@ -129,6 +135,8 @@ async def _start(
     core.add(wire_moves(core, trust, audit.log))
     core.add(await wire_backups(core, audit.log, lambda: trust.renewing.keys))
     core.add(wire_fleet_settings(core, stored, models.inference))
+    for wire in _WIRINGS:
+        core.add(await wire(core))
     usage = core.add(await wire_usage(core, models.inference))
     core.add(await wire_limits(core, models.inference, usage.fleet))
 
@@ -140,7 +148,8 @@ async def _start(
 
     # These features show all others to the operator.
     health = core.add(wire_health(core, audit.log, models))
-    core.add(await wire_alerts(core, hardware.sensors))
+    for wire in _LATE_WIRINGS:
+        core.add(await wire(core))
     core.add(wire_history(core, models.inference, mesh.traffic, hardware.sensors))
     page = core.add(wire_page(core, audit, mesh, jobs, models, health.commands))
     core.add(await wire_logins(core, trust, audit.log, models, page))

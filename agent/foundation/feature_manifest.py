@@ -35,9 +35,29 @@ class Commands(NamedTuple):
     """The functions that set up, run or examine a site on this machine."""
 
 
+class Section(NamedTuple):
+    """A section of ``atoll.toml``. The feature reads it with ``SiteSettings.get_section``."""
+
+    name: str
+    part: Reference
+    """Its dataclass. Its module is imported whenever settings are read, and cannot import ``SiteSettings``."""
+    check: Reference = ""
+    """Takes the section, and yields a ``Problem`` for keys that do not fit together."""
+    before: str = ""
+    """The core's section that follows it in the example file and the manual; empty: it comes last."""
+
+
 class Manifest(NamedTuple):
     """What a feature adds to the core."""
 
     requires: tuple[str, ...] = ()
     """The features that it imports. They come before it in the list, so there is no cycle."""
     commands: Commands = Commands()
+    settings: tuple[Section, ...] = ()
+    capabilities: tuple[Reference, ...] = ()
+    """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
+    daemon: tuple[Reference, ...] = ()
+    """Each is an ``async`` function that takes the ``Core`` and returns a ``Feature``. It runs before the site starts
+    its timers and child processes, and before it looks for other sites."""
+    late_daemon: tuple[Reference, ...] = ()
+    """The same for what shows other features to the operator. It runs after that, before the admin socket opens."""

@@ -15,7 +15,6 @@ from simulated_history import history_routes
 from simulated_sites import SimulatedSites
 from simulated_views import SimulatedViews
 
-from agent import daemon
 from agent.daemon.api.derived import no_data
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.page import questions
@@ -23,14 +22,17 @@ from agent.daemon.page.access import PageAuthentication
 from agent.daemon.page.server import PageServer
 from agent.daemon.page.sites import SiteReports
 from agent.drivers.system import keystore
+from agent.drivers.system.python_command import SOURCE_ROOT
 from agent.logic.identity.certificates import key_id
+from tests.unit.daemon.daemon_sources import FOLDERS
 
 HOST = "127.0.21.1"
 """Not 127.0.0.1, where a connection of another process may take the port of a server that restarts."""
 VIEWS = [
     view
-    for path in Path(daemon.__file__).parent.glob("*/feature.py")
-    for view in getattr(import_module(f"agent.daemon.{path.parent.name}.feature"), "VIEWS", ())
+    for folder in FOLDERS
+    for path in folder.rglob("feature.py")
+    for view in getattr(import_module(".".join(path.relative_to(SOURCE_ROOT).with_suffix("").parts)), "VIEWS", ())
 ]
 
 

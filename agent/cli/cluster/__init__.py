@@ -1,4 +1,4 @@
 """Commands that show a running cluster: status, members, hardware, logs and the audit log.
 
-Testing alerts and opening the web UI belong here too.
+Opening the web UI belongs here too.
 """

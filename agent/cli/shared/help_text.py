@@ -15,7 +15,7 @@ GROUPS = {
     "Train models": "job dataset erasure label learning",
     "Watch cameras and sensors": "stream source",
     "Configure the cluster": "apply diff get history rollback settings",
-    "Inspect and troubleshoot": "status members doctor logs peers hw alert support-bundle version",
+    "Inspect and troubleshoot": "status members doctor logs peers hw support-bundle version",
     "Operate sites": "site enrol reload restart drain undrain stop leave upgrade backup backups restore recover blobs",
     "Manage trust and compliance": "trust admin issuer renew publisher submitter reviewer code policy audit witnesses",
 }

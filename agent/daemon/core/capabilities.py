@@ -8,6 +8,7 @@ from agent.config.settings import SiteSettings
 from agent.drivers.processes.file_confinement import can_confine_files
 from agent.drivers.system.clock import second_of_day
 from agent.drivers.system.extras import MODULES, package_advice, site_advice
+from agent.drivers.system.feature_registry import load_all
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.logic.catalog.deployment_site_matching import Abilities
@@ -35,7 +36,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         why_not = f"PyTorch is not installed here; {site_advice('train')}"
         if len(why_not) > REASON_CHARS_MAX:  # other sites would show half a command
             why_not = "PyTorch is not installed here; `atoll doctor` at this site prints the command that installs it"
-    return SiteCapabilities(
+    found = SiteCapabilities(
         datasets={name: part.jobs for name, part in settings.datasets.items()},
         dataset_code={name: part.code for name, part in settings.datasets.items()},
         code_of_models=settings.serving.code.allowed,
@@ -63,7 +64,6 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         capacity=hardware.capacity,
         cpu_capacity=float(hardware.cores),
         unnamed_s=settings.storage.unnamed_blob_s,
-        sends_alerts=settings.alerts.is_on,
         listens=settings.network.inbound,
         has_launcher=bool(settings.training.launcher.command),
         relays=settings.relay.enabled,
@@ -84,6 +84,9 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
             ),
         ),
     )
+    for announce in load_all(lambda manifest: manifest.capabilities):
+        found = announce(found, settings)
+    return found
 
 
 def capabilities_after(running: SiteCapabilities, settings: SiteSettings, hardware: Hardware) -> SiteCapabilities:

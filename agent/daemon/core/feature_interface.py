@@ -1,7 +1,7 @@
 """What a feature of the daemon gets, and what it returns.
 
 Each feature's folder has a ``feature.py`` with one function that takes the ``Core`` and returns a ``Feature``.
-``agent.daemon.run`` lists these functions.
+``agent.daemon.run`` lists those of the core; an optional feature names its own in its manifest.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
@@ -168,6 +168,11 @@ class Core:
         self.effect_runner.on_documents += feature.documents.items()
         for wrap in feature.calls:
             self._handle = wrap(self._handle)
+        return feature
+
+    def get_feature(self, kind: type[F]) -> F:
+        """Return the feature of this class, which must have been added before."""
+        (feature,) = (feature for feature in self.features if isinstance(feature, kind))
         return feature
 
     def _reconfigure(self, settings: SiteSettings) -> None:

@@ -2,6 +2,7 @@
 
 from agent.config.sections.training import CodePart, TrainingPart
 from agent.config.settings import SiteSettings
+from agent.config.shown_settings import keys_with_values
 from agent.drivers.launcher.attempt import Launcher
 from agent.drivers.system.python_command import without_python_settings
 from agent.drivers.training.code_resource_monitor import CodeLimits
@@ -35,8 +36,7 @@ def launcher_of(settings: SiteSettings) -> Launcher | None:
     part = settings.training.launcher
     if not part.command or part.folder is None:
         return None
-    secret = {one.key_variable for one in settings.upstreams.values()}
-    secret |= {name for one in settings.alerts.receivers.values() for name in (one.url_variable, one.key_variable)}
+    secret = {value for key, value, _ in keys_with_values(settings) if key.endswith("_variable")}
     kept = {
         name: text
         for name, text in without_python_settings().items()

@@ -12,9 +12,9 @@ from aiohttp.test_utils import RawTestServer
 from aiosmtpd.controller import Controller
 from daemon_cluster import wait_for
 
-from agent.config.sections.monitoring import AlertsPart, ReceiverPart
 from agent.drivers.network.http_proxy import Proxy
 from agent.features.alerts.daemon.delivery import send
+from agent.features.alerts.settings import AlertsPart, ReceiverPart
 from agent.features.alerts.workers.alert_delivery import Order, deliver
 from tests.unit.features.alerts.workers.test_alert_delivery import MESSAGE, Mailbox, certificate
 

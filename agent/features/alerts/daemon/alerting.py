@@ -1,6 +1,6 @@
 """Tells the operator by webhooks and e-mail what is wrong, and when it is over.
 
-What to tell is decided by ``agent.features.alerts.logic.alerts``. Each message is sent by a process of its own, so that no
+What to tell is decided by the feature's ``logic.alerts``. Each message is sent by a process of its own, so that no
 server can hold up this one. What was told and what still waits is stored before anything is sent.
 
 A site without ``[alerts]`` gives its messages to one that has them, and that may get what they tell of.
@@ -18,7 +18,6 @@ from typing import Annotated, Any, Final, Self
 
 from aiohttp import web
 
-from agent.config.sections.monitoring import AlertsPart
 from agent.daemon.api.derived import Answerer, answer_with
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.findings import Finding, Reader, problem_if
@@ -32,6 +31,7 @@ from agent.features.alerts.daemon.delivery import as_event, as_json, channels, f
 from agent.features.alerts.logic.alerts import ALERTS_MAX, NEXT_SITES, SHARED, Alert, Alerts, Cause, gone, senders
 from agent.features.alerts.logic.lasting import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
 from agent.features.alerts.logic.messages import CAUSES_SHOWN, KEPT_S, MESSAGES_MAX, AlertOutbox, Message, compose
+from agent.features.alerts.settings import AlertsPart
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused
 from agent.foundation.ids import SiteId, short

@@ -1,4 +1,4 @@
-"""The channels of a site's alerts, and the process that sends one message (``agent.features.alerts.workers.alert_delivery``)."""
+"""The channels of a site's alerts, and the process that sends one message (``workers.alert_delivery``)."""
 
 import json
 from collections.abc import Sequence
@@ -6,13 +6,13 @@ from dataclasses import asdict
 from typing import Final
 from urllib.parse import urlsplit
 
-from agent.config.sections.monitoring import AlertsPart, ReceiverPart
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
 from agent.features.alerts.logic.alerts import SHARED, Alert
 from agent.features.alerts.logic.messages import Message
+from agent.features.alerts.settings import AlertsPart, ReceiverPart
 
 DELIVERY_S_MAX: Final = 60.0
 """Time limit of a delivery. Sending a mail takes a dozen replies of about a second; PagerDuty takes up to 50 s."""
@@ -51,7 +51,7 @@ def as_json(message: Message) -> Json:
 
 
 def as_event(cluster: str, site: str, alert: Alert) -> Json:
-    """Return the fields of ``agent.features.alerts.workers.alert_forms.Event``; ``site`` is the site that sends the alert."""
+    """Return the fields of ``workers.alert_forms.Event``; ``site`` is the site that sends the alert."""
     cause = alert.cause
     return {
         "cluster": cluster,
@@ -65,7 +65,7 @@ def as_event(cluster: str, site: str, alert: Alert) -> Json:
 
 
 async def send(settings: AlertsPart, channel: str, message: Json, events: Sequence[Json], proxy: Proxy | None) -> Json:
-    """Send a message in a process of its own; the keys of ``agent.features.alerts.workers.alert_delivery.DeliveryResult``."""
+    """Send a message in a process of its own; the keys of ``workers.alert_delivery.DeliveryResult``."""
     order = {"channel": channel, "settings": _settings_of(settings, channel), "message": message, "events": events}
     if settings.use_proxy and proxy is not None:
         order["proxy"] = asdict(proxy)

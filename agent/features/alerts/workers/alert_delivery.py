@@ -65,7 +65,7 @@ class Order:
     channel: str
     """``mail``, ``webhook`` or ``receiver NAME``."""
     settings: Mapping[str, Any]
-    """The mail settings that ``agent.features.alerts.daemon.delivery`` passes on, or the fields of a ``ReceiverPart``."""
+    """The mail settings that ``daemon.delivery`` passes on, or the fields of a ``ReceiverPart``."""
     message: alert_forms.Message
     events: Sequence[Mapping[str, Any]] = ()
     """The fields of each ``alert_forms.Event``."""

@@ -1,10 +1,8 @@
 """A feature's findings reach the doctor, the status and alerts, although none of them knows the feature."""
 
 from functools import partial
-from pathlib import Path
 from types import SimpleNamespace
 
-from agent import daemon
 from agent.daemon.api.derived import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
@@ -12,6 +10,7 @@ from agent.daemon.health import doctor, status
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import reasons_of
 from agent.features.alerts.daemon.causes import cause_of
+from tests.unit.daemon.daemon_sources import read_daemon_source
 
 CAMERA = Finding("camera-streams", "problem", "the camera 'gate' sends no frames", "check its cable")
 CLOCK = Finding("clock", "problem", "+45 s", "set it", reasons=["the clock here is 45 s ahead"])
@@ -59,6 +58,6 @@ def test_the_status_gives_a_reason_once() -> None:
 
 
 def test_every_code_with_a_released_place_still_exists() -> None:
-    source = "".join(path.read_text() for path in Path(daemon.__file__).parent.rglob("*.py"))
+    source = read_daemon_source()
     codes = f"{doctor.RELEASED_ORDER} {status.RELEASED_ORDER}".split()
     assert [code for code in codes if f'"{code}"' not in source] == []

@@ -7,13 +7,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agent.config.sections.monitoring import AlertsPart, ReceiverPart
 from agent.drivers.database.store import Store
 from agent.features.alerts.daemon import alerting as module
 from agent.features.alerts.daemon.alerting import Alerting
 from agent.features.alerts.daemon.delivery import receiver
 from agent.features.alerts.logic.alerts import Alert, Cause, gone
 from agent.features.alerts.logic.messages import compose
+from agent.features.alerts.settings import AlertsPart, ReceiverPart
 from agent.foundation.errors import Busy, Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.wire.messagepack_codec import pack

@@ -23,7 +23,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from agent.config.sections.monitoring import ReceiverPart
+from agent.features.alerts.settings import ReceiverPart
 from agent.features.alerts.workers.alert_delivery import DeliveryResult, Order, deliver
 from agent.features.alerts.workers.alert_forms import Event
 
