@@ -5,10 +5,10 @@ from agent.daemon.api.derived import answer_with, no_data, open_to_members
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
-from agent.daemon.fleet_settings.health import SiteHealth
-from agent.daemon.fleet_settings.status import AdminSettings
-from agent.daemon.fleet_settings.trials import SettingsTrials
 from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.features.fleet_settings.daemon.health import SiteHealth
+from agent.features.fleet_settings.daemon.status import AdminSettings
+from agent.features.fleet_settings.daemon.trials import SettingsTrials
 from agent.wire.catalog_documents import FleetSettings
 from agent.wire.questions import SETTINGS_LABELS, SETTINGS_ORIGINS, SETTINGS_REASONS
 

@@ -15,7 +15,8 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.site_names import NAMED_MAX
 from agent.daemon.core.wave_report import check_hold, own_progress, report_checks, wave_report
-from agent.daemon.fleet_settings.trials import SettingsTrials, stage_word
+from agent.features.fleet_settings.daemon.trials import SettingsTrials, stage_word
+from agent.features.fleet_settings.logic.settings_rollout import SiteView, order_of, peers_of
 from agent.foundation.errors import Malformed
 from agent.foundation.secret_redaction import redacted
 from agent.logic.catalog.deployment_site_matching import place_of
@@ -29,7 +30,6 @@ from agent.logic.catalog.settings_documents import (
     values_of,
 )
 from agent.logic.identity.admin_names import admin_title
-from agent.logic.upgrades.settings_rollout import SiteView, order_of, peers_of
 from agent.logic.upgrades.settings_state import body_of, reported
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, FleetSettings

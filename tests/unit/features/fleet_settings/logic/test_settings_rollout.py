@@ -9,13 +9,13 @@ import pytest
 
 from agent.config.layers import layered, parse_own
 from agent.config.protections import protected
-from agent.daemon.fleet_settings.trials import judge, stage_word
+from agent.features.fleet_settings.daemon.trials import judge, stage_word
+from agent.features.fleet_settings.logic.settings_rollout import Health, SettingsRollouts, SiteView
 from agent.logic.catalog.rollout_gates import RequestCounts
 from agent.logic.catalog.settings_documents import attempt_id, with_waiver
 from agent.logic.identity.claims import Claims
 from agent.logic.membership.member import Member
 from agent.logic.upgrades.model_requests import RequestsByModel
-from agent.logic.upgrades.settings_rollout import Health, SettingsRollouts, SiteView
 from agent.logic.upgrades.settings_state import SettingsState, at_start, packed_progress, reported, to_start_with
 from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.limits import SETTINGS_PER_SITE_MAX

@@ -6,8 +6,8 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import START_S_MAX
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.drivers.system.clock import monotonic_s
+from agent.features.fleet_settings.logic.settings_rollout import Health
 from agent.foundation.errors import AtollError
-from agent.logic.upgrades.settings_rollout import Health
 from agent.wire.mesh_calls import Have
 
 CALLED_MAX = 3

@@ -13,15 +13,15 @@ from agent.config.settings import SiteSettings
 from agent.config.stored_documents import StoredDocuments
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.restart import require_startable
-from agent.daemon.fleet_settings.health import SiteHealth
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.features.fleet_settings.daemon.health import SiteHealth
+from agent.features.fleet_settings.logic.settings_rollout import SettingsRollouts, SiteView, Verdict
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.catalog.rollout import GONE_BACK, RolloutState
 from agent.logic.catalog.settings_documents import SETTINGS, attempt_id
 from agent.logic.site.site_events_and_effects import SettingsProgressed, SettingsRead
 from agent.logic.upgrades.release_rollout import LOOK_PASSED_S
-from agent.logic.upgrades.settings_rollout import SettingsRollouts, SiteView, Verdict
 from agent.logic.upgrades.settings_state import SettingsState, packed_progress
 from agent.wire.catalog_documents import FleetSettings, Key
 from agent.wire.membership_records import Gate, Stage

@@ -1,4 +1,0 @@
-"""Settings from the catalog: trying them at this site, going back, and showing where they stand.
-
-The decisions are in ``agent.logic.upgrades.settings_rollout``, the rules of what a site takes in ``agent.config``.
-"""
