@@ -16,6 +16,7 @@ from agent.daemon.core.feature import wire_core
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
 from agent.daemon.core.restart import start_after_failure, start_again
+from agent.daemon.core.stored_settings import wire_stored_settings
 from agent.daemon.enrolment.feature import wire_enrolment
 from agent.daemon.erasures.feature import wire_erasures
 from agent.daemon.hardware.feature import wire_hardware
@@ -43,7 +44,6 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.fleet_settings.daemon.feature import wire_fleet_settings
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 
@@ -134,7 +134,7 @@ async def _start(
     core.add(wire_erasures(core, audit.log, learning.supervisor, lambda: trust.renewing.keys))
     core.add(wire_moves(core, trust, audit.log))
     core.add(await wire_backups(core, audit.log, lambda: trust.renewing.keys))
-    core.add(wire_fleet_settings(core, stored, models.inference))
+    core.add(wire_stored_settings(core, stored))
     for wire in _WIRINGS:
         core.add(await wire(core))
     usage = core.add(await wire_usage(core, models.inference))

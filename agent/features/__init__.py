@@ -6,6 +6,7 @@ The core imports none of them: ``agent.drivers.system.feature_registry`` finds t
 # fmt: off
 NAMES = (
     "demo",
+    "fleet_settings",
     "alerts",
 )
 """In the order in which a site wires them; it closes them in the reverse order."""

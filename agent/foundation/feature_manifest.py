@@ -53,6 +53,8 @@ class Manifest(NamedTuple):
     requires: tuple[str, ...] = ()
     """The features that it imports. They come before it in the list, so there is no cycle."""
     commands: Commands = Commands()
+    catalog_hooks: tuple[Reference, ...] = ()
+    """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
     settings: tuple[Section, ...] = ()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""

@@ -675,7 +675,7 @@ PRIORITY_MAX = 1000
 
 @dataclass(frozen=True, slots=True)
 class FleetSettings(Body):
-    """Settings for each site that matches all non-empty lists (``upgrades/settings_rollout.py``).
+    """Settings for each site that matches all non-empty lists (the feature ``fleet_settings``).
 
     A new way to select sites needs a new kind of document, or older sites would apply the settings without it.
     """

@@ -21,6 +21,7 @@ from agent.cli.models.catalog_changes import (
     list_entries,
     read_apply_options,
 )
+from agent.cli.models.catalog_hooks import list_feature_warnings, load_hooks
 from agent.cli.models.diff_warnings import warn_of_refusals
 from agent.cli.models.fallback_checks import check_fallbacks
 from agent.cli.models.prune import confirm_pruning, list_changeable_records, plan_pruning
@@ -40,14 +41,13 @@ from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
-from agent.features.fleet_settings.cli.settings_restarts import list_restart_warnings
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.logic.catalog.immutable_versions import content_differs
 from agent.logic.catalog.pruning import list_paused_by_command
 from agent.logic.catalog.rollout import at_once, is_rollout
 from agent.logic.catalog.rollout import continued as continue_deployment
 from agent.logic.catalog.rollout_history import find_unproven, is_same_change
-from agent.logic.catalog.settings_documents import SETTINGS, continued, with_attempt, with_waiver
+from agent.logic.catalog.settings_documents import SETTINGS, with_attempt, with_waiver
 from agent.logic.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
 from agent.logic.learning.metrics import METRICS
 from agent.wire.catalog_documents import (
@@ -126,13 +126,14 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
             signer = caller.signer
             plans = confirm_losses(client, caller.confirmation, bodies)
             confirm_pruning(caller.confirmation, pruning.pruned, plans)
-            caller.confirmation.warn(list_restart_warnings(client, bodies, present.values()))
+            caller.confirmation.warn(list_feature_warnings(client, bodies, present.values()))
             # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
             submit_bodies(client, signer, [*bodies, *pruning.records])
         unchanged = (body for key, body in wanted.items() if key not in differing)
         if may_be_behind and (renewed := list_to_sign_again(caller, unchanged)):
             submit_bodies(client, caller.signer, renewed)
-        _warn_of_unmatched_sites(client, wanted.values())
+        for hooks in load_hooks():
+            hooks.after_apply(client, wanted.values())
         warn_of_unknown_places(client, bodies)
         warn_of_unmeasured(client, bodies)
     return CatalogChanges(name, tuple(list_entries(wanted, present, pruning)))
@@ -151,7 +152,7 @@ def diff_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         differing = [body for key, body in wanted.items() if present.get(key) != body]
         warn_of_unknown_places(client, differing)
         warn_of_refusals(caller, wanted | pruning.pruned, present)
-        for warning in list_restart_warnings(client, [*differing, *pruning.pruned.values()], present.values()):
+        for warning in list_feature_warnings(client, [*differing, *pruning.pruned.values()], present.values()):
             note(f"atoll: WARNING: {warning}")
     return CatalogChanges(name, tuple(list_entries(wanted, present, pruning)))
 
@@ -267,7 +268,7 @@ def _check_restored_terms(client: AdminClient, body: Body) -> None:
 def _warn_of_restarts(client: AdminClient, args: argparse.Namespace, body: Body, present: Body) -> None:
     if isinstance(body, FleetSettings):
         others = (other for row, other in _documents(client, kind=SETTINGS) if row["name"] != body.name)
-        confirmation_of(args).warn(list_restart_warnings(client, [body], [present, *others]))
+        confirmation_of(args).warn(list_feature_warnings(client, [body], [present, *others]))
 
 
 def _previous(documents: list[tuple[dict[str, Any], Body]], site: str) -> tuple[dict[str, Any], Body]:
@@ -283,7 +284,7 @@ def _previous(documents: list[tuple[dict[str, Any], Body]], site: str) -> tuple[
         if not (is_same or _is_same_rollout(body, present) or body in unproven or is_restored):
             return former_row, body
     if isinstance(present, FleetSettings):
-        _warn_of_settings(
+        warn_of_settings(
             row["name"],
             f"{site} knows no earlier values that have passed; to withdraw it, apply it with is_active = false",
         )
@@ -469,7 +470,9 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
 def _completed(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
     """Add what a file does not say, but the catalog has."""
     wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
-    return _with_attempts(client, wanted, present)
+    for hooks in load_hooks():
+        wanted = hooks.complete(client, wanted, present)
+    return wanted
 
 
 def _with_pauses(name: str, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
@@ -504,22 +507,6 @@ def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: d
     return found
 
 
-def _with_attempts(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
-    """Add the attempt number to documents with settings.
-
-    A document also gets a new number if a removed admin has signed its present version.
-    """
-    found = dict(wanted)
-    if settings := {key: one for key, one in wanted.items() if isinstance(one, FleetSettings)}:
-        rows = client.get("/1/settings/rollouts")["documents"]
-        signed = {row["name"] for row in rows if row["is_signed"]}
-        for key, body in settings.items():
-            former = present.get(key) if key.name in signed else None
-            former = former if isinstance(former, FleetSettings) else None
-            found[key] = continued(body, former, secrets.randbits(ATTEMPT_BITS))
-    return found
-
-
 def _documents(client: AdminClient, **query: str) -> list[tuple[dict[str, Any], Body]]:
     rows = client.get("/1/documents", **query)["documents"]
     return [(row, unpack_body(row["body"])) for row in rows]
@@ -546,14 +533,6 @@ def _of_stamp(former: Iterable[tuple[dict[str, Any], Body]], stamp: Stamp) -> tu
 
 
 # --- printing -------------------------------------------------------------------------------------------
-def _warn_of_unmatched_sites(client: AdminClient, bodies: Iterable[Body]) -> None:
-    """Name the sites, regions and labels of published settings that no site has."""
-    if names := {one.name for one in bodies if isinstance(one, FleetSettings)}:
-        for row in client.get("/1/settings/rollouts", warnings="1")["documents"]:
-            for warning in row["warnings"] if row["name"] in names else ():
-                _warn_of_settings(row["name"], warning)
-
-
 def _warn_if_unproven(body: Body, history: list[Body]) -> None:
     if body in find_unproven(history):
         note("atoll: WARNING: that version has never passed its rollout")
@@ -561,10 +540,11 @@ def _warn_if_unproven(body: Body, history: list[Body]) -> None:
 
 def _warn_if_paused(body: Body) -> None:
     if isinstance(body, FleetSettings) and body.rollout.is_paused:
-        _warn_of_settings(body.name, f"that version was paused, so sites wait for `atoll settings resume {body.name}`")
+        warn_of_settings(body.name, f"that version was paused, so sites wait for `atoll settings resume {body.name}`")
 
 
-def _warn_of_settings(name: str, warning: str) -> None:
+def warn_of_settings(name: str, warning: str) -> None:
+    """Print a warning about the settings resource of this name."""
     note(f"atoll: WARNING: settings.{clean(name)}: {clean(warning)}")
 
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from agent.cli.models.catalog_hooks import load_hooks
 from agent.cli.models.unmeasured_conditions import list_first_versions
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
@@ -100,12 +101,9 @@ def note_outcome(client: AdminClient, wanted: Body, present: Body | None) -> Bod
 
 
 def _is_unproven(client: AdminClient, present: Body) -> bool:
-    if isinstance(present, FleetSettings):
-        rows = client.get("/1/settings/rollouts", name=present.name)["documents"]
-        return any(row["is_stopped"] or row.get("is_held") for row in rows)
     if isinstance(present, Deployment) and present.rollout and is_rollout(present):
         return _established(client, present) == present.rollout.previous
-    return False
+    return any(hooks.is_unproven(client, present) for hooks in load_hooks())
 
 
 def _established(client: AdminClient, present: Deployment | None) -> str:

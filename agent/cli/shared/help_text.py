@@ -14,7 +14,7 @@ GROUPS = {
     "Serve models": "model infer chat embed rerank rollout route app usage limits",
     "Train models": "job dataset erasure label learning",
     "Watch cameras and sensors": "stream source",
-    "Configure the cluster": "apply diff get history rollback settings",
+    "Configure the cluster": "apply diff get history rollback",
     "Inspect and troubleshoot": "status members doctor logs peers hw support-bundle version",
     "Operate sites": "site enrol reload restart drain undrain stop leave upgrade backup backups restore recover blobs",
     "Manage trust and compliance": "trust admin issuer renew publisher submitter reviewer code policy audit witnesses",
@@ -28,7 +28,6 @@ MEANINGS = {
     "infer": "predict inference invoke query",
     "job submit": "train training fit finetune fine-tune",
     "apply": "deploy",
-    "settings": "config configure configuration",
     "status": "info health top ps",
     "members": "nodes",
 }

@@ -1,4 +1,1 @@
-"""Settings from the catalog: trying them at this site, going back, and showing where they stand.
-
-The decisions are in ``agent.features.fleet_settings.logic.settings_rollout``, the rules of what a site takes in ``agent.config``.
-"""
+"""Tries the settings from the catalog at this site, and reports their rollout."""

@@ -1,11 +1,11 @@
 """Wires the settings from the catalog."""
 
-from agent.config.stored_documents import StoredDocuments
 from agent.daemon.api.derived import answer_with, no_data, open_to_members
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
-from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.daemon.core.stored_settings import StoredSettingsFeature
+from agent.daemon.models.feature import ModelsFeature
 from agent.features.fleet_settings.daemon.health import SiteHealth
 from agent.features.fleet_settings.daemon.status import AdminSettings
 from agent.features.fleet_settings.daemon.trials import SettingsTrials
@@ -15,8 +15,10 @@ from agent.wire.questions import SETTINGS_LABELS, SETTINGS_ORIGINS, SETTINGS_REA
 VIEWS = [View("settings", "Settings", "fleet_settings.js", position=75)]
 
 
-def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayProcess) -> Feature:
+async def wire_fleet_settings(core: Core) -> Feature:
     """From now on, a reload takes the file together with the documents in effect."""
+    stored = core.get_feature(StoredSettingsFeature).stored
+    inference = core.get_feature(ModelsFeature).inference
     trials = SettingsTrials(core, stored, SiteHealth(core, inference))
     admin = AdminSettings(core, trials)
     core.reloading.read = trials.read

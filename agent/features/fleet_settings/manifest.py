@@ -1,0 +1,12 @@
+"""What the fleet settings add to the core."""
+
+from agent.foundation.feature_manifest import Commands, Manifest, Verb
+
+MANIFEST = Manifest(
+    commands=Commands(
+        "cli/commands.txt",
+        verbs=(Verb("settings", "Configure the cluster", meanings="config configure configuration"),),
+    ),
+    catalog_hooks=("cli.catalog_hooks:HOOKS",),
+    daemon=("daemon.feature:wire_fleet_settings",),
+)
