@@ -25,14 +25,14 @@ from page_client import page_data
 from report import Row, publish, row
 from serving_models import MAGIKA
 
-from agent.daemon.history.curves import Curves
-from agent.daemon.history.machine_readings import read_machine
-from agent.daemon.history.site_history import READ_EVERY_S, WRITE_EVERY_S, SiteHistory
-from agent.drivers.database.history_file import PERIODS, STEP_MODELS_MAX, HistoryFile
 from agent.drivers.mesh.traffic import NOTHING, MeshTraffic
 from agent.drivers.system.clock import wall_s
+from agent.features.web_ui.daemon.history.curves import Curves
+from agent.features.web_ui.daemon.history.machine_readings import read_machine
+from agent.features.web_ui.daemon.history.site_history import READ_EVERY_S, WRITE_EVERY_S, SiteHistory
+from agent.features.web_ui.drivers.history_file import PERIODS, STEP_MODELS_MAX, HistoryFile
+from agent.features.web_ui.gateway.history_counts import HistoryCounts
 from agent.gateway.core.control_channel import MODELS_EVERY_S
-from agent.gateway.core.history_counts import HistoryCounts
 from agent.wire.gateway_control_messages import FROM_GATEWAY
 from agent.wire.history_points import BOUNDS_S, NO_REQUESTS, WHOLE_SITE, Curve, Point, Requests
 from agent.wire.messagepack_codec import unpack

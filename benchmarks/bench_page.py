@@ -25,7 +25,7 @@ from simulated_page import SimulatedPage
 
 from agent.cli.shared.output import ROWS_MAX
 from agent.daemon.api.site_listing import SiteFilter
-from agent.daemon.page.sites import SiteReports
+from agent.features.web_ui.daemon.page.sites import SiteReports
 
 RUNS = 5
 MEMBERS = 5000

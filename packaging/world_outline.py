@@ -1,4 +1,4 @@
-"""Makes the world outline of the page's map, ``agent/daemon/page/static/world.json``.
+"""Makes the world outline of the page's map, ``agent/features/web_ui/daemon/page/static/world.json``.
 
 Usage: python packaging/world_outline.py COUNTRIES ZONES
 
@@ -18,7 +18,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-OUT = Path(__file__).parents[1] / "agent/daemon/page/static/world.json"
+OUT = Path(__file__).parents[1] / "agent/features/web_ui/daemon/page/static/world.json"
 BYTES_MAX = 60_000
 UNIT = 0.05
 ZERO, STEP_MAX = 80, 45

@@ -22,7 +22,6 @@ from agent.daemon.erasures.feature import wire_erasures
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
 from agent.daemon.health.reload_and_restart import is_needed_by_others
-from agent.daemon.history.feature import wire_history
 from agent.daemon.jobs.feature import wire_jobs
 from agent.daemon.learning.feature import wire_learning
 from agent.daemon.limits.feature import wire_limits
@@ -31,7 +30,6 @@ from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.moves.feature import wire_moves
-from agent.daemon.page.feature import wire_page
 from agent.daemon.placement.feature import wire_placement
 from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
@@ -44,6 +42,8 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
+from agent.features.web_ui.daemon.history.feature import wire_history
+from agent.features.web_ui.daemon.page.feature import wire_page
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 

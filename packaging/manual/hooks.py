@@ -38,7 +38,9 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Add the files from outside of ``docs``."""
     for name in FROM_OUTSIDE:
         files.append(File.generated(config, name, abs_src_path=str(ROOT / name)))
-    files.append(File.generated(config, "icon.svg", abs_src_path=str(ROOT / "agent/daemon/page/static/icon.svg")))
+    files.append(
+        File.generated(config, "icon.svg", abs_src_path=str(ROOT / "agent/features/web_ui/daemon/page/static/icon.svg"))
+    )
     return files
 
 

@@ -36,7 +36,7 @@ MODULES = (
     "agent.workers.learning.learning_worker",
     "agent.workers.sandbox.confined_converter",
     "agent.cli.command_for_client",
-    "agent.cli.command_for_page",
+    "agent.features.web_ui.cli.command_for_page",
 )
 PACKAGES = ("agent", "agent.gateway")
 """Started by their ``__main__``."""

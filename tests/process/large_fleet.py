@@ -20,10 +20,10 @@ from agent.daemon.mesh.network_status import AdminNetwork
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.loading import AdminModels
 from agent.daemon.models.rollout_status import AdminRollouts
-from agent.daemon.page import models, sites, upgrades
-from agent.daemon.page.model_views import PageModels
-from agent.daemon.page.sites import SiteReports, SiteViews
 from agent.daemon.upgrades.status import AdminUpgrade
+from agent.features.web_ui.daemon.page import models, sites, upgrades
+from agent.features.web_ui.daemon.page.model_views import PageModels
+from agent.features.web_ui.daemon.page.sites import SiteReports, SiteViews
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.rollout import in_order, rollout_id
 from agent.logic.identity.certificates import issue_site, site_id

@@ -5,9 +5,9 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.daemon.history.site_history import read_selection
-from agent.daemon.page.history import PageHistory
 from agent.drivers.system.clock import wall_s
+from agent.features.web_ui.daemon.history.site_history import read_selection
+from agent.features.web_ui.daemon.page.history import PageHistory
 from agent.foundation.errors import Unreachable
 from agent.wire.history_points import Curve, Point, Requests
 from agent.wire.messagepack_codec import pack

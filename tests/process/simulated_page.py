@@ -17,12 +17,12 @@ from simulated_views import SimulatedViews
 
 from agent.daemon.api.derived import no_data
 from agent.daemon.api.roles import PageRoute
-from agent.daemon.page import questions
-from agent.daemon.page.access import PageAuthentication
-from agent.daemon.page.server import PageServer
-from agent.daemon.page.sites import SiteReports
 from agent.drivers.system import keystore
 from agent.drivers.system.python_command import SOURCE_ROOT
+from agent.features.web_ui.daemon.page import questions
+from agent.features.web_ui.daemon.page.access import PageAuthentication
+from agent.features.web_ui.daemon.page.server import PageServer
+from agent.features.web_ui.daemon.page.sites import SiteReports
 from agent.logic.identity.certificates import key_id
 from tests.unit.daemon.daemon_sources import FOLDERS
 

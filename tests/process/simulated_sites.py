@@ -13,9 +13,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.config.holding_kinds import LOCAL_MODELS
 from agent.daemon.api import site_questions
-from agent.daemon.page import document_signing, sites, upgrade_drafts, upgrades
-from agent.daemon.page.sites import SiteReports, SiteViews
 from agent.drivers.system.clock import wall_s
+from agent.features.web_ui.daemon.page import document_signing, sites, upgrade_drafts, upgrades
+from agent.features.web_ui.daemon.page.sites import SiteReports, SiteViews
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.logic.identity.admin_challenges import CHALLENGE_BYTES, Challenges

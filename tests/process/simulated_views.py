@@ -11,7 +11,7 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.site_listing import in_short
 from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES
-from agent.daemon.page import models
+from agent.features.web_ui.daemon.page import models
 from agent.foundation.ids import JobId
 from agent.wire.catalog_documents import Body, Deployment, Job, Rollout
 from agent.wire.documents.kinds import BODIES

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from agent.cli.main import main
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.page.server import PageServer
+from agent.features.web_ui.daemon.page.server import PageServer
 
 
 def run() -> int:

@@ -12,8 +12,8 @@ SUPERVISED = {
     "cli/shared/demo_cluster.py": 1,  # the demo's sites
     "cli/serve/keeper.py": 1,  # the local site's agent
     "cli/serve/local_site.py": 1,  # its keeper
-    "daemon/page/commands.py": 1,  # a command, which converses with the web UI
-    "daemon/page/deployment.py": 1,  # a push, which converses with the web UI
+    "features/web_ui/daemon/page/commands.py": 1,  # a command, which converses with the web UI
+    "features/web_ui/daemon/page/deployment.py": 1,  # a push, which converses with the web UI
     "drivers/hardware/gpu_sensors.py": 1,
     "drivers/launcher/attempt.py": 1,  # the guard, which outlives the agent
     "drivers/launcher/guard.py": 1,  # the operator's launcher

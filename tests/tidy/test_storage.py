@@ -53,7 +53,7 @@ KEEPERS_OF_STATE = ("config/", "daemon/", "drivers/", "gateway/", "installer/", 
 OTHER_OVERWRITES = {
     "config/example.py": 1,  # from here on: a command's output
     "workers/streams/annotated_video.py": 1,
-    "daemon/page/deployment.py": 1,  # from here on: working files of another process
+    "features/web_ui/daemon/page/deployment.py": 1,  # from here on: working files of another process
     "drivers/launcher/attempt_folder.py": 2,
     "drivers/launcher/guard.py": 1,
     "drivers/launcher_rank.py": 2,
@@ -66,7 +66,7 @@ OTHER_OVERWRITES = {
     "drivers/processes/job_logs.py": 1,  # a log that a process has open
 }
 TABLES = {
-    "drivers/database/history_file.py": "points",
+    "features/web_ui/drivers/history_file.py": "points",
     "drivers/database/inbox_store.py": "inbox_entries",
     "drivers/database/outbox.py": "events",
     "drivers/database/sample_store.py": "samples|disputes|facts|periods|origins|requests|provenance",

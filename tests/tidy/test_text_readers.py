@@ -53,7 +53,7 @@ MACHINES = {
     "workers/sandbox/mount_namespace.py": {"_open_folders"},
     "workers/language/idle_cores.py": {"runnable_threads"},
     "logic/hardware/sysfs_facts.py": {"text_of"},
-    "daemon/page/connection_owner.py": {"_user"},
+    "features/web_ui/daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
     "cli/shared/context_choice.py": {"current_context"},
     "cli/shared/contexts.py": {"load_context"},
@@ -116,7 +116,7 @@ MACHINES = {
     "drivers/training/worker_process.py": {"_last_line"},
     "gateway/grpc/message_classes.py": {"_load"},
     "daemon/moves/own_move.py": {"OwnMove._has_consent"},  # written by the agent
-    "daemon/page/server.py": {"_read_files"},  # its own static files
+    "features/web_ui/daemon/page/server.py": {"_read_files"},  # its own static files
     "cli/parser.py": {"_commands"},  # its own tables
     "cli/site/new_site_files.py": {"add_settings"},  # changes a file only if it is plain UTF-8
     "config/initial_config_file.py": {"render"},  # the shipped file

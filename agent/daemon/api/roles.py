@@ -87,7 +87,7 @@ class View:
     """Its address is ``#/NAME``."""
     title: str
     module: str
-    """The file in ``agent/daemon/page/static`` that exports ``mount``."""
+    """The file in ``agent/features/web_ui/daemon/page/static`` that exports ``mount``."""
     role: Role = "admin"
     """The lowest role that is offered the view. This protects no data; the roles of its routes do."""
     position: int = 100

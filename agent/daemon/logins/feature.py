@@ -13,10 +13,10 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.models.feature import ModelsFeature
-from agent.daemon.page.feature import PageFeature
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
+from agent.features.web_ui.daemon.page.feature import PageFeature
 from agent.logic.audit.admin_commands import login_decision
 from agent.logic.serving.error_responses import witnesses_awaited
 from agent.wire.question_types import LoginAddress

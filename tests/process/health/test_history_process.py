@@ -13,7 +13,7 @@ from daemon_cluster import ROOT, Daemon, make_cluster, running, scratch, start_t
 from page_client import page_data
 from released_sites import released_program
 
-from agent.daemon.page.history import OLDER
+from agent.features.web_ui.daemon.page.history import OLDER
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

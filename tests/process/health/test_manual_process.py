@@ -12,8 +12,8 @@ from chromium import Chromium
 from simulated_page import SimulatedPage
 from yarl import URL
 
-from agent.daemon.page import server
-from agent.daemon.page.access import PageAuthentication
+from agent.features.web_ui.daemon.page import server
+from agent.features.web_ui.daemon.page.access import PageAuthentication
 
 ROOT = Path(__file__).parents[3]
 sys.path.append(str(ROOT / "packaging"))

@@ -59,7 +59,7 @@ def apply(hub, text: str) -> None:
 
 def is_command(process) -> bool:
     with suppress(psutil.NoSuchProcess):
-        return "agent.cli.command_for_page" in process.cmdline()
+        return "agent.features.web_ui.cli.command_for_page" in process.cmdline()
     return False
 
 

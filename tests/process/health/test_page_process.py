@@ -23,10 +23,10 @@ from simulated_page import SimulatedPage
 from simulated_sites import PLACES
 from simulated_views import MARKUP
 
-from agent.cli.cluster.ui import write_redirect
-from agent.daemon.page.access import PageAuthentication
 from agent.drivers.network import tls_handshake_limits
 from agent.drivers.system import keystore
+from agent.features.web_ui.cli.ui import write_redirect
+from agent.features.web_ui.daemon.page.access import PageAuthentication
 from agent.wire.catalog_documents import Deployment, Job, Rollout
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300), pytest.mark.asyncio(loop_scope="module")]

@@ -7,8 +7,8 @@ import msgpack
 import numpy as np
 import pytest
 
+from agent.features.web_ui.gateway.history_counts import HistoryCounts
 from agent.foundation.errors import Malformed
-from agent.gateway.core.history_counts import HistoryCounts
 from agent.wire.history_points import BOUNDS_S, NO_REQUESTS, Point, Requests
 from agent.wire.messagepack_codec import pack, unpack
 

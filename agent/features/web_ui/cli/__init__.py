@@ -1,0 +1,1 @@
+"""``atoll ui``, and the processes in which the web UI runs commands."""

@@ -1,0 +1,1 @@
+"""The web UI's server, and the recording of the history."""

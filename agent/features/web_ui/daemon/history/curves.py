@@ -1,0 +1,119 @@
+"""Adds up the histories of sites, and computes the figures that are drawn."""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from functools import reduce
+
+from agent.daemon.api.json_bodies import Json
+from agent.features.web_ui.drivers.history_file import Period
+from agent.wire.history_points import NO_REQUESTS, Curve, Point, Requests, highest
+
+RATE_MS_MIN = 5000
+"""Least time over which a rate is computed, so that a few requests just before a stop do not look like a peak."""
+CLOCK_OFF_S = 60
+"""A site's clock counts as wrong if it differs by this much; an answer takes much less time to arrive."""
+REPORTED_S = 25
+"""This long after a step has begun, every running site has a point in it. Earlier, a sum would show a dip."""
+
+_Figure = Callable[[Point], float | None]
+
+
+def _per_s(amount: int, took_ms: int) -> float | None:
+    return 1000 * amount / max(took_ms, RATE_MS_MIN) if took_ms else None
+
+
+def _percent(part: int, whole: int) -> float | None:
+    return 100 * part / whole if whole else None
+
+
+_ADDED: dict[str, _Figure] = {
+    "own_per_s": lambda one: _per_s(one.own.count, one.counted_ms),
+    "received_per_s": lambda one: _per_s(one.received.count, one.counted_ms),
+    "sent_bytes_per_s": lambda one: _per_s(one.sent_bytes, one.measured_ms),
+    "received_bytes_per_s": lambda one: _per_s(one.received_bytes, one.measured_ms),
+}
+"""Figures that add up across sites."""
+_HIGHEST: dict[str, _Figure] = {
+    "cpu_percent": lambda one: _percent(one.cpu_ms, one.measured_ms),
+    "slots_percent": lambda one: _percent(one.slots_ms, one.measured_ms),
+    "memory_percent": lambda one: one.memory_percent,
+    "temperature_c": lambda one: one.temperature_c,
+}
+"""Figures of which the highest site's is shown: a mean would hide the one that is in trouble."""
+_OF_REQUESTS: dict[str, Callable[[Requests], float | None]] = {
+    "p50_ms": lambda one: one.percentile_ms(50),
+    "p99_ms": lambda one: one.percentile_ms(99),
+    "failed_percent": lambda one: _percent(one.failed, one.count),
+    "rejected_percent": lambda one: _percent(one.rejected, one.count),
+}
+"""Figures of the merged requests of all sites."""
+
+
+class Curves:
+    """The curves of one period, of the sites that were added."""
+
+    def __init__(self, period: Period, now: float) -> None:
+        """``now``: this site's wall clock, which the curves follow."""
+        self._period, self._starts = period, period.starts(now)
+        self._is_early = now - self._starts[-1] < REPORTED_S
+        self._figures: dict[str, dict[int, float | None]] = {key: {} for key in _ADDED | _HIGHEST}
+        self._own: dict[int, Requests] = {}
+        self._received: dict[int, Requests] = {}
+        self._recording: Counter[int] = Counter()
+        self._totals: list[Json] = []
+
+    def add(self, name: str, curve: Curve, now: float, *, is_withheld: bool = False) -> None:
+        """Add a site's answer, which arrived at ``now``; ``is_withheld``: it lacks the requests.
+
+        If its clock is wrong, its points are moved to this site's time.
+        """
+        step_s, ahead_s = self._period.step_s, round(curve.now_s - now)
+        ahead_s = ahead_s if abs(ahead_s) >= CLOCK_OFF_S else 0
+        moved = {at - step_s * round(ahead_s / step_s): point for at, point in curve.points}
+        points = {at: point for at, point in moved.items() if at in self._starts}
+        for at, point in points.items():
+            self._recording[at] += 1
+            self._own[at] = self._own.get(at, NO_REQUESTS).plus(point.own)
+            self._received[at] = self._received.get(at, NO_REQUESTS).plus(point.received)
+            for key, figure in _ADDED.items():
+                if (value := figure(point)) is not None:
+                    self._figures[key][at] = (self._figures[key].get(at) or 0) + value
+            for key, figure in _HIGHEST.items():
+                self._figures[key][at] = highest(self._figures[key].get(at), figure(point))
+        own = reduce(Requests.plus, (one.own for one in points.values()), NO_REQUESTS)
+        received = sum(one.received.count for one in points.values())
+        sums = {"received": received} | _sums(own)
+        self._totals.append({"name": name, "clock_ahead_s": ahead_s} | (dict.fromkeys(sums) if is_withheld else sums))
+
+    def result(self) -> Json:
+        """The curves, with None where nothing is known.
+
+        Keys: first_at, step_s, curves {name: [a value for each step]}, total (of the applications' requests in the
+        whole period), by_site [the same for each, with name, received and clock_ahead_s].
+        """
+        figures: dict[str, Mapping[int, float | None]] = {**self._figures, "sites": self._recording}
+        for origin, requests in (("own", self._own), ("received", self._received)):
+            for key, figure in _OF_REQUESTS.items():
+                figures[f"{origin}_{key}"] = {at: figure(one) for at, one in requests.items()}
+        shown = self._starts[:-1] if self._is_early and len(self._totals) > 1 else self._starts
+        return {
+            "first_at": self._starts[0],
+            "step_s": self._period.step_s,
+            "curves": {key: [_short(one.get(at)) for at in shown] for key, one in figures.items()},
+            "total": _sums(reduce(Requests.plus, self._own.values(), NO_REQUESTS)),
+            "by_site": sorted(self._totals, key=lambda one: one["name"]),
+        }
+
+
+def _sums(requests: Requests) -> Json:
+    return {
+        "requests": requests.count,
+        "failed": requests.failed,
+        "rejected": requests.rejected,
+        "p50_ms": _short(requests.percentile_ms(50)),
+        "p99_ms": _short(requests.percentile_ms(99)),
+    }
+
+
+def _short(value: float | None) -> float | None:
+    return None if value is None else float(f"{value:.4g}")

@@ -1,0 +1,271 @@
+"""Models for the web UI (implements ``agent.features.web_ui.daemon.page.models``)."""
+
+import base64
+import secrets
+from collections import Counter
+from dataclasses import replace
+from itertools import islice
+from operator import itemgetter
+from typing import TYPE_CHECKING, Literal
+
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.site_listing import LISTED_MAX, by_attention, in_short, shortened
+from agent.daemon.models.cluster_request_stats import ClusterModelRequests
+from agent.daemon.models.loading import AdminModels
+from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES
+from agent.daemon.models.rollout_status import AdminRollouts
+from agent.daemon.storage.catalog_listing import AdminCatalog
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.countries import folded
+from agent.foundation.errors import NotFound, UsageError
+from agent.logic.catalog.rollout import at_once, with_waiver
+from agent.logic.identity.claims import Claims
+from agent.logic.membership.member import Member
+from agent.logic.site.gateway_view import known_models
+from agent.logic.site.models.lifecycle import ModelState
+from agent.logic.site.site import Site
+from agent.wire.catalog_documents import ATTEMPT_BITS, Deployment, Key
+from agent.wire.documents.kinds import BODIES
+from agent.wire.gateway_control_messages import model_key
+
+if TYPE_CHECKING:
+    from agent.features.web_ui.daemon.page.models import Change
+
+VERSIONS_SHOWN_MAX = 2000
+"""With 200 sites, half a megabyte. Who has more finds them by name."""
+CPU_SHARE = 0.02
+"""Part of the event loop that the overview may take; each second somebody asks."""
+_LETTERS = {"ready": "r", "refused": "x"}
+_LETTER_ORDER = b"aulrfx"
+"""If the sites of a region have different letters, the letter that comes last here is shown."""
+_Place = tuple[str, str, str]
+"""Jurisdiction, region and name."""
+_FIGURES = ("requests", "errors", "p99_ms")
+
+
+class PageModels:
+    """Reads the models of one site and of the cluster."""
+
+    def __init__(
+        self,
+        site: Site,
+        models: AdminModels,
+        rollouts: AdminRollouts,
+        catalog: AdminCatalog,
+        requests: ClusterModelRequests,
+    ) -> None:
+        self._site, self._models, self._rollouts = site, models, rollouts
+        self._catalog, self._requests = catalog, requests
+        self._overviews: dict[str, tuple[float, Json]] = {}
+
+    # --- where they are served -------------------------------------------------------------------
+    def models(self, find: str) -> Json:
+        """See ``ModelViews.models``."""
+        began_at = monotonic_s()
+        fresh_until, overview = self._overviews.get(find, (0.0, {}))
+        if began_at < fresh_until:
+            return overview
+        overview = self._overview(find)
+        took_s = monotonic_s() - began_at
+        self._overviews = {find: (began_at + took_s / CPU_SHARE, overview)}
+        return overview
+
+    def _overview(self, find: str) -> Json:
+        site = self._site
+        unit, places = self._places()
+        known = [one for one in known_models(site) if find in one.name]
+        shown, versions = known[:VERSIONS_SHOWN_MAX], site.versions.all_versions()
+        terms = site.placement.surroundings.terms
+        width = len(places)
+        starts = {one.key: number * width for number, one in enumerate(shown)}
+        letters = bytearray(b"." * (width * len(shown)))
+        """A line for each version, with a letter for each site."""
+        for column, (_, there) in enumerate(places):
+            # Most sites have the same models. The last letter counts.
+            marks = {one for member in there for one in self._marks(member)}
+            for keys, letter in sorted(marks, key=lambda one: _LETTER_ORDER.index(one[1])):
+                for key in keys:
+                    if (start := starts.get(key)) is not None:
+                        letters[start + column] = letter
+        return {
+            "unit": unit,
+            "site_count": sum(len(there) for _, there in places),
+            "sites": [
+                {
+                    "name": name,
+                    "region": region,
+                    "jurisdiction": jurisdiction,
+                    "is_alive": any(member is None or member.state == "alive" for member in there),
+                }
+                for (jurisdiction, region, name), there in places
+            ],
+            "models": [
+                {
+                    "name": one.name,
+                    "version": one.version,
+                    "kind": version.kind.name,
+                    "bytes": version.bytes,
+                    "residency": list(version.residency),
+                    "is_default": one.is_default,
+                    "is_retired": version.is_retired,
+                    **({"is_on_request": True} if one.loads_in and not terms[one.name].replicas_min else {}),
+                    "sites": letters[starts[one.key] : starts[one.key] + width].decode(),
+                }
+                for one in shown
+                for version in (versions[one.name, one.version],)
+            ],
+            "left_out": max(0, len(known) - VERSIONS_SHOWN_MAX),
+            "rollouts": [_in_short(one) for one in self._rollouts.rollouts("")],
+        }
+
+    def _places(self) -> tuple[str, list[tuple[_Place, list[Member | None]]]]:
+        """What one letter stands for, and the sites of each; None: this site."""
+        site = self._site
+        sites: list[tuple[Claims, Member | None]] = [(site.identity.claims, None)]
+        sites += [
+            (identity.claims, member)
+            for member in site.swim.members().values()
+            if member.state != "left" and (identity := site.identities.get(member.site))
+        ]
+        if len(sites) <= LISTED_MAX:
+            each = [((folded(one.jurisdiction), one.region, one.name), [it]) for one, it in sites]
+            return "site", sorted(each, key=itemgetter(0))
+        regions = {(one.jurisdiction, one.region) for one, _ in sites}
+        unit = "region" if len(regions) <= LISTED_MAX else "jurisdiction"
+        groups: dict[_Place, list[Member | None]] = {}
+        for one, it in sites:
+            land = folded(one.jurisdiction)
+            place = (land, one.region, one.region) if unit == "region" else (land, "", land)
+            groups.setdefault(place, []).append(it)
+        return unit, sorted(groups.items(), key=itemgetter(0))
+
+    def _marks(self, member: Member | None) -> list[tuple[frozenset[bytes], int]]:
+        """Keys of the models at a site, and their letter; None: this site."""
+        if member is None:
+            site = self._site
+            unloaded = [
+                model_key(one.name, one.version)
+                for one in site.versions.planned()
+                if site.site_blobs.overrides.is_unloaded(one.name, one.version)
+            ]
+            items = [one for one in site.site_models.items.items() if one[0] not in site.versions.candidates]
+            return [(frozenset(unloaded), ord("u")), *((frozenset([key]), _letter(item)) for key, item in items)]
+        if member.state != "alive":
+            return [(member.ready, ord("a"))]
+        return [(member.ready, ord("r")), (member.failing, ord("f")), (member.refused, ord("x"))]
+
+    # --- requests --------------------------------------------------------------------------------
+    async def requests(self) -> Json:
+        """See ``ModelViews.requests``."""
+        by_site = await self._requests.by_site()
+        total: dict[str, Json] = {}
+        for models in by_site.answers.values():
+            for model, figures in models.items():
+                known = total.setdefault(model, dict.fromkeys(_FIGURES, 0))
+                known["requests"] += figures["requests"]
+                known["errors"] += figures["errors"]
+                known["p99_ms"] = max(known["p99_ms"], figures["p99_ms"])
+        asked = self._requests.asked()
+        return {
+            "window_s": SAMPLE_S * SAMPLES,
+            "models": total,
+            "silent": sorted(set(asked) - by_site.answers.keys()),
+            "asked": len(asked) + 1,
+            "unanswered": by_site.list_unanswered(),
+        }
+
+    async def model(self, name: str, find: str = "") -> Json:
+        """See ``ModelViews.model``."""
+        rows = self._models.models(name)
+        if not rows:
+            raise NotFound(f"there is no model {name!r:.80}", mend="it may have been removed")
+        places = [place for row in rows for place in row["sites"] if find in place["name"]]
+        places.sort(key=lambda place: (place["state"] not in ("refused", "failing"), place["state"] != "ready"))
+        serving = set(islice(dict.fromkeys(place["name"] for place in places), LISTED_MAX))
+        by_site = await self._requests.by_site(name, serving)
+        for row in rows:
+            row["states"] = Counter([place["state"] for place in row["sites"]])
+            row["sites"] = [place for place in row["sites"] if place["name"] in serving]
+            key = f"{name}:{row['version']}"
+            for place in row["sites"]:
+                place["figures"] = by_site.answers.get(place["name"], {}).get(key)
+                place["is_silent"] = place["name"] not in by_site.answers
+        rollouts = [
+            shortened(one, islice((site for site in by_attention(one) if find in site), LISTED_MAX))
+            for one in self._rollouts.rollouts(name)
+        ]
+        return {
+            "window_s": SAMPLE_S * SAMPLES,
+            "sample_s": SAMPLE_S,
+            "versions": rows,
+            "rollout": rollouts[0] if rollouts else None,
+            "unanswered": by_site.list_unanswered(),
+        }
+
+    # --- rollouts --------------------------------------------------------------------------------
+    async def draft(self, name: str, change: "Change") -> Json:
+        """See ``ModelViews.draft``."""
+        entry = self._site.catalog.get(Key("deployment", name))
+        present = None if entry is None else entry.body
+        if not isinstance(present, Deployment):
+            raise NotFound(f"no deployment says which version of {name!r:.80} is served")
+        if change == "back":
+            wanted = await self._former(present)
+        elif change == "unmeasured":
+            wanted = self._waive(present)
+        else:
+            wanted = _changed(present, change)
+        if wanted == present:
+            raise UsageError(f"the rollout of {name} is in that state already")
+        return {
+            "bodies": [base64.b64encode(BODIES.pack(wanted)).decode()],
+            "version": wanted.version,
+            "former": present.version,
+        }
+
+    def _waive(self, present: Deployment) -> Deployment:
+        if not (rows := self._rollouts.rollouts(present.model)):
+            raise NotFound(f"{present.model} has no rollout")
+        return with_waiver(present, rows[0]["version"], rows[0]["previous"])
+
+    async def _former(self, present: Deployment) -> Deployment:
+        """The deployment before, as ``atoll rollback`` finds it."""
+        rows = await self._catalog.history(Key("deployment", present.model))
+        versions = self._site.versions.all_versions()
+        for row in rows[1:]:
+            found = BODIES.unpack(base64.b64decode(row["body"]))
+            if not isinstance(found, Deployment) or found.version == present.version:
+                continue
+            version = versions.get((found.model, found.version))
+            if found.is_active and version is not None and not version.is_retired:
+                return at_once(found)
+        raise NotFound(
+            f"this site knows no version of {present.model} before {present.version}",
+            mend="look with `atoll history` at another site, or push the former version again",
+        )
+
+
+def _in_short(rollout: Json) -> Json:
+    """A rollout with the number of its sites in each stage, wave by wave."""
+    return {
+        **{key: rollout[key] for key in ("model", "version", "previous", "established", "is_stopped")},
+        "is_paused": rollout["terms"]["is_paused"],
+        **({"better_on": dataset} if (dataset := rollout["terms"]["better_on"]) else {}),
+        **({"is_held": True} if rollout["is_held"] else {}),
+        "waves": in_short(rollout["waves"]),
+    }
+
+
+def _changed(present: Deployment, change: Literal["pause", "resume", "again"]) -> Deployment:
+    terms = present.rollout
+    if terms is None or not terms.previous:
+        raise NotFound(f"{present.model} has no rollout")
+    attempt = secrets.randbits(ATTEMPT_BITS) if change == "again" else terms.attempt
+    changed = replace(terms, is_paused=change == "pause", attempt=attempt)
+    return replace(present, rollout=changed)
+
+
+def _letter(item: ModelState) -> int:
+    if item.stage == "ready" and item.is_failing:
+        return ord("f")
+    return ord(_LETTERS.get(item.stage, "l"))

@@ -1,0 +1,38 @@
+"""The routes of the web UI's commands and of its single views, for ``AdminPage``."""
+
+from aiohttp import web
+
+from agent.daemon.audit.feature import AuditFeature
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.site_names import name_of
+from agent.daemon.jobs.feature import JobsFeature
+from agent.daemon.models.feature import ModelsFeature
+from agent.daemon.models.rollout_status import AdminRollouts
+from agent.daemon.storage.catalog_listing import AdminCatalog
+
+
+def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: ModelsFeature) -> list[web.RouteDef]:
+    """Return them. Called in a thread, as loading the modules takes a moment."""
+    from agent.daemon.models.gateway_proxy import Gateway  # noqa: PLC0415
+    from agent.features.web_ui.daemon.page import commands, flows, history, model_trials, models, training  # noqa: PLC0415
+    from agent.features.web_ui.daemon.page.model_views import PageModels  # noqa: PLC0415
+
+    site, applications = core.site, serving.applications
+    catalog = AdminCatalog(site.catalog, core.store, site.trust.admin_names)
+    gateway = Gateway.listening_at(serving.http, applications.certificate)
+    curves = history.PageHistory(
+        core.questions.ask,
+        lambda: (
+            {name_of(site, one) for one in (site.me, *site.swim.members())}
+            | {identity.claims.name for identity, _ in core.away()}
+        ),
+        lambda: {name for name, _ in site.versions.all_versions()},
+    )
+    return [
+        *commands.PageCommands(core.settings.admin_socket, core.settings.identity_dir / "admin.key").routes(),
+        *curves.routes(),
+        *models.routes(PageModels(site, serving.admin, AdminRollouts(site), catalog, serving.requests)),
+        *model_trials.routes(gateway, applications.for_page),
+        *training.routes(jobs.jobs.job, site.catalog, jobs.results),
+        *flows.routes(audit.egress, site.identity.claims.cluster, site.identity.claims.name),
+    ]

@@ -1,0 +1,39 @@
+"""What the web UI shows of the upgrade of the agent.
+
+======  ======================  =====================================================================================
+GET     /data/upgrade           ``{"release", "sites", "matching", "total"}``; ``?find=TEXT``: only sites that match it
+GET     /data/upgrade/release   ``{"release"}``; ``?site=NAME``: the one site to list in its waves
+======  ======================  =====================================================================================
+
+``release`` is that of ``/1/upgrade``, shortened to the listed sites (``site_listing.shortened``).
+"""
+
+from collections.abc import Callable
+
+from aiohttp import web
+
+from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.site_listing import SiteFilter, by_attention, shortened
+from agent.features.web_ui.daemon.page.sites import SiteViews
+
+
+def routes(upgrade: Callable[[], Json], views: SiteViews) -> list[web.RouteDef]:
+    """Routes of this module; ``upgrade``: see ``AdminUpgrade.upgrade``."""
+
+    async def show(request: web.Request) -> web.Response:
+        release = upgrade()["release"]
+        found = views.sites(SiteFilter.of_query(request.query), first=by_attention(release) if release else ())
+        names = (one["name"] for one in found["sites"])
+        listed = {key: found[key] for key in ("sites", "matching", "total")}
+        return answer({"release": release and shortened(release, names), **listed})
+
+    async def at_site(request: web.Request) -> web.Response:
+        release = upgrade()["release"]
+        return answer({"release": release and shortened(release, [request.query.get("site", "")])})
+
+    return [
+        PageRoute("viewer", web.get("/data/upgrade", open_to_members(show))),
+        PageRoute("viewer", web.get("/data/upgrade/release", open_to_members(at_site))),
+    ]

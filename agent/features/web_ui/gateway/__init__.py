@@ -1,0 +1,1 @@
+"""Counts requests for the history."""

@@ -1,0 +1,151 @@
+"""Models for the page, at a site among others."""
+
+import base64
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from agent.daemon.models.rollout_status import AdminRollouts
+from agent.features.web_ui.daemon.page import model_views
+from agent.features.web_ui.daemon.page.model_views import PageModels
+from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.fleet_answers import FleetAnswers
+from agent.logic.site.site_events_and_effects import BlobStored, LeaveRequested
+from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
+from agent.wire.documents.kinds import BODIES
+from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
+
+
+class Figures:
+    """What the sites tell of their requests."""
+
+    def __init__(self) -> None:
+        self.told: dict[str, Any] = {}
+
+    def asked(self) -> list[str]:
+        return ["site-2"]
+
+    async def by_site(self, *_: object) -> FleetAnswers:
+        return FleetAnswers(self.told)
+
+
+class Models:
+    """``AdminModels``, as far as the page needs it."""
+
+    def models(self, name: str) -> list[dict[str, Any]]:
+        places = [{"name": "site-1", "state": "ready"}, {"name": "site-2", "state": "ready"}]
+        return [{"version": "1", "sites": places}] if name == "m" else []
+
+
+class Catalog:
+    """The history that a site has kept of a deployment."""
+
+    def __init__(self, *bodies: Body) -> None:
+        self.bodies = bodies
+
+    async def history(self, _: object) -> list[dict[str, str]]:
+        return [{"body": base64.b64encode(BODIES.pack(one)).decode()} for one in self.bodies]
+
+
+def page_of(world: World, *history: Body) -> tuple[PageModels, Figures]:
+    site, figures, other = world.nodes[0].site, Figures(), Any
+    models: other = Models()
+    catalog: other = Catalog(*history)
+    told: other = figures
+    return PageModels(site, models, AdminRollouts(site), catalog, told), figures
+
+
+def two_sites(*bodies: Body) -> World:
+    world = World()
+    here, there = world.add("FR"), world.add("DE")
+    there.refuses.add("2")
+    world.meet(here, there)
+    for body in bodies:
+        if isinstance(body, ModelVersion):
+            world.feed(here, BlobStored(body.manifest))
+    world.submit(here, *bodies)
+    world.run(30)
+    return world
+
+
+def test_each_version_has_a_letter_for_each_site() -> None:
+    world = two_sites(model(), deployment(), model("2", "n"), deployment("2", "n"), model("1", "idle"))
+    found = page_of(world)[0].models("")
+    assert [(one["name"], one["jurisdiction"]) for one in found["sites"]] == [("site-2", "DE"), ("site-1", "FR")]
+    assert {one["name"]: one["sites"] for one in found["models"]} == {"m": "rr", "n": "xr", "idle": ".."}
+    assert (found["left_out"], found["rollouts"]) == (0, [])
+
+
+def test_many_versions_are_found_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(model_views, "VERSIONS_SHOWN_MAX", 2)
+    page = page_of(two_sites(*(model(name=f"m{n}") for n in range(5))))[0]
+    found = page.models("")
+    assert (len(found["models"]), found["left_out"]) == (2, 3)
+    assert [one["name"] for one in page.models("m4")["models"]] == ["m4"]
+
+
+async def test_requests_are_those_of_all_sites_together() -> None:
+    page, figures = page_of(two_sites())
+    slow = {"requests": 1, "errors": 1, "p99_ms": 9.0}
+    figures.told = {"site-1": {"m:1": {"requests": 5, "errors": 0, "p99_ms": 2.0}}}
+    found = await page.requests()
+    assert found["silent"] == ["site-2"]
+    figures.told["site-2"] = {"m:1": slow}
+    found = await page.requests()
+    assert found["models"] == {"m:1": {"requests": 6, "errors": 1, "p99_ms": 9.0}}
+    assert found["silent"] == []
+    figures.told = {"site-2": {"m:1": slow}}
+    (version,) = (await page.model("m"))["versions"]
+    assert [(one["figures"], one["is_silent"]) for one in version["sites"]] == [(None, True), (slow, False)]
+    with pytest.raises(NotFound):
+        await page.model("unknown")
+
+
+def drafted(found: dict[str, Any]) -> Deployment:
+    (body,) = found["bodies"]
+    unpacked = BODIES.unpack(base64.b64decode(body))
+    assert isinstance(unpacked, Deployment)
+    return unpacked
+
+
+async def test_changes_of_a_rollout_are_drafted() -> None:
+    former = replace(deployment(), rollout=Rollout("0", 3))
+    present = replace(deployment("2"), rollout=Rollout("1", 7, observe_s=600.0))
+    world = two_sites(model(), model("2"), present)
+    page = page_of(world, present, replace(present, rollout=None), former)[0]
+    (rollout,) = page.models("")["rollouts"]
+    assert (rollout["model"], rollout["previous"], rollout["is_paused"]) == ("m", "1", False)
+    assert sum(sum(wave.values()) for wave in rollout["waves"]) == 2
+
+    paused = drafted(await page.draft("m", "pause"))
+    assert paused == replace(present, rollout=replace(present.rollout, is_paused=True))
+    with pytest.raises(UsageError, match="in that state already"):
+        await page.draft("m", "resume")
+    again = drafted(await page.draft("m", "again")).rollout
+    assert again is not None
+    assert again.attempt != 7
+    back = await page.draft("m", "back")
+    assert (back["version"], back["former"]) == ("1", "2")
+    assert drafted(back) == replace(former, rollout=Rollout())
+    with pytest.raises(NotFound):
+        await page.draft("unknown", "pause")
+
+
+async def test_there_is_no_way_back_to_a_version_that_is_gone() -> None:
+    present, retired = deployment("2"), replace(model(), is_retired=True)
+    page = page_of(two_sites(retired, model("2"), present), present, deployment())[0]
+    with pytest.raises(NotFound, match="no version of m before 2"):
+        await page.draft("m", "back")
+    with pytest.raises(NotFound, match="has no rollout"):
+        await page.draft("m", "pause")
+
+
+def test_a_rollout_names_a_site_that_was_stopped() -> None:
+    world = two_sites(model(), model("2"), replace(deployment("2"), rollout=Rollout(previous="1")))
+    world.feed(world.nodes[1], LeaveRequested())
+    world.run(5)
+    admin = AdminRollouts(world.nodes[0].site)
+    rows = admin.rollouts("m")
+    admin.add_stopped(rows)
+    assert [group["sites"] for group in rows[0]["unanswered"]] == [["site-2"]]
