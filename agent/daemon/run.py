@@ -21,6 +21,7 @@ from agent.daemon.enrolment.feature import wire_enrolment
 from agent.daemon.erasures.feature import wire_erasures
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
+from agent.daemon.health.log_origins import wire_log_origins
 from agent.daemon.health.reload_and_restart import is_needed_by_others
 from agent.daemon.jobs.feature import wire_jobs
 from agent.daemon.learning.feature import wire_learning
@@ -42,8 +43,6 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.web_ui.daemon.history.feature import wire_history
-from agent.features.web_ui.daemon.page.feature import wire_page
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 
@@ -122,7 +121,7 @@ async def _start(
     mesh = core.add(
         await wire_mesh(core, network, trust.joining, trust.renewing.answer, enrol, trust.certificate_checks)
     )
-    jobs = core.add(await wire_jobs(core, audit.log))
+    core.add(await wire_jobs(core, audit.log))
     models = core.add(await wire_models(core, audit.log, network.gateway))
     hardware = core.add(wire_hardware(core))
     placer = models.inference.workers.placer
@@ -147,17 +146,15 @@ async def _start(
     mesh.start()
 
     # These features show all others to the operator.
-    health = core.add(wire_health(core, audit.log, models))
+    core.add(wire_health(core, audit.log, models))
+    core.add(wire_log_origins(core, models.inference))
     for wire in _LATE_WIRINGS:
         core.add(await wire(core))
-    core.add(wire_history(core, models.inference, mesh.traffic, hardware.sensors))
-    page = core.add(wire_page(core, audit, mesh, jobs, models, health.commands))
-    core.add(await wire_logins(core, trust, audit.log, models, page))
+    core.add(await wire_logins(core, trust, audit.log, models))
 
     admin_api = await AdminServer.start(settings.admin_socket, core.routes())
     lifecycle.close_later(admin_api.close)
-    await page.start()
-    core.start_tasks()
+    await core.start_tasks()
     core.driver.spawn(_become_ready(core, models.inference))
     return core, models.inference
 

@@ -79,7 +79,7 @@ async def _start(settings: SiteSettings, addresses: Addresses, lifecycle: Lifecy
     core.driver.feed(DrainRequested(is_draining=True))
     trust.start(mesh.server, lambda: None)
     mesh.start()
-    core.start_tasks()
+    await core.start_tasks()
     return core
 
 

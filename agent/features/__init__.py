@@ -8,6 +8,7 @@ NAMES = (
     "demo",
     "fleet_settings",
     "alerts",
+    "web_ui",  # last, because it serves the routes and views of those before it
 )
 """In the order in which a site wires them; it closes them in the reverse order."""
 # fmt: on

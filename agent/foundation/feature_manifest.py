@@ -58,6 +58,8 @@ class Manifest(NamedTuple):
     settings: tuple[Section, ...] = ()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
+    request_counters: tuple[Reference, ...] = ()
+    """Each makes a ``RequestCounter`` in the gateway."""
     daemon: tuple[Reference, ...] = ()
     """Each is an ``async`` function that takes the ``Core`` and returns a ``Feature``. It runs before the site starts
     its timers and child processes, and before it looks for other sites."""

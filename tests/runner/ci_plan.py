@@ -9,7 +9,7 @@ from tests.runner.tiers import RecordedFile, area_of, split_by_kind
 
 AREAS = {
     "general": {"demo", "docs", "examples"},
-    "health": {"alerts", "config", "doctor", "hardware", "health", "history", "page", "telemetry"},
+    "health": {"alerts", "config", "doctor", "hardware", "health", "history", "page", "telemetry", "web_ui"},
     "jobs": {
         "aggregation",
         "bundles",

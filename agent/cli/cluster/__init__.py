@@ -1,4 +1,1 @@
-"""Commands that show a running cluster: status, members, hardware, logs and the audit log.
-
-Opening the web UI belongs here too.
-"""
+"""Commands that show a running cluster: status, members, hardware, logs and the audit log."""

@@ -7,11 +7,11 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
+from agent.cli.shared.browser_link import open_page
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_unanswered
 from agent.cli.shared.privacy_tables import budget_lines
-from agent.features.web_ui.cli.ui import open_page
 from agent.foundation.errors import AtollError, UsageError
 
 CONDITIONS = (

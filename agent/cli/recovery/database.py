@@ -9,14 +9,13 @@ from agent.cli.recovery.sources import Source, choose_secret
 from agent.daemon.backups.memory import KEY as BACKUPS_KEY
 from agent.daemon.core.note_state import STATE_KEY as NOTE_STATE
 from agent.daemon.core.privacy_ledgers import ACCOUNT_KEY
-from agent.daemon.core.startup_state_loading import BOOT_EPOCH, JOIN_SEEDS, USAGE_EPOCH
+from agent.daemon.core.startup_state_loading import BOOT_EPOCH, JOIN_SEEDS, PAGE_SESSIONS, USAGE_EPOCH
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.database.audit_log import JOURNALED
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_opening import FINDING
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system.clock import wall
-from agent.features.web_ui.daemon.page.on_demand_server import KEY as PAGE_SESSIONS
 from agent.foundation.database_write_requests import Put, Write
 from agent.foundation.errors import AtollError
 from agent.logic.federation.rounds.sum_contribution import SUM_KEY

@@ -14,7 +14,7 @@ from agent.cli.models.push_options import PushOptions
 from agent.cli.serve.start import default_name, start_serving
 from agent.cli.shared.config_lookup import is_default_site
 from agent.cli.shared.output import clean, print_json
-from agent.foundation.errors import UsageError
+from agent.foundation.errors import NotFound, UsageError
 
 if TYPE_CHECKING:
     from agent.cli.serve.served_model import ServedModel
@@ -53,7 +53,9 @@ def _push(file: Path, name: str, config: Path, options: dict[str, Any]) -> None:
 
 
 def _announce(args: argparse.Namespace, served: "ServedModel") -> None:
-    example, link = served.example, served.page_link()
+    example, link = served.example, None
+    with suppress(NotFound):  # a program without the web UI
+        link = served.page_link()
     if args.json:
         print_json(
             {
@@ -75,8 +77,9 @@ def _announce(args: argparse.Namespace, served: "ServedModel") -> None:
         print(f"\n  {example.command}\n")
         if example.problem:
             print(f"Put in your own values. With these made-up ones, the response is: {clean(example.problem)}\n")
-        print(f"web UI     {link}")
-        print(f"           the link works once; `atoll ui{option}` prints another")
+        if link:
+            print(f"web UI     {link}")
+            print(f"           the link works once; `atoll ui{option}` prints another")
         print(f"commands   such as `atoll status{option}` work in another terminal")
         print("Ctrl-C stops it.")
     sys.stdout.flush()

@@ -9,7 +9,7 @@ from agent.drivers.system.feature_registry import list_features
 from agent.foundation.feature_manifest import Verb
 
 GROUPS = {
-    "Get started": "serve init run token join ui",
+    "Get started": "serve init run token join",
     "Work from a laptop or a pipeline": "invite login logout context",
     "Serve models": "model infer chat embed rerank rollout route app usage limits",
     "Train models": "job dataset erasure label learning",
@@ -23,7 +23,6 @@ GROUPS = {
 MEANINGS = {
     "init": "setup bootstrap",
     "run": "start up server daemon launch",
-    "ui": "dashboard web gui",
     "model push": "deploy publish upload",
     "infer": "predict inference invoke query",
     "job submit": "train training fit finetune fine-tune",

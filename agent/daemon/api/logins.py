@@ -1,11 +1,14 @@
 """The person who makes the present request from a machine that is no site (``agent.daemon.logins``)."""
 
+import asyncio
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Literal, TypeAlias
 
 from aiohttp import web
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import JobId
@@ -43,6 +46,9 @@ class Login:
         """Whether it may have what this job has made."""
         return self.is_admin or any(is_own(JobId(job), key) for key in (self.key_id, *self.former_key_ids))
 
+
+Serve: TypeAlias = Callable[[Ed25519PublicKey, Login], Awaitable[asyncio.Protocol]]
+"""Returns what reads the connection after the handshake, or raises an ``AtollError``."""
 
 LOGIN: ContextVar[Login | None] = ContextVar("login", default=None)
 """None at the admin socket and in the web UI."""

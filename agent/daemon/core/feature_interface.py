@@ -18,6 +18,7 @@ from agent.config.holding_kinds import HoldingKind
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import NO_DATA, RECIPIENT, Answerer, Origins, Outlet, declared
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.logins import Serve
 from agent.daemon.api.roles import View
 from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.capabilities import capabilities_after
@@ -53,6 +54,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.hardware.runtime_settings import Hardware
 from agent.logic.identity.certificates import Identity
 from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
+from agent.logic.identity.login_handshake import Purpose
 from agent.logic.membership.member import Member
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import Reconfigured
@@ -93,6 +95,10 @@ class Feature:
     The call must not block. It is not made for the documents that the catalog has at the start."""
     holdings: Mapping[HoldingKind, Finder] = field(default_factory=dict)
     """What the feature needs or holds at a site. Push, apply, drain, move, retire and backup ask before they act."""
+    login_servers: Mapping[Purpose, Serve] = field(default_factory=dict)
+    """What serves the connections of logins that come for another purpose than the admin API."""
+    prepare: Callable[[], Awaitable[None]] | None = None
+    """Awaited once the admin socket is open, before any of the ``tasks`` runs."""
     tasks: Sequence[Task] = ()
     """They run from when the admin socket is open until the site stops; an exception stops the site."""
     metrics: Sequence[Outlet[str]] = ()
@@ -227,8 +233,11 @@ class Core:
         """The metrics of all features."""
         return "".join(told_metrics(render) for feature in self.features for render in feature.metrics)
 
-    def start_tasks(self) -> None:
-        """Start the tasks of all features."""
+    async def start_tasks(self) -> None:
+        """Prepare all features, and then start their tasks."""
+        for feature in self.features:
+            if feature.prepare:
+                await feature.prepare()
         for feature in self.features:
             for task in feature.tasks:
                 self.driver.spawn(task())

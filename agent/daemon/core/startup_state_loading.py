@@ -58,6 +58,8 @@ USAGE_SINCE = "usage_since"
 """The Unix time at which such a release has last followed an older one."""
 BOOT_EPOCH = "boot_epoch"
 JOIN_SEEDS = "token_seeds"
+PAGE_SESSIONS = "page"
+"""The web UI's sessions while the agent restarts. A recovery drops them, also in a program without the web UI."""
 RESTORED = "restored"
 """Reason for barring an identity from voting, as stored in the row ``VOTING_BARRED_KEY``."""
 

@@ -16,7 +16,6 @@ from agent.daemon.models.feature import ModelsFeature
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
-from agent.features.web_ui.daemon.page.feature import PageFeature
 from agent.logic.audit.admin_commands import login_decision
 from agent.logic.serving.error_responses import witnesses_awaited
 from agent.wire.question_types import LoginAddress
@@ -28,9 +27,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("atoll.logins")
 
 
-async def wire_logins(
-    core: Core, trust: TrustFeature, audit: AuditLog, models: ModelsFeature, page: PageFeature
-) -> Feature:
+async def wire_logins(core: Core, trust: TrustFeature, audit: AuditLog, models: ModelsFeature) -> Feature:
     """Logins get the routes of the features that were added before. The site also runs if the port is taken."""
     settings = core.settings.login
     address = LoginAddress(site=core.site.me.hex(), host="", port=0)
@@ -43,7 +40,7 @@ async def wire_logins(
     if settings.host is None:
         return feature
     where = host_port(settings.host, settings.port)
-    listener = await _make_listener(core, trust, audit, models, page)
+    listener = await _make_listener(core, trust, audit, models)
     try:
         listener.open(settings.host, settings.port)
     except OSError as error:
@@ -61,9 +58,7 @@ async def wire_logins(
     return feature
 
 
-async def _make_listener(
-    core: Core, trust: TrustFeature, audit: AuditLog, models: ModelsFeature, page: PageFeature
-) -> "LoginListener":
+async def _make_listener(core: Core, trust: TrustFeature, audit: AuditLog, models: ModelsFeature) -> "LoginListener":
     # Few sites take logins, so the others do not load these modules.
     from agent.daemon.logins import keys, model_requests  # noqa: PLC0415
     from agent.daemon.logins.api_server import LoginApi  # noqa: PLC0415
@@ -82,9 +77,8 @@ async def _make_listener(
     routes = [*core.routes(), *model_requests.routes(gateway, models.applications.for_page)]
     api = await LoginApi.start(routes, identify, record)
     core.lifecycle.close_later(api.close)
-    listener = LoginListener(
-        lambda: trust.renewing.keys, identify, {"api": api.serve, "page": lambda _, login: page.serve_login(login)}
-    )
+    servers = {purpose: serve for feature in core.features for purpose, serve in feature.login_servers.items()}
+    listener = LoginListener(lambda: trust.renewing.keys, identify, {"api": api.serve, **servers})
     core.lifecycle.close_later(listener.close)
     return listener
 

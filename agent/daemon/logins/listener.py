@@ -3,19 +3,19 @@
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TypeAlias, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.daemon.api.error_responses import late_failure
-from agent.daemon.api.logins import Login
+from agent.daemon.api.logins import Login, Serve
 from agent.drivers.network import tls
 from agent.drivers.network.tls_handshake_limits import HandshakeGate
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.keystore import SiteKeys
-from agent.foundation.errors import AtollError, Busy, Malformed, Refused
+from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, Refused
 from agent.foundation.token_bucket import TokenBucket
 from agent.logic.identity.login_handshake import CHALLENGE_BYTES, PROOF_BYTES_MAX, Purpose, check_proof, encode_line
 
@@ -32,8 +32,7 @@ LOGGED_PER_S, LOGGED_AT_ONCE = 0.1, 10.0
 
 Identify: TypeAlias = Callable[[Ed25519PublicKey], Login]
 """Returns what a key may do now, or raises ``Refused``."""
-Serve: TypeAlias = Callable[[Ed25519PublicKey, Login], Awaitable[asyncio.Protocol]]
-"""Returns what reads the connection after the handshake, or raises an ``AtollError``."""
+
 
 _log = logging.getLogger("atoll.logins")
 
@@ -145,6 +144,10 @@ class LoginListener:
         self._forget_closed()
         if sum(other.key_id == login.key_id for _, other in self._known.values()) >= PER_KEY_MAX:
             raise Busy("this key has too many connections", why=f"the limit is {PER_KEY_MAX}", mend="try again")
+        if proof.purpose not in self._servers:
+            raise NotFound(
+                f"this site serves no {proof.purpose}", why="its program lacks that feature", mend="ask another site"
+            )
         protocol = await self._servers[proof.purpose](proof.key, login)
         if transport.is_closing():
             return

@@ -123,7 +123,7 @@ class GatewayProcess:
         self.gateway_ready = asyncio.Event()
         self.traffic: gateway_control_messages.Traffic | None = None
         self.model_requests = RecentModelRequests()
-        self.on_requests: Callable[[gateway_control_messages.RequestsEnded], None] = lambda _: None
+        self.on_requests: list[Callable[[gateway_control_messages.RequestsEnded], None]] = []
         """Called with each report of ended requests, to add them to the site's history."""
         self.on_usage: Callable[[UsageCounted | UsageReportAsked], None] = lambda _: None
         self.on_limit_reports: Callable[[LimitReports], None] = lambda _: None
@@ -223,7 +223,8 @@ class GatewayProcess:
                 counts = {one.key: _counts(one) for one in message.counted}
                 self.model_requests.note(counts, monotonic_s())
             case gateway_control_messages.RequestsEnded():
-                self.on_requests(message)
+                for listener in self.on_requests:
+                    listener(message)
             case DemandCounted():
                 self._feed(message)
             case LimitReports():

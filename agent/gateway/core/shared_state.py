@@ -15,9 +15,9 @@ from random import Random
 from typing import Protocol
 
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.features.web_ui.gateway.history_counts import HistoryCounts
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core.application_limits import ApplicationLimits
@@ -26,6 +26,7 @@ from agent.gateway.core.code_worker_pool import CodeModels
 from agent.gateway.core.dead_peer_cancellation import PeerFailures
 from agent.gateway.core.demand_counts import DemandCounts
 from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCounts
+from agent.gateway.core.request_reports import RequestReports
 from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.core.usage_counts import UsageCounts
@@ -88,7 +89,8 @@ class SiteState:
         self.metrics = GatewayMetrics()
         self.version_counts: dict[bytes, VersionCounts] = {}
         """Runs of the models that this site is to serve, by key."""
-        self.history = HistoryCounts(monotonic_s())
+        counters = [make() for make in load_all(lambda manifest: manifest.request_counters)]
+        self.history = RequestReports(monotonic_s(), counters)
         self.usage = UsageCounts()
         self.queue_metrics = QueueMetrics()
         self.batch_max: dict[str, int] = {}

@@ -23,9 +23,9 @@ from simulated_page import SimulatedPage
 from simulated_sites import PLACES
 from simulated_views import MARKUP
 
+from agent.cli.shared.browser_link import write_redirect
 from agent.drivers.network import tls_handshake_limits
 from agent.drivers.system import keystore
-from agent.features.web_ui.cli.ui import write_redirect
 from agent.features.web_ui.daemon.page.access import PageAuthentication
 from agent.wire.catalog_documents import Deployment, Job, Rollout
 

@@ -1,4 +1,4 @@
-"""Runs a command for the web UI (``agent/features/web_ui/daemon/page/commands.py``), with the browser in place of a terminal.
+"""Runs a command for the web UI (``daemon/page/commands.py``), with the browser in place of a terminal.
 
 Standard output gets a line of JSON for each message. Three of them wait for a line on standard input:
 

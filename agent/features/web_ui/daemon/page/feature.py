@@ -1,16 +1,11 @@
 """Wires the web UI."""
 
-from asyncio import Protocol
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.daemon.api.logins import Login
 from agent.daemon.api.roles import Role
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.health.commands import AdminCommands
+from agent.daemon.health.feature import HealthFeature
 from agent.daemon.jobs.feature import JobsFeature
 from agent.daemon.mesh.feature import MeshFeature
 from agent.daemon.models.feature import ModelsFeature
@@ -21,25 +16,11 @@ from agent.logic.identity.certificates import key_id
 from agent.wire.catalog_documents import Reviewer
 
 
-@dataclass(kw_only=True, eq=False, repr=False)
-class PageFeature(Feature):
-    """The web UI's feature, with the function that starts its servers."""
-
-    start: Callable[[], Awaitable[None]]
-    """See ``AdminPage.start``."""
-    serve_login: Callable[[Login], Awaitable[Protocol]]
-    """See ``AdminPage.serve_login``."""
-
-
-def wire_page(
-    core: Core,
-    audit: AuditFeature,
-    mesh: MeshFeature,
-    jobs: JobsFeature,
-    models: ModelsFeature,
-    commands: AdminCommands,
-) -> PageFeature:
+async def wire_page(core: Core) -> Feature:
     """The web UI has the routes and views of the features that were added before it."""
+    audit = core.get_feature(AuditFeature)
+    jobs = core.get_feature(JobsFeature)
+    models = core.get_feature(ModelsFeature)
     deployments = PageDeployments(lambda: core.settings)
     core.lifecycle.close_later(deployments.close)
     page = AdminPage(
@@ -47,20 +28,20 @@ def wire_page(
         core.site,
         core.questions,
         core.store,
-        commands=commands,
-        members=mesh.members,
+        commands=core.get_feature(HealthFeature).commands,
+        members=core.get_feature(MeshFeature).members,
         admin_routes=core.routes(),
         views=[view for feature in core.features for view in feature.views],
         view_routes=lambda: [*view_routes(core, audit, jobs, models), *deployments.routes()],
         others=lambda: _others(core),
     )
     core.lifecycle.close_later(page.stop)
-    return PageFeature(
+    return Feature(
         routes=page.routes(),
         reconfigure=[page.reconfigure],
         tasks=[deployments.remove_files],
-        start=lambda: page.start(core.driver.spawn),
-        serve_login=page.serve_login,
+        prepare=lambda: page.start(core.driver.spawn),
+        login_servers={"page": lambda _, login: page.serve_login(login)},
     )
 
 

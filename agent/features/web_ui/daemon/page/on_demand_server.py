@@ -18,6 +18,7 @@ from agent.daemon.api.logins import LOGIN, Login
 from agent.daemon.api.requester import requester_of
 from agent.daemon.api.roles import LoginRoute, PageRoute, Role, View
 from agent.daemon.core.site_questions import SiteQuestions
+from agent.daemon.core.startup_state_loading import PAGE_SESSIONS
 from agent.daemon.core.store_queries import read_meta
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.upgrades.status import AdminUpgrade
@@ -36,9 +37,6 @@ if TYPE_CHECKING:
     from agent.features.web_ui.daemon.page.access import PageAuthentication
     from agent.features.web_ui.daemon.page.server import PageServer
     from agent.features.web_ui.daemon.page.sites import Members, SiteReports
-
-KEY = "page"
-"""The ``meta`` row: sessions while the agent restarts."""
 
 _log = logging.getLogger("atoll.page")
 
@@ -127,9 +125,9 @@ class AdminPage:
 
     async def _resume(self) -> int:
         """Go on with the sessions of the agent before; returns the port for those on this machine, or 0."""
-        if (stored := await read_meta(self._store, KEY)) is None:
+        if (stored := await read_meta(self._store, PAGE_SESSIONS)) is None:
             return 0
-        await self._store.commit((Delete("meta", (KEY,)),))
+        await self._store.commit((Delete("meta", (PAGE_SESSIONS,)),))
         async with self._opening:
             access = await self._loaded()
             from agent.features.web_ui.daemon.page.access import KeptPage  # noqa: PLC0415 - loaded by now
@@ -175,7 +173,7 @@ class AdminPage:
             from agent.features.web_ui.daemon.page.access import KeptPage  # noqa: PLC0415 - loaded by now
 
             kept = pack(KeptPage(port, sessions))
-            await self._store.commit((Put("meta", {"key": KEY, "value": kept}),))
+            await self._store.commit((Put("meta", {"key": PAGE_SESSIONS, "value": kept}),))
         if self._reports is not None:
             await self._reports.close()
 

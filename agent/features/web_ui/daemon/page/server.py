@@ -19,7 +19,7 @@ A route is for admins only unless it states another role (``agent.daemon.api.rol
 A foreign web page cannot use the session of an operator's browser: the cookie is ``SameSite=Strict``, changes need
 the page's own Origin, reads are refused unless the browser calls them same-origin (Fetch Metadata), and the Host header
 must be a name of this machine (DNS rebinding). Nor can another user of this machine, even with the cookie
-(``agent.features.web_ui.daemon.page.connection_owner``). The Content-Security-Policy allows no foreign or inline code and no HTML made
+(``connection_owner``). The Content-Security-Policy allows no foreign or inline code and no HTML made
 of text (Trusted Types).
 """
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from agent.cli.shared import browser_link
 from agent.features.web_ui.cli import ui as module
 
 URL = "http://127.0.0.1:8003/#link=5ec3e7"
@@ -23,7 +24,7 @@ def test_the_link_is_not_among_the_arguments_of_the_browser(
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("DISPLAY", ":0")
     monkeypatch.delenv("SSH_CONNECTION", raising=False)
-    file = tmp_path / module.FILE
+    file = tmp_path / browser_link.FILE
     file.write_text("of the last time")
     file.chmod(0o644)
     assert module.ui(SimpleNamespace(json=False, read_only=False)) == 0  # type: ignore[arg-type]

@@ -1,0 +1,9 @@
+"""What the web UI adds to the core."""
+
+from agent.foundation.feature_manifest import Commands, Manifest, Verb
+
+MANIFEST = Manifest(
+    commands=Commands("cli/commands.txt", verbs=(Verb("ui", "Get started", meanings="dashboard web gui"),)),
+    request_counters=("gateway.history_counts:HistoryCounts",),
+    late_daemon=("daemon.history.feature:wire_history", "daemon.page.feature:wire_page"),
+)

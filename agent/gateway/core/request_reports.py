@@ -1,0 +1,60 @@
+"""Collects the next report of requests to the control process: their residency labels, and what features count."""
+
+from collections.abc import Callable, Sequence
+from typing import Protocol, TypeAlias
+
+from agent.wire.gateway_control_messages import RequestsEnded
+from agent.wire.history_points import Requests
+from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin
+
+ModelCounts: TypeAlias = tuple[str, Requests, Requests]
+"""A model's name, with its own and its received requests."""
+
+
+class RequestCounter(Protocol):
+    """Counts the requests that end."""
+
+    def note(self, model: str, status: int, took_s: float, *, is_received: bool) -> None:
+        """Count a request for ``model``, or for ``WHOLE_SITE``."""
+
+    def take(self) -> Sequence[ModelCounts]:
+        """Return what was counted since the last call."""
+
+
+class RequestReports:
+    """The labels restrict the site's log, so they are reported also if nothing counts."""
+
+    def __init__(self, now: float, counters: Sequence[RequestCounter]) -> None:
+        """``now``: monotonic seconds."""
+        self._since = now
+        self._counters = counters
+        self._origins: dict[tuple[str, ...], Origin] = {}
+        self._known_labels: set[tuple[str, ...]] = set()
+        self.on_new_label: Callable[[], None] = lambda: None
+        """Reports at once, so that the control process knows a label before any count or log record that it binds."""
+
+    def note_label(self, label: tuple[str, ...]) -> None:
+        """Note the residency of a request that is about to be run or forwarded."""
+        if not label or label in self._origins:
+            return
+        if len(self._origins) >= RESTRICTIONS_MAX:
+            self._origins[()] = UNKNOWN
+            return
+        self._origins[label] = Origin("request", "", label)
+        if label not in self._known_labels and len(self._known_labels) < RESTRICTIONS_MAX:
+            known = {label, *self._known_labels}
+            self.on_new_label()
+            self._known_labels = known
+
+    def note(self, model: str, status: int, took_s: float, *, is_received: bool = False) -> None:
+        """Count a request for ``model``, or for ``WHOLE_SITE``."""
+        for counter in self._counters:
+            counter.note(model, status, took_s, is_received=is_received)
+
+    def take(self, now: float) -> RequestsEnded:
+        """Return what was noted since the last call."""
+        took_s, self._since = now - self._since, now
+        models = tuple(counts for counter in self._counters for counts in counter.take())
+        origins, self._origins = self._origins, {}
+        self._known_labels = {*origins}
+        return RequestsEnded(round(1000 * took_s), models, tuple(origins.values()))
