@@ -1,0 +1,92 @@
+"""A program without one of its features, and without those that require it, still makes a working site."""
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+from daemon_cluster import (
+    CLI_S_MAX,
+    ROOT,
+    Daemon,
+    digits,
+    found,
+    has_finished,
+    join,
+    patient,
+    running,
+    scratch,
+    submit_job,
+    wait_for,
+)
+
+from agent.drivers.system.feature_registry import list_features
+
+pytestmark = pytest.mark.process
+
+FEATURES = {feature.name: feature.manifest for feature in list_features()}
+
+
+def with_dependents(name):
+    removed = {name}
+    for other, manifest in FEATURES.items():  # each comes after those that it requires
+        if removed.intersection(manifest.requires):
+            removed.add(other)
+    return removed
+
+
+def copy_without(folder, removed):
+    """Copy the program, remove the folders and lines of these features, and return its command."""
+    for name in ("agent", "firmware_profiles"):
+        shutil.copytree(ROOT / name, folder / name)
+    listing = folder / "agent/features/__init__.py"
+    for name in removed:
+        shutil.rmtree(folder / "agent/features" / name)
+        text, count = re.subn(rf'(?m)^    "{name}",.*\n', "", listing.read_text())
+        assert count == 1
+        listing.write_text(text)
+    return "env", f"PYTHONPATH={folder}", sys.executable, "-P", "-m", "agent"
+
+
+class ReducedSite(Daemon):
+    """Its commands are those of its ``program``, too."""
+
+    def cli(self, *arguments, ok=True):
+        command = [*self.program, *arguments, "--config", str(self.config)]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=patient(CLI_S_MAX), check=False)
+        assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}\n{self.log()}"
+        return done
+
+
+@pytest.mark.parametrize("name", FEATURES)
+def test_a_site_without_the_feature_joins_serves_and_trains(name):
+    with scratch() as folder:
+        hub, shop = found(folder, "hub"), ReducedSite(folder, "shop")
+        shop.program = copy_without(folder / "program", with_dependents(name))
+        for verb in FEATURES[name].commands.verbs:
+            assert "unknown verb" in shop.cli(verb.name, ok=False).stderr
+        for section in FEATURES[name].settings:
+            shop.configure(f"[{section.name}]")
+            assert f"unknown section {section.name!r}" in shop.cli("run", ok=False).stderr
+
+        bind_digits = digits(samples=200)
+        bind_digits(hub)
+        bind_digits(shop)
+        with running(hub, shop):
+            join(hub.start().wait_ready(), shop)
+            shop.start().wait_ready()
+            wait_for(lambda: "shop" in hub.alive() and "hub" in shop.alive(), what="they meet", of=[hub, shop])
+            job = submit_job(hub, rounds=1)
+
+            admin_key = str(hub.identity_dir / "admin.key")
+            model = str(ROOT / "examples/double.onnx")
+            shop.cli("model", "push", model, "--name", "double", "--version", "1", "--admin-key", admin_key)
+            assert shop.model("double", "1")["state"] == "ready"
+            assert json.loads(shop.cli("infer", "double", "x=[[1, 2]]").stdout) == [[2, 4]]
+            shop.cli("reload")
+
+            # The job's round needs both sites.
+            wait_for(lambda: has_finished(shop.listed_job(job)), 120, "the job ends", [hub, shop])
+            assert "Traceback" not in shop.log()

@@ -1,0 +1,85 @@
+"""The manifests of the features say what their code does. import-linter checks the layers."""
+
+import ast
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from agent.drivers.system.feature_registry import list_features, load
+from agent.features import NAMES
+
+AGENT = Path(__file__).parents[2] / "agent"
+NAMED_FEATURE = re.compile(r"\bagent[./]features[./](\w+)")
+each_feature = pytest.mark.parametrize("feature", list_features(), ids=lambda feature: feature.name)
+
+
+def find_references(value):
+    if isinstance(value, tuple):
+        return [reference for part in value for reference in find_references(part)]
+    return [value] if isinstance(value, str) and ":" in value else []
+
+
+def find_used_features(path):
+    """The features that a module imports, or names in a string other than a docstring."""
+    text = path.read_text()
+    if not re.search(r"agent[./]features", text):  # parsing all files would take seconds
+        return set()
+    nodes = list(ast.walk(ast.parse(text)))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    names = []
+    for node in nodes:
+        if isinstance(node, ast.ImportFrom):
+            names += [f"{node.module}.{alias.name}" for alias in node.names]
+        elif isinstance(node, ast.Import):
+            names += [alias.name for alias in node.names]
+        elif isinstance(node, ast.Constant) and node not in docstrings:
+            names.append(str(node.value))
+    return {feature for name in names for feature in NAMED_FEATURE.findall(name)}
+
+
+def test_the_list_names_every_folder_once():
+    folders = {path.relative_to(AGENT).parts[1] for path in AGENT.glob("features/*/**/*.py")}
+    assert sorted(NAMES) == sorted(folders)
+
+
+@each_feature
+def test_a_manifest_requires_exactly_the_features_that_its_code_uses(feature):
+    used = {name for path in feature.folder.rglob("*.py") for name in find_used_features(path)}
+    assert used - {feature.name} == set(feature.manifest.requires)
+
+
+def test_the_core_names_no_feature_in_a_string():
+    above = (AGENT / "features", AGENT / "client")
+    core = (path for path in AGENT.rglob("*.py") if not any(map(path.is_relative_to, above)))
+    assert {path: used for path in core if (used := find_used_features(path))} == {}
+
+
+@pytest.mark.slow
+@each_feature
+def test_everything_that_a_manifest_refers_to_exists(feature):
+    for reference in find_references(feature.manifest):
+        assert load(feature.qualify(reference)) is not None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("code", "allowed"),
+    [
+        ("from agent.cli import parser; parser.build()", {"manifest"}),
+        ("from agent.config import read; read.parse('')", {"manifest", "settings"}),
+    ],
+    ids=["parser", "settings"],
+)
+def test_commands_import_only_the_declarations_of_features(code, allowed):
+    command = [sys.executable, "-c", f"{code}; import sys; print(*sys.modules)"]
+    modules = subprocess.check_output(command, cwd=AGENT.parent, text=True, timeout=60)
+    assert set(re.findall(r"agent\.features\.\w+\.(\w+)", modules)) == allowed
+
+
+@each_feature
+def test_a_manifest_imports_only_its_own_types(feature):
+    imported = re.findall(r"(?m)^ *(?:from|import) (\S+)", (feature.folder / "manifest.py").read_text())
+    assert imported == ["agent.foundation.feature_manifest"]
