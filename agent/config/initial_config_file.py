@@ -10,7 +10,9 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from agent.config.read import parse
+from agent.config.settings import SiteSettings
 from agent.foundation.errors import UsageError
+from agent.foundation.toml_reading import keys_of
 from agent.foundation.toml_writing import toml_value
 
 _EXAMPLE = Path(__file__).with_name("example.toml")
@@ -31,7 +33,7 @@ def render(values: Mapping[str, object] | None = None) -> str:
     given = dict(values or {})
     lines: list[str] = []
     section = ""
-    for line in _EXAMPLE.read_text("utf-8").splitlines():
+    for line in _read_example().splitlines():
         if heading := _SECTION.fullmatch(line):
             section = heading[1]
         key = _KEY.fullmatch(line)
@@ -44,6 +46,16 @@ def render(values: Mapping[str, object] | None = None) -> str:
     text = "\n".join(lines) + "\n"
     parse(text, "the new configuration")
     return text
+
+
+def _read_example() -> str:
+    """Return ``example.toml`` without the sections of features that this program lacks."""
+    kept = []
+    for paragraph in _EXAMPLE.read_text("utf-8").split("\n\n"):
+        headings = filter(None, map(_SECTION.fullmatch, paragraph.splitlines()))
+        if all(heading[1].partition(".")[0] in keys_of(SiteSettings) for heading in headings):
+            kept.append(paragraph)
+    return "\n\n".join(kept)
 
 
 def with_values(text: str, values: Mapping[str, object]) -> str | None:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from agent.foundation.feature_manifest import Manifest, Reference
+from agent.foundation.package_folder import PACKAGE_FOLDER
 
 PACKAGE: Final = "agent.features"
 
@@ -29,13 +30,12 @@ class ListedFeature(NamedTuple):
 @cache
 def list_features() -> tuple[ListedFeature, ...]:
     """Return the features in the order of their list. This imports only their manifests."""
-    package = import_module(PACKAGE)
     features: dict[str, ListedFeature] = {}
-    for name in package.NAMES:
+    for name in import_module(PACKAGE).NAMES:
         manifest: Manifest = import_module(f"{PACKAGE}.{name}.manifest").MANIFEST
         missing = ", ".join(required for required in manifest.requires if required not in features)
         assert not missing, f"the feature {name} requires {missing}, which must come before it in {PACKAGE}.NAMES"
-        features[name] = ListedFeature(name, Path(package.__path__[0], name), manifest)
+        features[name] = ListedFeature(name, PACKAGE_FOLDER / "features" / name, manifest)
     return tuple(features.values())
 
 
