@@ -2,24 +2,16 @@
 
 import ast
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from agent.drivers.system.feature_registry import list_features, load
+from agent.drivers.system.feature_registry import list_features
 from agent.features import NAMES
 
 AGENT = Path(__file__).parents[2] / "agent"
 NAMED_FEATURE = re.compile(r"\bagent[./]features[./](\w+)")
 each_feature = pytest.mark.parametrize("feature", list_features(), ids=lambda feature: feature.name)
-
-
-def find_references(value):
-    if isinstance(value, tuple):
-        return [reference for part in value for reference in find_references(part)]
-    return [value] if isinstance(value, str) and ":" in value else []
 
 
 def find_used_features(path):
@@ -55,28 +47,6 @@ def test_the_core_names_no_feature_in_a_string():
     above = (AGENT / "features", AGENT / "client")
     core = (path for path in AGENT.rglob("*.py") if not any(map(path.is_relative_to, above)))
     assert {path: used for path in core if (used := find_used_features(path))} == {}
-
-
-@pytest.mark.slow
-@each_feature
-def test_everything_that_a_manifest_refers_to_exists(feature):
-    for reference in find_references(feature.manifest):
-        assert load(feature.qualify(reference)) is not None
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("code", "allowed"),
-    [
-        ("from agent.cli import parser; parser.build()", {"manifest"}),
-        ("from agent.config import read; read.parse('')", {"manifest", "settings"}),
-    ],
-    ids=["parser", "settings"],
-)
-def test_commands_import_only_the_declarations_of_features(code, allowed):
-    command = [sys.executable, "-c", f"{code}; import sys; print(*sys.modules)"]
-    modules = subprocess.check_output(command, cwd=AGENT.parent, text=True, timeout=60)
-    assert set(re.findall(r"agent\.features\.\w+\.(\w+)", modules)) == allowed
 
 
 @each_feature

@@ -49,6 +49,7 @@ OTHER_SYNCS = {
     "drivers/telemetry/recent_log.py": 1,
     "drivers/system/directory_fsync_and_listing.py": 1,
 }
+FEATURE = re.compile(r"^features/\w+/")
 KEEPERS_OF_STATE = ("config/", "daemon/", "drivers/", "gateway/", "installer/", "workers/learning/", "workers/streams/")
 OTHER_OVERWRITES = {
     "config/example.py": 1,  # from here on: a command's output
@@ -102,7 +103,7 @@ def test_no_file_is_replaced_by_hand(sources):
 
 
 def test_no_state_is_overwritten_in_place(sources):
-    keepers = {name: text for name, text in sources.items() if name.startswith(KEEPERS_OF_STATE)}
+    keepers = {name: text for name, text in sources.items() if FEATURE.sub("", name).startswith(KEEPERS_OF_STATE)}
     assert count_uses(OVERWRITES, keepers) == OTHER_OVERWRITES, "use replace_file"
 
 

@@ -55,6 +55,7 @@ MACHINES = {
     "drivers/hardware/sysfs_facts.py": {"text_of"},
     "features/web_ui/daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
+    "cli/shared/demo_cluster.py": {"memory_bytes", "DemoSite.tail"},
     "cli/shared/context_choice.py": {"current_context"},
     "cli/shared/contexts.py": {"load_context"},
     "cli/shared/last_login_site.py": {"find_first_site"},
@@ -119,7 +120,7 @@ MACHINES = {
     "features/web_ui/daemon/page/server.py": {"_read_files"},  # its own static files
     "cli/parser.py": {"_commands"},  # its own tables
     "cli/site/new_site_files.py": {"add_settings"},  # changes a file only if it is plain UTF-8
-    "config/initial_config_file.py": {"render"},  # the shipped file
+    "config/initial_config_file.py": {"_read_example"},  # the shipped file
     "workers/training/tensors_kept_between_rounds.py": {"KeptTensors.newest"},
     "workers/training/recipes/shipped.py": {"bundle_of"},
     "workers/bundles/bundle_module.py": {

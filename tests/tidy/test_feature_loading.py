@@ -1,0 +1,38 @@
+"""What the manifests of the features refer to exists, and is not imported before it is needed."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from agent.drivers.system.feature_registry import list_features, load
+
+ROOT = Path(__file__).parents[2]
+
+
+def find_references(value):
+    if isinstance(value, tuple):
+        return [reference for part in value for reference in find_references(part)]
+    return [value] if isinstance(value, str) and ":" in value else []
+
+
+@pytest.mark.parametrize("feature", list_features(), ids=lambda feature: feature.name)
+def test_everything_that_a_manifest_refers_to_exists(feature):
+    for reference in find_references(feature.manifest):
+        assert load(feature.qualify(reference)) is not None
+
+
+@pytest.mark.parametrize(
+    ("code", "allowed"),
+    [
+        ("from agent.cli import parser; parser.build()", {"manifest"}),
+        ("from agent.config import read; read.parse('')", {"manifest", "settings"}),
+    ],
+    ids=["parser", "settings"],
+)
+def test_commands_import_only_the_declarations_of_features(code, allowed):
+    command = [sys.executable, "-c", f"{code}; import sys; print(*sys.modules)"]
+    modules = subprocess.check_output(command, cwd=ROOT, text=True, timeout=60)
+    assert set(re.findall(r"agent\.features\.\w+\.(\w+)", modules)) == allowed
