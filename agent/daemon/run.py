@@ -1,28 +1,28 @@
-"""``atoll run``: lists the features of a site, and runs it until it is told to stop."""
+"""``atoll run``: wires the features of a site, and runs it until it is told to stop."""
 
 import asyncio
 import logging
 import os
 import sys
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from agent.config.stored_documents import StoredDocuments
-from agent.daemon.alerts.feature import wire_alerts
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.audit.feature import wire_audit
 from agent.daemon.backups.feature import wire_backups
 from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.feature import wire_core
-from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
 from agent.daemon.core.restart import start_after_failure, start_again
+from agent.daemon.core.stored_settings import wire_stored_settings
 from agent.daemon.enrolment.feature import wire_enrolment
 from agent.daemon.erasures.feature import wire_erasures
-from agent.daemon.fleet_settings.feature import wire_fleet_settings
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
+from agent.daemon.health.log_origins import wire_log_origins
 from agent.daemon.health.reload_and_restart import is_needed_by_others
-from agent.daemon.history.feature import wire_history
 from agent.daemon.jobs.feature import wire_jobs
 from agent.daemon.learning.feature import wire_learning
 from agent.daemon.limits.feature import wire_limits
@@ -31,7 +31,6 @@ from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.moves.feature import wire_moves
-from agent.daemon.page.feature import wire_page
 from agent.daemon.placement.feature import wire_placement
 from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
@@ -42,6 +41,7 @@ from agent.daemon.usage.feature import wire_usage
 from agent.daemon.witnesses.feature import wait_for_witnesses, wire_witnesses
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
+from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
@@ -52,6 +52,11 @@ SWITCH_INTERVAL_S = 0.0005
 """Longest time that a thread keeps the interpreter when another needs it (Python's default: 5 ms).
 The store's thread needs it for microseconds around each fsync, and a forwarded request waits for
 that."""
+
+Wire = Callable[[Core], Awaitable[Feature]]
+# Imported with this module, so that ``atoll doctor`` notices a feature that does not load.
+_WIRINGS: list[Wire] = load_all(lambda manifest: manifest.daemon)
+_LATE_WIRINGS: list[Wire] = load_all(lambda manifest: manifest.late_daemon)
 
 
 def main(stored: StoredDocuments, config: Path | None = None) -> int:
@@ -116,7 +121,7 @@ async def _start(
     mesh = core.add(
         await wire_mesh(core, network, trust.joining, trust.renewing.answer, enrol, trust.certificate_checks)
     )
-    jobs = core.add(await wire_jobs(core, audit.log))
+    core.add(await wire_jobs(core, audit.log))
     models = core.add(await wire_models(core, audit.log, network.gateway))
     hardware = core.add(wire_hardware(core))
     placer = models.inference.workers.placer
@@ -128,7 +133,9 @@ async def _start(
     core.add(wire_erasures(core, audit.log, learning.supervisor, lambda: trust.renewing.keys))
     core.add(wire_moves(core, trust, audit.log))
     core.add(await wire_backups(core, audit.log, lambda: trust.renewing.keys))
-    core.add(wire_fleet_settings(core, stored, models.inference))
+    core.add(wire_stored_settings(core, stored))
+    for wire in _WIRINGS:
+        core.add(await wire(core))
     usage = core.add(await wire_usage(core, models.inference))
     core.add(await wire_limits(core, models.inference, usage.fleet))
 
@@ -139,16 +146,15 @@ async def _start(
     mesh.start()
 
     # These features show all others to the operator.
-    health = core.add(wire_health(core, audit.log, models))
-    core.add(await wire_alerts(core, hardware.sensors))
-    core.add(wire_history(core, models.inference, mesh.traffic, hardware.sensors))
-    page = core.add(wire_page(core, audit, mesh, jobs, models, health.commands))
-    core.add(await wire_logins(core, trust, audit.log, models, page))
+    core.add(wire_health(core, audit.log, models))
+    core.add(wire_log_origins(core, models.inference))
+    for wire in _LATE_WIRINGS:
+        core.add(await wire(core))
+    core.add(await wire_logins(core, trust, audit.log, models))
 
     admin_api = await AdminServer.start(settings.admin_socket, core.routes())
     lifecycle.close_later(admin_api.close)
-    await page.start()
-    core.start_tasks()
+    await core.start_tasks()
     core.driver.spawn(_become_ready(core, models.inference))
     return core, models.inference
 

@@ -49,11 +49,12 @@ OTHER_SYNCS = {
     "drivers/telemetry/recent_log.py": 1,
     "drivers/system/directory_fsync_and_listing.py": 1,
 }
+FEATURE = re.compile(r"^features/\w+/")
 KEEPERS_OF_STATE = ("config/", "daemon/", "drivers/", "gateway/", "installer/", "workers/learning/", "workers/streams/")
 OTHER_OVERWRITES = {
     "config/example.py": 1,  # from here on: a command's output
     "workers/streams/annotated_video.py": 1,
-    "daemon/page/deployment.py": 1,  # from here on: working files of another process
+    "features/web_ui/daemon/page/deployment.py": 1,  # from here on: working files of another process
     "drivers/launcher/attempt_folder.py": 2,
     "drivers/launcher/guard.py": 1,
     "drivers/launcher_rank.py": 2,
@@ -66,7 +67,7 @@ OTHER_OVERWRITES = {
     "drivers/processes/job_logs.py": 1,  # a log that a process has open
 }
 TABLES = {
-    "drivers/database/history_file.py": "points",
+    "features/web_ui/drivers/history_file.py": "points",
     "drivers/database/inbox_store.py": "inbox_entries",
     "drivers/database/outbox.py": "events",
     "drivers/database/sample_store.py": "samples|disputes|facts|periods|origins|requests|provenance",
@@ -102,7 +103,7 @@ def test_no_file_is_replaced_by_hand(sources):
 
 
 def test_no_state_is_overwritten_in_place(sources):
-    keepers = {name: text for name, text in sources.items() if name.startswith(KEEPERS_OF_STATE)}
+    keepers = {name: text for name, text in sources.items() if FEATURE.sub("", name).startswith(KEEPERS_OF_STATE)}
     assert count_uses(OVERWRITES, keepers) == OTHER_OVERWRITES, "use replace_file"
 
 

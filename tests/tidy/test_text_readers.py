@@ -11,8 +11,8 @@ LEFT_OUT = {"simulation", "demo"}
 
 READERS = {
     "daemon/models/gateway_proxy.py": {"_context"},
-    "daemon/alerts/causes.py": {"Causes._of_machine"},
-    "workers/alert_delivery.py": {"_secret"},
+    "features/alerts/daemon/causes.py": {"Causes._of_machine"},
+    "features/alerts/workers/alert_delivery.py": {"_secret"},
     "workers/streams/sinks/connections.py": {"_secret"},
     "workers/streams/sources/camera_access.py": {"CameraAccess._trusted", "CameraAccess._verifying"},
     "installer/installer.py": {"Installer._root_certificate"},
@@ -53,8 +53,9 @@ MACHINES = {
     "workers/sandbox/mount_namespace.py": {"_open_folders"},
     "workers/language/idle_cores.py": {"runnable_threads"},
     "drivers/hardware/sysfs_facts.py": {"text_of"},
-    "daemon/page/connection_owner.py": {"_user"},
+    "features/web_ui/daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
+    "cli/shared/demo_cluster.py": {"memory_bytes", "DemoSite.tail"},
     "cli/shared/context_choice.py": {"current_context"},
     "cli/shared/contexts.py": {"load_context"},
     "cli/shared/last_login_site.py": {"find_first_site"},
@@ -116,10 +117,10 @@ MACHINES = {
     "drivers/training/worker_process.py": {"_last_line"},
     "gateway/grpc/message_classes.py": {"_load"},
     "daemon/moves/own_move.py": {"OwnMove._has_consent"},  # written by the agent
-    "daemon/page/server.py": {"_read_files"},  # its own static files
+    "features/web_ui/daemon/page/server.py": {"_read_files"},  # its own static files
     "cli/parser.py": {"_commands"},  # its own tables
     "cli/site/new_site_files.py": {"add_settings"},  # changes a file only if it is plain UTF-8
-    "config/initial_config_file.py": {"render"},  # the shipped file
+    "config/initial_config_file.py": {"_read_example"},  # the shipped file
     "workers/training/tensors_kept_between_rounds.py": {"KeptTensors.newest"},
     "workers/training/recipes/shipped.py": {"bundle_of"},
     "workers/bundles/bundle_module.py": {

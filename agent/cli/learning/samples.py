@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from agent.cli.cluster.ui import open_page
+from agent.cli.shared.browser_link import open_page
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_unanswered

@@ -1,0 +1,1 @@
+"""The demo's command: the story, its screen and the checks of its claims."""

@@ -1,0 +1,67 @@
+"""What an optional feature declares in its ``manifest.py``. Each field is an extension point of the core.
+
+Every command imports all manifests, so a manifest imports only this module. It names code with a ``Reference``, which
+is imported by the process that needs it.
+"""
+
+from typing import NamedTuple, TypeAlias
+
+Reference: TypeAlias = str
+"""``module:name`` below the feature's folder, such as ``daemon.feature:wire_alerts``."""
+
+
+class Verb(NamedTuple):
+    """The first word of some of a feature's commands, and its place in ``atoll --help``."""
+
+    name: str
+    group: str
+    """A title in ``GROUPS`` of ``agent.cli.shared.help_text``."""
+    before: str = ""
+    """The core's verb that follows it in the group; empty: it comes last."""
+    meanings: str = ""
+    """The words that people try for it, separated by blanks."""
+    has_own_parser: bool = False
+    """Its function gets all further words untouched, as ``args.arguments``."""
+
+
+class Commands(NamedTuple):
+    """A feature's part of the command line."""
+
+    table: str = ""
+    """The path of its ``commands.txt`` below the feature's folder. Each function in there is a ``Reference``."""
+    verbs: tuple[Verb, ...] = ()
+    """The verbs that the table adds."""
+    need_linux: tuple[Reference, ...] = ()
+    """The functions that set up, run or examine a site on this machine."""
+
+
+class Section(NamedTuple):
+    """A section of ``atoll.toml``. The feature reads it with ``SiteSettings.get_section``."""
+
+    name: str
+    part: Reference
+    """Its dataclass. Its module is imported whenever settings are read, and cannot import ``SiteSettings``."""
+    check: Reference = ""
+    """Takes the section, and yields a ``Problem`` for keys that do not fit together."""
+    before: str = ""
+    """The core's section that follows it in the example file and the manual; empty: it comes last."""
+
+
+class Manifest(NamedTuple):
+    """What a feature adds to the core."""
+
+    requires: tuple[str, ...] = ()
+    """The features that it imports. They come before it in the list, so there is no cycle."""
+    commands: Commands = Commands()
+    catalog_hooks: tuple[Reference, ...] = ()
+    """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
+    settings: tuple[Section, ...] = ()
+    capabilities: tuple[Reference, ...] = ()
+    """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
+    request_counters: tuple[Reference, ...] = ()
+    """Each makes a ``RequestCounter`` in the gateway."""
+    daemon: tuple[Reference, ...] = ()
+    """Each is an ``async`` function that takes the ``Core`` and returns a ``Feature``. It runs before the site starts
+    its timers and child processes, and before it looks for other sites."""
+    late_daemon: tuple[Reference, ...] = ()
+    """The same for what shows other features to the operator. It runs after that, before the admin socket opens."""
