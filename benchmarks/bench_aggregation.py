@@ -51,7 +51,7 @@ async def _measure(folder: Path, count: int, elements: int) -> list[Row]:
         speeds, cpu, memory = [], [], []
         try:
             await trainers.aggregation.aggregate(wanted, 0, updates[:1], updates[0].update)  # starts the process
-            process = psutil.Process(next(one.pid for one in trainers.processes()))
+            process = psutil.Process(next(trainer.pid for trainer in trainers.processes()))
             idle_mib = _anonymous_mib(process)
             for number in range(RUNS):
                 before, began = sum(process.cpu_times()[:2]), time.perf_counter()

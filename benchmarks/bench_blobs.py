@@ -207,7 +207,7 @@ def _fetch(origin: _Place, others: list[_Place], size: int) -> tuple[float, floa
             [sys.executable, "-c", FETCHER, str(harness.ROOT)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
         assert process.stdin is not None
-        sources = [origin.source(), *(one.source() for one in others if one is not place)][:16]
+        sources = [origin.source(), *(other.source() for other in others if other is not place)][:16]
         asked = {
             "identity": str(place.folder / "identity"),
             "blobs": str(place.folder / "blobs"),

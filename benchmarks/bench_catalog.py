@@ -92,9 +92,9 @@ async def _submit(agent: Atoll, bodies: Sequence[Body]) -> None:
 
 async def _equal(world: AtollWorld, agents: Sequence[Atoll], was: str) -> float:
     """When all ``agents`` have the same catalog and the first one's digest is no longer ``was``."""
-    at = await world.until(lambda: agents[0].catalog != was and len({one.catalog for one in agents}) == 1, LIMIT_S)
+    at = await world.until(lambda: agents[0].catalog != was and len({agent.catalog for agent in agents}) == 1, LIMIT_S)
     if at is None:
-        raise RuntimeError(f"not equal after {LIMIT_S} s: {[one.catalog for one in agents]}")
+        raise RuntimeError(f"not equal after {LIMIT_S} s: {[agent.catalog for agent in agents]}")
     return at
 
 
@@ -140,13 +140,13 @@ def _replicas(times: int) -> list[Row]:
         return {
             site.name
             for site in sites
-            for one in site.get("/1/status")["models"]
-            if (one["name"], one["state"]) == (model, "ready")
+            for row in site.get("/1/status")["models"]
+            if (row["name"], row["state"]) == (model, "ready")
         }
 
     def is_dead(site: Daemon, name: str) -> bool:
         rows = site.get("/1/members")["members"]
-        return any((one["name"], one["status"]) == (name, "dead") for one in rows)
+        return any((row["name"], row["status"]) == (name, "dead") for row in rows)
 
     after_kill, after_death = [], []
     with scratch() as folder:

@@ -151,13 +151,14 @@ def measure(servers: Sequence[Server], seconds: float, rounds: int) -> list[Row]
     rows = []
     for clients in CLIENTS:
         who = f"{clients} client{'s' if clients > 1 else ''}"
-        values = {one.name: [run["rps"] for run in found[one.name, clients]] for one in servers}
+        values = {contender.name: [run["rps"] for run in found[contender.name, clients]] for contender in servers}
         ours = values.pop(ATOLL)
         others = {name: statistics.median(runs) for name, runs in values.items()}
         goal = max(others.values()) * (1 if clients == 1 else FASTER_MIN)
         rows.append(row(f"pictures a second, {who}", ours, "", goal, is_least=True, others=values))
         times = {
-            one.name: statistics.median(run["p50_us"] / 1000 for run in found[one.name, clients]) for one in servers
+            contender.name: statistics.median(run["p50_us"] / 1000 for run in found[contender.name, clients])
+            for contender in servers
         }
         rows.append(row(f"time of a request, p50, {who}", times.pop(ATOLL), "ms", others=times))
     site = next(server for server in servers if isinstance(server, Site))

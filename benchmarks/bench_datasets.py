@@ -92,7 +92,7 @@ async def _measure(count: int, size: tuple[int, int], batch: int) -> tuple[float
             first = await trainers.initialise(job, data, code)
             trained = await trainers.train(job, data, 1, first, 0, code=code)
             found = await trainers.evaluate(job, data, trained.update, code)
-            (pid,) = (one.pid for one in trainers.processes() if one.job)
+            (pid,) = (process.pid for process in trainers.processes() if process.job)
             return (_peak_mib(pid), sum(psutil.Process(pid).cpu_times()[:2]), dict(found.metrics)["accuracy"])
         finally:
             await trainers.close()
@@ -112,7 +112,7 @@ def main() -> int:
     """Measure and publish."""
     harness.argument_parser(__doc__).parse_args()
     found = {count: asyncio.run(_measure(count, (128, 128), 32)) for count in COUNTS}
-    rows = [one for count in COUNTS for one in _rows(f"{count:,} images", *found[count])]
+    rows = [line for count in COUNTS for line in _rows(f"{count:,} images", *found[count])]
     few, many = COUNTS[0], COUNTS[-1]
     growth = (found[many][1] / many) / (found[few][1] / few)
     rows.append(row(f"time for an image, among {many:,} relative to {few:,}", growth, "x", GROWTH_MAX))

@@ -118,7 +118,7 @@ def _single_ms(site: Site) -> list[float]:
                 began = time.perf_counter()
                 ask()
                 kept.append((time.perf_counter() - began) * 1000)
-    return [statistics.median(one[1:]) for one in times]
+    return [statistics.median(series[1:]) for series in times]
 
 
 def _single_pictures(site: Site) -> list[Row]:
@@ -151,7 +151,7 @@ def main() -> int:
                 }
                 for client in contenders.values():
                     _rate(client, 1, WARM_UP_S)
-                tables[title] = [one for n in CLIENTS for one in _compare(contenders, n, goal)]
+                tables[title] = [row for n in CLIENTS for row in _compare(contenders, n, goal)]
     publish("defaults", tables)
     return 0
 

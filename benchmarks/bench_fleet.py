@@ -101,21 +101,21 @@ def simulate(sites: int) -> dict[str, Figures]:
     gc.disable()  # a pass over a million members takes seconds
     _settled[:] = [Fleet(FleetScenario(sites))]
     found = _run(("start", "deploy"))
-    tasks = [*((one, None) for one in STORIES), *((("election",), seed) for seed in range(SEEDS))]
+    tasks = [*((story, None) for story in STORIES), *((("election",), seed) for seed in range(SEEDS))]
     with multiprocessing.get_context("fork").Pool(CORES, maxtasksperchild=1) as pool:
         results = pool.starmap(_run, tasks, chunksize=1)
-    for one in results[: len(STORIES)]:
-        found |= one
-    elections = [one["election"] for one in results[len(STORIES) :]]
-    found["elections"] = {name: sum(one[name] for one in elections) for name in elections[0]}
-    found["elections"]["slowest s"] = max(one["elected s"] for one in elections)
+    for result in results[: len(STORIES)]:
+        found |= result
+    elections = [result["election"] for result in results[len(STORIES) :]]
+    found["elections"] = {name: sum(election[name] for election in elections) for name in elections[0]}
+    found["elections"]["slowest s"] = max(election["elected s"] for election in elections)
     return found
 
 
 def _series(name: str, values: dict[int, float], unit: str, goal: float | None) -> Row:
     """The value at the largest size, compared with those at the others."""
     sites = max(values)
-    others = {f"{n:,} sites": one for n, one in values.items() if n != sites and one != NEVER}
+    others = {f"{n:,} sites": figure for n, figure in values.items() if n != sites and figure != NEVER}
     value = None if values[sites] == NEVER else values[sites]
     return row(name, value, unit, goal, others=others) | {"sites": sites}
 
@@ -135,7 +135,7 @@ def simulated(sizes: Sequence[int]) -> list[Row]:
         rows.append(row(f"sent while {words}, compared with 30 sites", ratio, "times", 2.0))
     rows.append(row("sent by the busiest site while idle", largest["idle"]["busiest site kB/s"], "kB/s"))
     for figure, goal in (("requests", None), ("failed requests", 0), ("wrong deaths", 0)):
-        counts = [one.get(figure, 0) for run in runs.values() for one in run.values()]
+        counts = [figures.get(figure, 0) for run in runs.values() for figures in run.values()]
         rows.append(row(f"{figure} in all phases and sizes", sum(counts), "", goal))
     return rows
 
@@ -213,7 +213,7 @@ def compared(sizes: Sequence[int]) -> list[Row]:
 def _real_rows(sites: int, run: dict[str, fleet_real.Figures], times: Sequence[tuple[str, str, str]]) -> list[Row]:
     rows = [row(f"{sites} sites: {name}", run.get(phase, {}).get(key), "s") for phase, key, name in times]
     for key in ("requests", "failed_requests", "wrong_deaths", "killed_children"):
-        count = sum(one.get(key, 0) for one in run.values())
+        count = sum(phase.get(key, 0) for phase in run.values())
         goal = None if key == "requests" else 0
         rows.append(row(f"{sites} sites: {key.replace('_', ' ')}", count, "", goal))
     return rows
@@ -221,7 +221,7 @@ def _real_rows(sites: int, run: dict[str, fleet_real.Figures], times: Sequence[t
 
 def real(sizes: Sequence[int]) -> list[Row]:
     """Real sites through all phases."""
-    return [one for sites in sizes for one in _real_rows(sites, _real_run(sites), REAL_TIMES)]
+    return [row for sites in sizes for row in _real_rows(sites, _real_run(sites), REAL_TIMES)]
 
 
 def most(sizes: Sequence[int]) -> list[Row]:
@@ -233,8 +233,8 @@ def most(sizes: Sequence[int]) -> list[Row]:
         run = fleet_real.measure(sites, ("rollout", "power"), wait_s=WAIT_S_PER_SITE * sites)
         print(fleet_real.table(run), file=sys.stderr, flush=True)
         found = _real_rows(sites, run, REAL_TIMES[:3])
-        rows += [row(one["name"], one["value"], one["unit"]) for one in found]
-        if any(one["value"] is None or not report.meets_goal(one) for one in found):
+        rows += [row(figure["name"], figure["value"], figure["unit"]) for figure in found]
+        if any(figure["value"] is None or not report.meets_goal(figure) for figure in found):
             break
         borne = sites
     return [row(f"most sites on {CORES} cores", borne, ""), *rows]
@@ -258,13 +258,13 @@ def main() -> None:
     args = parser.parse_args()
     if unknown := set(args.parts) - set(PARTS):
         parser.error(f"no such part: {', '.join(unknown)}")
-    for title, measure, sizes in (PARTS[one] for one in args.parts):
+    for title, measure, sizes in (PARTS[part] for part in args.parts):
         if args.sites:
             report.show(measure(args.sites))
             continue
         report.publish("fleet", {title: measure(sizes)})
         rows = json.loads((report.RESULTS / "fleet.json").read_text())
-        PLOTS.write_text(fleet_plots.svg([one for one in rows if "sites" in one and one.get("goal") != 0]))
+        PLOTS.write_text(fleet_plots.svg([result for result in rows if "sites" in result and result.get("goal") != 0]))
 
 
 if __name__ == "__main__":

@@ -121,11 +121,11 @@ def _memory_rows(sites: list[Daemon]) -> list[Row]:
     return [
         row(
             "memory of the control process without a job (PSS)",
-            [one.pss / 2**20 for one in used],
+            [memory.pss / 2**20 for memory in used],
             "MiB",
             CONTROL_MEMORY_GOAL_MIB,
         ),
-        row("of which anonymous", [(one.rss - one.shared) / 2**20 for one in used], "MiB"),
+        row("of which anonymous", [(memory.rss - memory.shared) / 2**20 for memory in used], "MiB"),
     ]
 
 

@@ -68,7 +68,7 @@ def main() -> int:
             kinds = [by_kind(net, index) for index in range(METERED)]
 
     def of(*names: str) -> list[float]:
-        return [sum(one[name] for name in names) / took_s * MB_A_DAY for one in kinds]
+        return [sum(kind[name] for name in names) / took_s * MB_A_DAY for kind in kinds]
 
     rows = [
         row("all", a_day[:METERED], "MB a day"),
@@ -95,7 +95,7 @@ def count_kinds(net: Network, index: int) -> None:
 def by_kind(net: Network, index: int) -> dict[str, int]:
     """Bytes since ``count_kinds``."""
     told = json.loads(run(*net.within(index), tool("nft"), "-j", "list", "counters"))["nftables"]
-    return {one["counter"]["name"]: one["counter"]["bytes"] for one in told if "counter" in one}
+    return {entry["counter"]["name"]: entry["counter"]["bytes"] for entry in told if "counter" in entry}
 
 
 def carried(net: Network, index: int) -> int:

@@ -41,7 +41,7 @@ def load(table):
 def train(model, data):
     optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
     while True:
-        for inputs, labels in zip(*(one.split(32) for one in data)):
+        for inputs, labels in zip(*(tensor.split(32) for tensor in data)):
             optimizer.zero_grad()
             nn.functional.cross_entropy(model(inputs), labels).backward()
             optimizer.step()
@@ -103,7 +103,7 @@ def _train(site: Daemon) -> psutil.Process:
     site.cli("job", "submit", str(site.folder / "job.toml"))
 
     def trainer() -> psutil.Process | None:
-        found = [one for one in site.children() if one.name() == "trainer"]
+        found = [child for child in site.children() if child.name() == "trainer"]
         return found[0] if found and found[0].cpu_times().user > BLOCK_S else None
 
     return wait_for(trainer, 60.0, "the job trains", [site])  # type: ignore[return-value]
@@ -123,7 +123,7 @@ def _rows(
             shares.append(share)
     trainer.send_signal(signal.SIGCONT)
     p50, p50_without, p99, p99_without = (
-        harness.quantile(took_ms[one], part) for part in (0.5, 0.99) for one in (True, False)
+        harness.quantile(took_ms[is_busy], part) for part in (0.5, 0.99) for is_busy in (True, False)
     )
     return [
         row("p50 with a job", p50, "ms", others={"without": p50_without}),
@@ -148,7 +148,7 @@ def _block(site: Daemon, ask: Ask, clients: int, every_s: float) -> list[float]:
         return took_ms[1:]  # without the one that has connected
 
     with ThreadPoolExecutor(clients) as pool:
-        return [one for found in pool.map(client, range(clients)) for one in found]
+        return [time_ms for found in pool.map(client, range(clients)) for time_ms in found]
 
 
 def _share(process: psutil.Process, work: Callable[[], object]) -> float:

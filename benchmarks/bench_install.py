@@ -78,7 +78,7 @@ def main() -> int:
         row("two new machines: until each answers a request of the other", times_s, "s", ANSWERING_S),
         *upgrade,
         _planted_faults(),
-        row("doctor: problems at a healthy site", sum(not one["ok"] for one in checks), goal=0),
+        row("doctor: problems at a healthy site", sum(not check["ok"] for check in checks), goal=0),
     ]
     publish("install", {"": rows})
     return 0
@@ -107,26 +107,26 @@ def _upgrade(systems: list[System], package: Path) -> list[Row]:
         clients = [
             stack.enter_context(
                 subprocess.Popen(
-                    [*one.machine.within, sys.executable, __file__, "ask"],
+                    [*system.machine.within, sys.executable, __file__, "ask"],
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
                     text=True,
                 )
             )
-            for one in systems
+            for system in systems
         ]
         for client in clients:
             client.stdout.readline()
         begun = time.monotonic()
         first.type("atoll upgrade newer.deb --all --waves 10,50 --observe 10s")
-        wait_for(lambda: all(ended(one, NEWER, "ended") for one in systems), UPGRADE_S_MAX, "all have it")
+        wait_for(lambda: all(ended(system, NEWER, "ended") for system in systems), UPGRADE_S_MAX, "all have it")
         took_s = time.monotonic() - begun
         told = [json.loads(client.communicate()[0]) for client in clients]
     rows = [row("upgrade of five sites: until all have ended it", took_s, "s")]
     for protocol in ("HTTP", "gRPC"):
         what = f"upgrade of five sites, {protocol}"
-        waits_s = [wait_s for one in told for wait_s in one[protocol]["waits_s"]]
-        lost = [text for one in told for text in one[protocol]["lost"]]
+        waits_s = [wait_s for result in told for wait_s in result[protocol]["waits_s"]]
+        lost = [text for result in told for text in result[protocol]["lost"]]
         print(*lost, sep="\n")
         rows += [
             row(f"{what}: requests lost, of {len(waits_s):,}", len(lost), goal=0),
@@ -172,7 +172,7 @@ def _ask() -> int:
         print("asking", flush=True)
         sys.stdin.read()
         is_over.set()
-    print(json.dumps({protocol: one.result() for protocol, one in asking.items()}))
+    print(json.dumps({protocol: future.result() for protocol, future in asking.items()}))
     return 0
 
 

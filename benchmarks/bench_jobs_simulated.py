@@ -36,7 +36,7 @@ def main() -> None:
         if ending.broken:
             print(f"seed {ending.seed}: {ending.broken[:3]}")
     rules = chain.from_iterable(ending.broken for ending in endings)
-    late = [one for one in rules if "long after the last fault" in one]
+    late = [rule for rule in rules if "long after the last fault" in rule]
     rows = [
         row("jobs that broke a rule", totals["broken"], "", 0),
         row("jobs that did not end", len(late), "", 0),

@@ -69,7 +69,7 @@ def build(model: Path, folder: Path) -> dict[str, Path]:
 
     found = {ATOLL: folder / "atoll", GENAI: folder / "genai"}
     # onnxruntime-genai wants the scores of every prompt token.
-    options = [one for one in OPTIONS if "prune" not in one]
+    options = [option for option in OPTIONS if "prune" not in option]
     folder.mkdir(parents=True, exist_ok=True)
     if not found[ATOLL].exists():
         done = run_converter(EXPORTER, model, found[ATOLL], "int4", folder=folder.resolve())
@@ -205,7 +205,7 @@ def genai(folder: Path) -> Callable[[list[int]], tuple[int, Step]]:
 
     def step() -> list[int]:
         found = [event for event in engine.run(events) if int(event.flags) & token]
-        return [next(number for request, number in under_way if request == one.request) for one in found]
+        return [next(number for request, number in under_way if request == event.request) for event in found]
 
     return begin
 

@@ -83,11 +83,11 @@ async def crowd(site: Site, seconds: float) -> tuple[Counter[str], dict[str, flo
 
     clients = [asyncio.create_task(client(number)) for number in range(CLIENTS)]
     await asyncio.sleep(seconds / 5)
-    before = {name: used(site, one) for name, one in processes.items()}
+    before = {name: used(site, process) for name, process in processes.items()}
     await asyncio.sleep(seconds * 4 / 5)
-    grown = {name: used(site, one) - before[name] for name, one in processes.items()}
-    for one in clients:
-        one.cancel()
+    grown = {name: used(site, process) - before[name] for name, process in processes.items()}
+    for task in clients:
+        task.cancel()
     await asyncio.gather(*clients, return_exceptions=True)
     return seen, grown
 

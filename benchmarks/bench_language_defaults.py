@@ -92,7 +92,7 @@ def one_stream(url: str, turn: int) -> int:
 def streams(url: str, turn: int) -> int:
     with ThreadPoolExecutor(STREAMS) as pool:
         answers = pool.map(lambda at: complete(url, f"{at}{turn}. Once", TOKENS // 2), range(STREAMS))
-        return sum(one["completion_tokens"] for one in answers)
+        return sum(answer["completion_tokens"] for answer in answers)
 
 
 def long_prompt(url: str, turn: int) -> int:
@@ -122,9 +122,9 @@ def beside_others(url: str) -> list[Row]:
             psutil.Process(stack.enter_context(started([sys.executable, "-c", "while True: pass"])).pid)
             for _ in range(max(1, len(psutil.Process().cpu_affinity()) - 1))
         ]
-        began, before = time.perf_counter(), sum(one.cpu_times().user for one in loops)
+        began, before = time.perf_counter(), sum(loop.cpu_times().user for loop in loops)
         speed = rate(one_stream, url, 99)
-        got_s = sum(one.cpu_times().user for one in loops) - before
+        got_s = sum(loop.cpu_times().user for loop in loops) - before
         share = 100 * got_s / len(loops) / (time.perf_counter() - began)
     return [
         row("one stream beside busy loops", speed, "tokens/s"),

@@ -41,7 +41,7 @@ def rounds_s(site: Daemon) -> list[float]:
     """Run a job, and return the time between its commits."""
     job = submit(site, CODE)
     wait_for(lambda: has_finished(site.get(f"/1/jobs/{job}")), 600, of=[site])
-    return [b - a for a, b in pairwise(one["committed_at"] for one in site.get(f"/1/jobs/{job}")["rounds_done"])]
+    return [b - a for a, b in pairwise(round_["committed_at"] for round_ in site.get(f"/1/jobs/{job}")["rounds_done"])]
 
 
 def seconds_until(is_done: Callable[[], object]) -> float:
@@ -92,7 +92,7 @@ def main() -> None:
     usual_s = row("", local)["value"]
     rows = [
         row("round with local processes", local, "s"),
-        row("what Slurm and new processes add to a round", [one - usual_s for one in launched], "s", 10),
+        row("what Slurm and new processes add to a round", [seconds - usual_s for seconds in launched], "s", 10),
         row("rank killed to next attempt submitted", retried, "s", 5),
         row("agent killed to nothing in Slurm or the shared folder", dead, "s", 10),
         row("job cancelled to nothing in Slurm or the shared folder", cancelled, "s", 10),

@@ -123,15 +123,15 @@ def federated(net, new, old, rng):
     found = [net]
     for _ in range(ROUNDS):
         updates = [trained(found[-1], parts, [0.05] * 12, 32, rng) for parts in zip(new, old, strict=True)]
-        found.append([np.mean(one, 0) for one in zip(*updates, strict=True)])
+        found.append([np.mean(layers, 0) for layers in zip(*updates, strict=True)])
     return found[1:]
 
 
 def sampled(net, images, labels):
     """What a data set keeps of one day's requests."""
     sampler = Sampler(Random(0))
-    results = (Result(None, str(one.argmax()), float(one.max())) for one in forward(net, images)[1])
-    kept = [at for at, one in enumerate(results) if sampler.choose(one, at * DAY_S / POOL, FEW)][:FEW]
+    results = (Result(None, str(scores.argmax()), float(scores.max())) for scores in forward(net, images)[1])
+    kept = [at for at, result in enumerate(results) if sampler.choose(result, at * DAY_S / POOL, FEW)][:FEW]
     return images[kept], labels[kept]
 
 
@@ -152,19 +152,19 @@ def one_fleet(train, test, rng, figures, verdicts):
         return [(as_seen(kind, images[cut], rng), labels[cut]) for kind, cut in zip(kinds, cuts, strict=True)]
 
     old, new = of_sites(0, ["unchanged"] * 6), of_sites(20_000, KINDS * 2)
-    few, many = federated(base, [sampled(base, *one) for one in new], old, rng), federated(base, new, old, rng)
+    few, many = federated(base, [sampled(base, *batch) for batch in new], old, rng), federated(base, new, old, rng)
     for kind in KINDS:
         seen = as_seen(kind, test[0], rng)
         answers = [forward(net, seen)[1].argmax(1) for net in (base, few[-1], many[-1], few[3], many[3], many[15])]
-        accuracy = [100 * float(np.mean(one == test[1])) for one in answers]
+        accuracy = [100 * float(np.mean(answer == test[1])) for answer in answers]
         for cut in (slice(40_000, 50_000), slice(50_000, 60_000)):  # what its two sites see later
             x, y = as_seen(kind, images[cut], rng), labels[cut]
             is_accepted, spent = compared(*(forward(net, x)[1].argmax(1) for net in (base, few[-1])), y, rng)
             served = accuracy[is_accepted]
             figures[kind].append((accuracy[0], served, accuracy[2], spent))
-        for one, other in permutations(range(len(answers)), 2):
-            is_accepted, _ = compared(answers[one], answers[other], test[1], rng)
-            verdicts.append((accuracy[other] - accuracy[one], is_accepted))
+        for first, other in permutations(range(len(answers)), 2):
+            is_accepted, _ = compared(answers[first], answers[other], test[1], rng)
+            verdicts.append((accuracy[other] - accuracy[first], is_accepted))
 
 
 def retraining(train, test) -> dict[str, list[Row]]:
@@ -219,7 +219,9 @@ def drift_alarms(train, test) -> list[Row]:
     false = [len(alarm_hours(drift, usual, mix, REFERENCE_WINDOWS + YEAR_HOURS, rng)) for drift, mix in sites]
     rows = [row("false alarms a site and year", fmean(false), "", 1), row("the same at the worst site", max(false))]
     changes = {f"light {light:.0%}": darkened(images, light, rng) for light in (0.6, 0.3)}
-    for title, seen in (changes | {f"turned by {one} degrees": turned(images, one) for one in (10, 20, 90)}).items():
+    for title, seen in (
+        changes | {f"turned by {degrees} degrees": turned(images, degrees) for degrees in (10, 20, 90)}
+    ).items():
         changed, after = answers(seen)
         hours = [at for drift, mix in sites for at in alarm_hours(copy.deepcopy(drift), changed, mix, 48, rng)[:1]]
         what = f"{title}, accuracy {before:.0f} to {after:.0f} %"

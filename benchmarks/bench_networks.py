@@ -86,7 +86,7 @@ def main() -> int:
         if idle:
             tables["idle on a metered link"] = idle.end()
     if asked.quick:
-        show(one for rows in tables.values() for one in rows)
+        show(row for rows in tables.values() for row in rows)
     else:
         publish("networks", tables)
     return 0
@@ -185,7 +185,7 @@ class Cluster:
                 found.append(1000 * statistics.median(times))
 
         def added(kind: str) -> list[float]:
-            return [one - base for one, base in zip(medians[kind], medians["direct"], strict=True)]
+            return [median - base for median, base in zip(medians[kind], medians["direct"], strict=True)]
 
         return [
             *(row(f"request of 1 KiB, {kind}", found, "ms") for kind, found in medians.items()),
@@ -214,7 +214,7 @@ class Cluster:
             *(row(f"{what}, {kind}", found, "Mbit/s") for kind, found in speeds.items()),
             row(
                 "relayed throughput, of the direct one",
-                [100 * one / direct for one in speeds["relayed"]],
+                [100 * speed / direct for speed in speeds["relayed"]],
                 "%",
                 80.0,
                 is_least=True,
@@ -222,8 +222,8 @@ class Cluster:
         ]
 
     def _hubs_cpu_s(self) -> float:
-        every = (one.cpu_times() for hub in self._hubs.values() for one in _processes(hub))
-        return sum(one.user + one.system for one in every)
+        every = (process.cpu_times() for hub in self._hubs.values() for process in _processes(hub))
+        return sum(times.user + times.system for times in every)
 
     def failover(self, runs: int) -> list[Row]:
         """The home that relays fails under a stream of requests."""
@@ -261,7 +261,7 @@ class Cluster:
                 is_over.set()
             failed = asking.result()
         self._wait_until_whole()
-        return max(later - one for one, later in pairwise(answered_at)), failed
+        return max(later - earlier for earlier, later in pairwise(answered_at)), failed
 
     def _busier_hub(self) -> NetworkSite:
         """By the kernel's counts, because a pool may hold connections through both."""
@@ -315,7 +315,7 @@ def _killed(site: NetworkSite) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _frozen(site: NetworkSite) -> Iterator[None]:
-    pids = [one.pid for one in _processes(site)]
+    pids = [process.pid for process in _processes(site)]
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
     try:

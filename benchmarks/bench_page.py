@@ -83,7 +83,7 @@ async def _measure(browser: Chromium, page: SimulatedPage) -> list[Row]:
 
         if sign.startswith(".mark"):
             runs = await _busy_ms(browser, lambda: browser.run(ZOOM))
-            rows.append(row(f"{title}: a frame while zooming", [one / ZOOMS for one in runs], "ms", 17))
+            rows.append(row(f"{title}: a frame while zooming", [run / ZOOMS for run in runs], "ms", 17))
         rows.append(row(f"{title}: all figures change", await _busy_ms(browser, change), "ms", 50))
     return rows
 
@@ -119,7 +119,7 @@ async def _measure_large(browser: Chromium, page: SimulatedPage) -> list[Row]:
 async def _busy_ms(browser: Chromium, action: Callable[[], Awaitable[object]]) -> list[float]:
     async def so_far_ms() -> float:
         figures = (await browser.call("Performance.getMetrics"))["metrics"]
-        return 1000 * next(one["value"] for one in figures if one["name"] == "TaskDuration")
+        return 1000 * next(figure["value"] for figure in figures if figure["name"] == "TaskDuration")
 
     runs = []
     for _ in range(RUNS):

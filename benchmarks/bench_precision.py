@@ -65,7 +65,7 @@ def main() -> int:
 def original_logarithms(source: Path, texts: np.ndarray) -> torch.Tensor:
     model = AutoModelForCausalLM.from_pretrained(source, dtype=torch.float32)
     with torch.no_grad():
-        return torch.cat([model(one[None]).logits[0, PREDICTED].log_softmax(1) for one in torch.tensor(texts)])
+        return torch.cat([model(tokens[None]).logits[0, PREDICTED].log_softmax(1) for tokens in torch.tensor(texts)])
 
 
 def perplexity(logarithms: torch.Tensor, texts: np.ndarray) -> float:
@@ -76,18 +76,18 @@ def perplexity(logarithms: torch.Tensor, texts: np.ndarray) -> float:
 def own_quality(source: Path, precision: str, texts: np.ndarray, original: torch.Tensor) -> Quality:
     """Run the files of a push, changed only to score more tokens than the last."""
     with converted(source, None, precision) as files:
-        graph, weights = (one.content.read() for one in files)
+        graph, weights = (file.content.read() for file in files)
     model = onnx.load_from_string(graph)
-    last = next(one for one in model.graph.initializer if one.name == "last")
+    last = next(tensor for tensor in model.graph.initializer if tensor.name == "last")
     last.CopyFrom(onnx.numpy_helper.from_array(np.arange(PIECE)[PREDICTED], "last"))
     model.graph.output[0].type.tensor_type.ClearField("shape")
     options = ort.SessionOptions()
     options.intra_op_num_threads = torch.get_num_threads()
     options.add_external_initializers_from_files_in_memory(["model.onnx.data"], [weights], [len(weights)])
     session = ort.InferenceSession(model.SerializeToString(), options, ["CPUExecutionProvider"])
-    feeds = {one.name: np.zeros((1, one.shape[1], 0, one.shape[3]), np.float32) for one in session.get_inputs()[2:]}
+    feeds = {spec.name: np.zeros((1, spec.shape[1], 0, spec.shape[3]), np.float32) for spec in session.get_inputs()[2:]}
     feeds["attention_mask"] = np.ones((1, PIECE), np.int64)
-    scores = [session.run(["logits"], feeds | {"input_ids": one[None]})[0][0] for one in texts]
+    scores = [session.run(["logits"], feeds | {"input_ids": text[None]})[0][0] for text in texts]
     found = torch.tensor(np.concatenate(scores)).log_softmax(1)
     return Quality(
         (len(graph) + len(weights)) / 1e6,
@@ -134,20 +134,20 @@ def peer_qualities(pieces: int, original_perplexity: float) -> dict[str, Quality
     return {
         name: Quality(
             smollm_gguf(name).stat().st_size / 1e6,
-            *(figure(output, one) for one in ("Same top p", r"Mean PPL\(Q\)", "Mean +KLD")),
+            *(figure(output, label) for label in ("Same top p", r"Mean PPL\(Q\)", "Mean +KLD")),
         )
         for name, output in outputs.items()
     }
 
 
 def rows(ours: dict[str, Quality], theirs: dict[str, Quality], original: float) -> Sequence[Row]:
-    sizes = [one.megabytes for one in theirs.values()]
-    logarithms = np.log([one.divergence for one in theirs.values()])
+    sizes = [peer.megabytes for peer in theirs.values()]
+    logarithms = np.log([peer.divergence for peer in theirs.values()])
     found = [row("perplexity of the original", original)]
-    for name, one in ours.items():
+    for name, own in ours.items():
         is_rounded = name.startswith("int")
-        near = sorted(theirs, key=lambda other: abs(theirs[other].megabytes - one.megabytes))[: 2 * is_rounded]
-        at_size = float(np.exp(np.interp(one.megabytes, sizes, logarithms)))
+        near = sorted(theirs, key=lambda other: abs(theirs[other].megabytes - own.megabytes))[: 2 * is_rounded]
+        at_size = float(np.exp(np.interp(own.megabytes, sizes, logarithms)))
         for figure, text, unit, factor, goal in (
             ("megabytes", "size", "MB", 1, None),
             ("agreement", "the original's next token", "%", 1, AGREEMENT_MIN if name == PRECISION else None),
@@ -156,7 +156,7 @@ def rows(ours: dict[str, Quality], theirs: dict[str, Quality], original: float) 
         ):
             others = {f"llama.cpp {other}": factor * getattr(theirs[other], figure) for other in near}
             found.append(
-                row(f"{name}: {text}", factor * getattr(one, figure), unit, goal, is_least=unit == "%", others=others)
+                row(f"{name}: {text}", factor * getattr(own, figure), unit, goal, is_least=unit == "%", others=others)
             )
     return found
 

@@ -70,7 +70,7 @@ def measured(net: Network, sites: list[Daemon], ranges: int) -> dict[str, Any]:
         if seen["round"] < ROUNDS:
             after, ended = received(net), seen["round"]
         time.sleep(0.1)
-    at = [one["committed_at"] for one in view()["rounds_done"]]
+    at = [round_["committed_at"] for round_ in view()["rounds_done"]]
     rounds = max(1, ended - began)
     models = [(b - a) / rounds / MODEL_BYTES for a, b in zip(before, after, strict=True)]
     return {"round_s": [b - a for a, b in pairwise(at[1:])], "most": max(models), "all": sum(models)}

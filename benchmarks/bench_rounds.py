@@ -64,14 +64,14 @@ def _register(_: argparse.Namespace) -> list[Row]:
             wait_for(lambda j=job, s=living: furthest(s, j) >= CHANGES, 300, "all rounds", living)  # type: ignore[misc]
             views = [view(site, job) for site in living]
             assert len(views[0]["committee"]) == size, views[0]["committee"]
-            took = max((one["changes_took_s"] for one in views), key=len)
+            took = max((shown["changes_took_s"] for shown in views), key=len)
             for site in sites[size:]:
                 site.start().wait_ready()
             wait_for(lambda: all(len(s.alive()) == 5 for s in sites), 60, "all see all", sites)
             told = f"committee of {size}, with fsync"
             rows += [
-                row(f"{told}, p50", [1000 * one for one in took], "ms", 15.0),
-                row(f"{told}, p99", [1000 * one for one in took], "ms", of=_p99),
+                row(f"{told}, p50", [1000 * seconds for seconds in took], "ms", 15.0),
+                row(f"{told}, p99", [1000 * seconds for seconds in took], "ms", of=_p99),
                 row(f"committee of {size}: round trips", _trips(size), "", 2),
             ]
     return rows
@@ -93,7 +93,7 @@ def _trips(size: int) -> int:
         timeout_s=2.0,
         known=pinned(sites),
     )
-    waves, asks = 0, [one for one in proposer.start() if isinstance(one, Ask)]
+    waves, asks = 0, [effect for effect in proposer.start() if isinstance(effect, Ask)]
     while asks:
         waves += 1
         further = []
@@ -101,7 +101,7 @@ def _trips(size: int) -> int:
             answer = acceptors[ask.site].step(ask.call, sites[0])
             acceptors[ask.site].saved(answer)
             further += proposer.step(Replied(ask.site, answer.reply), 0.0)
-        asks = [one for one in further if isinstance(one, Ask)]
+        asks = [effect for effect in further if isinstance(effect, Ask)]
     return waves
 
 
@@ -113,9 +113,9 @@ def _faults(asked: argparse.Namespace) -> list[Row]:
     for text in tally.broken:
         print(f"BROKEN: {text}", flush=True)
     told = f"{tally.kills} aggregators killed, {tally.stops} stopped for up to 20 s, {tally.commits} rounds"
-    lost = sum("lost" in one or "still offers" in one for one in tally.broken)
-    twice = sum("times" in one or "twice" in one for one in tally.broken)
-    stale = sum("epoch" in one for one in tally.broken)
+    lost = sum("lost" in violation or "still offers" in violation for violation in tally.broken)
+    twice = sum("times" in violation or "twice" in violation for violation in tally.broken)
+    stale = sum("epoch" in violation for violation in tally.broken)
     return [
         row("aggregator SIGKILL at a random moment to the next commit, p50", tally.to_commit_s, "s", 3.0),
         row("aggregator SIGKILL at a random moment to the next commit, max", tally.to_commit_s, "s", 3.0, of=max),
@@ -165,7 +165,7 @@ def _closed_after(head: Daemon, living: Sequence[Daemon], job: str) -> float | N
         now = view(head, job)
         if now["round"] > before:
             return None if complete_at is None else time.monotonic() - complete_at
-        here = {one["name"] for one in now["participants"] if one["state"] == "fetched"}
+        here = {participant["name"] for participant in now["participants"] if participant["state"] == "fetched"}
         if complete_at is None and names <= here:
             complete_at = time.monotonic()
     return 30.0

@@ -60,8 +60,8 @@ class RealMeans(SimulatedEffects):
         part, parts = effect.part if isinstance(effect, job_events.AggregateRange) else (0, 1)
         began = time.process_time()
         updates = Updates(ARRAYS[0])
-        for number, one in enumerate(effect.updates):
-            updates.include(ARRAYS[number % len(ARRAYS)], one.weight)
+        for number, update in enumerate(effect.updates):
+            updates.include(ARRAYS[number % len(ARRAYS)], update.weight)
         chunks = cut(len(ARRAYS[0].content), parts)[part]
         make_all(Mean(updates, self._fleet.job), blocks(ARRAYS[0], chunks), 1)
         return time.process_time() - began

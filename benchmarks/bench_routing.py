@@ -97,7 +97,7 @@ def _start(daemon: Daemon, many: int, for_s: float) -> "subprocess.Popen[str]":
 
 def _answers(process: "subprocess.Popen[str]") -> list[Answer]:
     told, _ = process.communicate(timeout=120)
-    return [tuple(one) for one in json.loads(told)]  # type: ignore[misc]
+    return [tuple(answer) for answer in json.loads(told)]  # type: ignore[misc]
 
 
 def _is_same(found: list[float], expected: list[float]) -> bool:
@@ -134,7 +134,7 @@ def _run_wan(sites: dict[str, Daemon]) -> tuple[float, Kill]:
         wait_for(
             lambda at=sites[name]: (
                 {  # type: ignore[misc]
-                    one["name"] for one in at.get("/1/route/explain", model="magika")["candidates"]
+                    candidate["name"] for candidate in at.get("/1/route/explain", model="magika")["candidates"]
                 }
                 == set(SERVING)
             ),
@@ -148,7 +148,7 @@ def _run_wan(sites: dict[str, Daemon]) -> tuple[float, Kill]:
     for name in ASKING:
         nearest = min(SERVING, key=lambda at, name=name: truth_s[name, at])  # type: ignore[misc]
         answers = _answers(_start(sites[name], ASKED, 60.0))
-        right += sum(one[2] == 200 and one[3] == nearest for one in answers)
+        right += sum(answer[2] == 200 and answer[3] == nearest for answer in answers)
         asked += len(answers)
         expected[name] = answers[-1][4]
         print(name, nearest, {by: sum(a[3] == by for a in answers) for by in SERVING}, flush=True)
@@ -165,11 +165,11 @@ def _kill(sites: dict[str, Daemon], expected: dict[str, list[float]]) -> Kill:
     pauses_s, failed, wrong, total = [], 0, 0, 0
     for name, process in processes.items():
         answers = _answers(process)
-        good = [one for one in answers if one[2] == 200]
+        good = [answer for answer in answers if answer[2] == 200]
         total += len(answers)
         failed += len(answers) - len(good)
-        wrong += sum(not _is_same(one[4], expected[name]) for one in good)
-        ends = [one[1] for one in good if one[1] > killed_at - 0.5]
+        wrong += sum(not _is_same(answer[4], expected[name]) for answer in good)
+        ends = [answer[1] for answer in good if answer[1] > killed_at - 0.5]
         pauses_s.append(max((b - a for a, b in pairwise(ends)), default=AFTER_KILL_S))
     return Kill(total, max(pauses_s), wrong, failed)
 
@@ -221,19 +221,19 @@ def forwarding(beside: Path | None = None) -> list[Row]:
     ``beside``: another checkout, whose sites are measured in alternating blocks.
     """
     checkouts = [harness.ROOT] if beside is None else [harness.ROOT, beside]
-    added: dict[Path, list[float]] = {one: [] for one in checkouts}
+    added: dict[Path, list[float]] = {checkout: [] for checkout in checkouts}
     body = _body("x", "FP32", (64,), bytes(256))
     with TemporaryDirectory() as folder, ExitStack() as stack:
         model = times_model(Path(folder), 2)
-        sites = {one: stack.enter_context(_two_sites(one, model)) for one in checkouts}
+        sites = {checkout: stack.enter_context(_two_sites(checkout, model)) for checkout in checkouts}
         for block in range(WARM_UP_BLOCKS + BLOCKS):
-            for one in checkouts[:: 1 if block % 2 else -1]:
-                own, other = sites[one]
+            for checkout in checkouts[:: 1 if block % 2 else -1]:
+                own, other = sites[checkout]
                 for _ in range(BLOCK):
                     took_ms = -_took_ms(lambda at=own: _infer(at, body))  # type: ignore[misc]
                     took_ms += _took_ms(lambda at=other: _infer(at, body))  # type: ignore[misc]
                     if block >= WARM_UP_BLOCKS:
-                        added[one].append(took_ms)
+                        added[checkout].append(took_ms)
     p50, p99 = {}, {}
     if beside is not None:
         name = f"commit {commit(beside)}"

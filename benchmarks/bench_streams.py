@@ -182,10 +182,10 @@ class Program:
 
     def cpu_s(self) -> dict[psutil.Process, float]:
         # The id of clock_getcpuclockid(3). The times in /proc have steps of 10 ms.
-        return {one: time.clock_gettime(~one.pid << 3 | 2) for one in self.processes()}
+        return {process: time.clock_gettime(~process.pid << 3 | 2) for process in self.processes()}
 
     def memory_mib(self) -> float:
-        return sum(one.memory_full_info().pss for one in self.processes()) / 2**20
+        return sum(process.memory_full_info().pss for process in self.processes()) / 2**20
 
     def next_count(self) -> tuple[int, float]:
         """Return the count of frames when it next changes, and the time; Atoll's changes only now and then."""
@@ -249,7 +249,7 @@ class Bench:
         now, event = time.monotonic(), json.loads(message.payload)
         self.crossings += event["event"] == "crossed" and event["source"] == "clips"
         if event["event"] == "answer":
-            left = min((one["box"] for one in event["answer"]), key=lambda box: box[3])[0]
+            left = min((detection["box"] for detection in event["answer"]), key=lambda box: box[3])[0]
             self.lags_ms.append(1000 * (now - self.server.publishers[event["source"]].sent_at[round(left * 1280)]))
 
     @contextlib.contextmanager
@@ -258,15 +258,15 @@ class Bench:
         model = "slow" if sleep_s else model
         apply_stream(self.site, name, source=source, model=model, fps=FPS, events=events, sink="out")
         for at in range(cameras):
-            wait_for_row(self.site, name, f"camera{at}", lambda one: one["analysed"])
+            wait_for_row(self.site, name, f"camera{at}", lambda row: row["analysed"])
         yield Program(
-            self.site.process.pid, lambda: sum(one["analysed"] for one in self.site.get("/1/streams")["streams"])
+            self.site.process.pid, lambda: sum(stream["analysed"] for stream in self.site.get("/1/streams")["streams"])
         )
         stop_stream(self.site, name)
 
     @contextlib.contextmanager
     def peer(self, way: str, cameras: int, events: str, sleep_s: float) -> Iterator[Program]:
-        urls = [one.replace("//", f"//{self.server.USER}:{quote(self.server.PASSWORD)}@") for one in self.urls]
+        urls = [url.replace("//", f"//{self.server.USER}:{quote(self.server.PASSWORD)}@") for url in self.urls]
         command = [PEERS_FOLDER / "bin/python", harness.ROOT / "benchmarks/streams_peers/loop.py", way, self.model]
         command += [events, str(sleep_s), str(self.broker.port), "events", *urls[:cameras]]
         with (dots := self.folder / "dots").open("w") as output, on_measured_core():
@@ -284,7 +284,7 @@ class Bench:
         first, first_at = program.next_count()
         self.lags_ms, before = [], program.cpu_s()
         time.sleep(seconds)
-        used_s = {one: cpu_s - before.get(one, 0) for one, cpu_s in program.cpu_s().items()}
+        used_s = {child: cpu_s - before.get(child, 0) for child, cpu_s in program.cpu_s().items()}
         lags_ms, (last, last_at) = [*self.lags_ms], program.next_count()
         fps = (last - first) / (last_at - first_at)
         process_ms = Counter[str]()
@@ -300,7 +300,7 @@ class Bench:
         (self.folder / "clips/vtest.mp4").write_bytes(clip(frames=FRAMES).read_bytes())
         self.site.cli("model", "push", str(PEOPLE), "--name", "people")
         apply_stream(self.site, "count", source="clips", model="people", fps=FPS, events="tracks", sink="out")
-        wait_for_row(self.site, "count", "clips", lambda one: one["analysed"] + one["still"] >= FRAMES // 2)
+        wait_for_row(self.site, "count", "clips", lambda row: row["analysed"] + row["still"] >= FRAMES // 2)
         wait_for(lambda: not self.site.get("/1/streams")["sinks"][0]["waiting"])
         stop_stream(self.site, "count")
         return self.crossings
@@ -358,7 +358,9 @@ def speed(bench: Bench, seconds: float, peers: dict[str, str]) -> list[Row]:
     idle = Program(bench.site.process.pid, lambda: 0)
     before, began_at = idle.cpu_s(), time.monotonic()
     runs_ms.append(model_ms(bench.model))
-    idle_share = sum(cpu_s - before.get(one, 0) for one, cpu_s in idle.cpu_s().items()) / (time.monotonic() - began_at)
+    idle_share = sum(cpu_s - before.get(child, 0) for child, cpu_s in idle.cpu_s().items()) / (
+        time.monotonic() - began_at
+    )
     six, run_ms = compare(CAMERAS, "tracks"), statistics.median(runs_ms)
     push_code(bench.site, "slow", SLOW)
     slow, crossings = compare(1, "all", SLOW_S), bench.count_crossings()
@@ -367,15 +369,21 @@ def speed(bench: Bench, seconds: float, peers: dict[str, str]) -> list[Row]:
         figure("one camera: CPU a frame beyond the model", tracks, beyond_model_ms, "ms", 8),
         row("of that, what the site takes without any stream", 1000 * idle_share / FPS, "ms"),
         figure("an event for every frame: CPU a frame beyond the model", answers, beyond_model_ms, "ms", 8),
-        figure("from frame to event", answers, lambda one: statistics.median(one.lags_ms), "ms", run_ms + 30),
-        figure("from frame to event, p95", answers, lambda one: harness.quantile(one.lags_ms, 0.95), "ms"),
-        figure("one camera: memory", tracks, lambda one: one.memory_mib, "MiB"),
-        figure("six cameras: frames a second of each", six, lambda one: round(one.fps / 6, 1), "", FPS, is_least=True),
-        figure("six cameras: share of one core", six, lambda one: 100 * one.cpu_share, "%", 100),
-        figure("six cameras: CPU a frame beyond the model", six, beyond_model_ms, "ms", 8),
-        figure("six cameras: memory", six, lambda one: one.memory_mib, "MiB"),
+        figure("from frame to event", answers, lambda result: statistics.median(result.lags_ms), "ms", run_ms + 30),
+        figure("from frame to event, p95", answers, lambda result: harness.quantile(result.lags_ms, 0.95), "ms"),
+        figure("one camera: memory", tracks, lambda result: result.memory_mib, "MiB"),
         figure(
-            f"slow model: longest lag in {seconds:g} s", slow, lambda one: max(one.lags_ms) / 1000, "s", 1 + 2 * SLOW_S
+            "six cameras: frames a second of each", six, lambda result: round(result.fps / 6, 1), "", FPS, is_least=True
+        ),
+        figure("six cameras: share of one core", six, lambda result: 100 * result.cpu_share, "%", 100),
+        figure("six cameras: CPU a frame beyond the model", six, beyond_model_ms, "ms", 8),
+        figure("six cameras: memory", six, lambda result: result.memory_mib, "MiB"),
+        figure(
+            f"slow model: longest lag in {seconds:g} s",
+            slow,
+            lambda result: max(result.lags_ms) / 1000,
+            "s",
+            1 + 2 * SLOW_S,
         ),
         row(f"crossings: error against {CROSSINGS} model-labelled", abs(100 * crossings / CROSSINGS - 100), "%", 10),
     ]
@@ -390,8 +398,10 @@ def memory(bench: Bench, minutes: float) -> list[Row]:
         for _ in range(30):
             time.sleep(2 * minutes)
             processes = program.processes()
-            used_mib.append(sum(one.memory_info().rss - one.memory_info().shared for one in processes) / 2**20)
-            files.append(sum(one.num_fds() for one in processes))
+            used_mib.append(
+                sum(process.memory_info().rss - process.memory_info().shared for process in processes) / 2**20
+            )
+            files.append(sum(process.num_fds() for process in processes))
             print(f"{used_mib[-1]:.1f} MiB, {files[-1]} open files", flush=True)
         frames = program.frames() - first
     growth = 100 * (statistics.median(used_mib[-3:]) / statistics.median(used_mib[:3]) - 1)

@@ -159,12 +159,12 @@ def in_turns(
 def texts(client: Client, rounds: int) -> Iterator[Row]:
     theirs, ask = transformers.pipeline("text-classification", MOOD), partial(client.ask, "mood")
     client.push(MOOD, "mood", *(both := (PLAIN, ROUNDED)))
-    runs = {one: partial(ask, one, text=TEXTS[2]) for one in both}
+    runs = {model: partial(ask, model, text=TEXTS[2]) for model in both}
     yield from in_turns("one text", runs | {TRANSFORMERS: partial(theirs, TEXTS[2])}, 2 * rounds)[0]
     peer = {TRANSFORMERS: partial(theirs, TEXTS, batch_size=8)}
-    alone = {one: [ask(one, text=text)[0] for text in TEXTS] for one in both}
+    alone = {model: [ask(model, text=text)[0] for text in TEXTS] for model in both}
     rows, listed = in_turns(
-        "a list of 64 texts", {one: partial(ask, one, text=TEXTS) for one in both} | peer, rounds, 2
+        "a list of 64 texts", {model: partial(ask, model, text=TEXTS) for model in both} | peer, rounds, 2
     )
     yield from rows
     with ThreadPoolExecutor(CLIENTS) as pool:
@@ -172,19 +172,19 @@ def texts(client: Client, rounds: int) -> Iterator[Row]:
         def from_clients(precision: str) -> list[Any]:
             return [*pool.map(lambda text: ask(precision, text=text)[0], TEXTS)]
 
-        runs = {one: partial(from_clients, one) for one in both}
+        runs = {model: partial(from_clients, model) for model in both}
         times, together = timed(runs | peer, rounds)
     yield from time_rows(name := f"64 texts from {CLIENTS} clients", times, 2)
     yield speed_row(name, times, ROUNDED, TRANSFORMERS, 2)
     changed = sum(
-        a != b for one in both for got in (listed, together) for a, b in zip(alone[one], got[one], strict=True)
+        a != b for model in both for got in (listed, together) for a, b in zip(alone[model], got[model], strict=True)
     )
     yield row("answers in which a batch has changed any digit", changed, "", 0)
-    for one in both:
-        errors = (abs(_positive(a) - _positive(b)) for a, b in zip(alone[one], listed[TRANSFORMERS], strict=True))
-        yield row(f"largest difference from a probability of transformers, {one}", 100 * max(errors), "points")
-        flipped = sum(a["label"] != b["label"] for a, b in zip(alone[one], listed[TRANSFORMERS], strict=True))
-        yield row(f"texts with another label than in transformers, {one}", flipped)
+    for model in both:
+        errors = (abs(_positive(a) - _positive(b)) for a, b in zip(alone[model], listed[TRANSFORMERS], strict=True))
+        yield row(f"largest difference from a probability of transformers, {model}", 100 * max(errors), "points")
+        flipped = sum(a["label"] != b["label"] for a, b in zip(alone[model], listed[TRANSFORMERS], strict=True))
+        yield row(f"texts with another label than in transformers, {model}", flipped)
 
 
 def _positive(answer: dict[str, Any]) -> float:
@@ -260,13 +260,15 @@ def speech(client: Client, rounds: int, folder: Path) -> list[Row]:
     client.push(SPEECH, "speech", PLAIN, ROUNDED)
     fields = {"audio": b64encode(sound).decode(), "language": "en"}
     options = {"language": "en", "without_timestamps": True, "temperature": 0}
-    runs = {one: partial(client.ask, "speech", one, **fields) for one in (PLAIN, ROUNDED)} | {
+    runs = {model: partial(client.ask, "speech", model, **fields) for model in (PLAIN, ROUNDED)} | {
         TRANSFORMERS: lambda: theirs(read_recording(sound, lambda: None), language="en"),
-        FASTER: lambda: {"text": "".join(one.text for one in faster.transcribe(io.BytesIO(sound), **options)[0])},
+        FASTER: lambda: {
+            "text": "".join(segment.text for segment in faster.transcribe(io.BytesIO(sound), **options)[0])
+        },
     }
     rows, answers = in_turns("11 s of speech", runs, rounds)
     print(answers, flush=True)
-    assert all("front" in one["text"].lower() for one in answers.values())
+    assert all("front" in answer["text"].lower() for answer in answers.values())
     return rows
 
 

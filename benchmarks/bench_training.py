@@ -61,7 +61,7 @@ def ours(runs: int) -> list[Row]:
         results = [measured(sites, number) for number in range(runs)]
 
     def of(key: str) -> list[float]:
-        return [float(one[key]) for one in results]
+        return [float(result[key]) for result in results]
 
     rounds_s = [value for job in results for value in job["rounds_s"]]
     later_jobs = []
@@ -153,12 +153,12 @@ def measured(sites: Sequence[Daemon], number: int) -> dict[str, Any]:
         check_not_failed(view)
         if view["round"] in (3, 7):
             used = [_memory_mib(site) for site in sites]
-            control = max(control, *(one[0] for one in used))
-            site_mib = max(site_mib, *(one[1] for one in used))
+            control = max(control, *(usage[0] for usage in used))
+            site_mib = max(site_mib, *(usage[1] for usage in used))
         time.sleep(0.1)
     wait_for(lambda: all(s.get(f"/1/jobs/{job}")["state"] == "finished" for s in sites), 120, "finished", sites)
     views = [site.get(f"/1/jobs/{job}") for site in sites]
-    at = [one["committed_at"] for one in views[0]["rounds_done"]]
+    at = [round_["committed_at"] for round_ in views[0]["rounds_done"]]
     exported = views[0]["value"]["exported"]
     holder = next(s for s in sites if (s.state_dir / "blobs" / "data" / exported).exists())
     return {
@@ -166,7 +166,7 @@ def measured(sites: Sequence[Daemon], number: int) -> dict[str, Any]:
         "first_s": at[0] - began,
         "control_mib": control,
         "site_mib": site_mib,
-        "digests": len({one["value"]["parameters"] for one in views}),
+        "digests": len({shown["value"]["parameters"] for shown in views}),
         "accuracy": _accuracy(holder.state_dir / "blobs" / "data" / exported),
     }
 
@@ -176,9 +176,9 @@ def _memory_mib(site: Daemon) -> tuple[float, float]:
     assert site.process is not None
     every = [psutil.Process(site.process.pid), *site.children()]
     sizes = []
-    for one in every:
+    for process in every:
         try:
-            sizes.append(one.memory_full_info().pss / 2**20)
+            sizes.append(process.memory_full_info().pss / 2**20)
         except psutil.Error:
             sizes.append(0.0)
     return sizes[0], sum(sizes)

@@ -63,7 +63,7 @@ class Fleet:
         self._members = [self._member(f"shop-{number}") for number in range(sites - 1)]
         self._sequence = 1 << 32
         # nobody probes them, so their round trips are drawn
-        trips_s = {one.site: self._rng.uniform(0.002, 0.3) for one in self._members}
+        trips_s = {member.site: self._rng.uniform(0.002, 0.3) for member in self._members}
         self.site.swim.distance_s = trips_s.get
         self.announce(range(sites - 1))
 
@@ -203,8 +203,8 @@ def _decisions(state: SiteState) -> dict[str, float]:
         return router.candidates(requests[number % 2], {}, 0.0)
 
     for request in requests:
-        for one, _ in router.candidates(request, {}, 0.0):
-            router.latency.load_reported(one.site, 0.125, 0, 0.0)
+        for candidate, _ in router.candidates(request, {}, 0.0):
+            router.latency.load_reported(candidate.site, 0.125, 0, 0.0)
     return {
         "decision_ms": _median_ms(int, decide),
         "decision_after_change_ms": _median_ms(lambda _: router.apply(replace(unchanged, sites=(some,)), 0.0), decide),

@@ -19,9 +19,9 @@ def svg(rows: Sequence[Row]) -> str:
         ' font-family="system-ui, sans-serif" font-size="12" fill="#333">'
     )
     parts = [head, f'<rect width="{width}" height="{height}" fill="#fff"/>']
-    for number, one in enumerate(rows):
+    for number, row in enumerate(rows):
         line, column = divmod(number, COLUMNS)
-        parts += [f'<g transform="translate({column * WIDTH} {line * HEIGHT})">', *_plot(one), "</g>"]
+        parts += [f'<g transform="translate({column * WIDTH} {line * HEIGHT})">', *_plot(row), "</g>"]
     return "\n".join([*parts, "</svg>", ""])
 
 

@@ -117,7 +117,7 @@ class Fleet:
         finally:
             is_over.set()
             sender.join()
-            failures = Counter({one: n for one, n in answers.items() if isinstance(one, str)})
+            failures = Counter({answer: n for answer, n in answers.items() if isinstance(answer, str)})
             figures.update(requests=answers.total(), failed_requests=failures.total())
             figures.update(failures=failures.most_common(3))
 
@@ -252,8 +252,8 @@ class Fleet:
 
     def logged(self) -> Figures:
         lines = [line for site in self.sites for line in site.new_log_lines()]
-        found = {name: [one for one in lines if re.search(of, one)] for name, of in LOGGED.items()}
-        kinds = Counter(re.sub(r"[0-9a-f]{8,}|\d+", "#", one[24:220]) for one in found["warnings"])
+        found = {name: [line for line in lines if re.search(of, line)] for name, of in LOGGED.items()}
+        kinds = Counter(re.sub(r"[0-9a-f]{8,}|\d+", "#", warning[24:220]) for warning in found["warnings"])
         return {name: len(ones) for name, ones in found.items()} | {"said": kinds.most_common(6)}
 
 
@@ -320,14 +320,16 @@ def measure(
 
 def table(results: dict[str, Figures]) -> str:
     """The numbers with a column for each phase, then what went wrong."""
-    numbers = dict.fromkeys(name for one in results.values() for name, n in one.items() if isinstance(n, int | float))
+    numbers = dict.fromkeys(
+        name for result in results.values() for name, n in result.items() if isinstance(n, int | float)
+    )
     lines = [f"{'':<22}" + "".join(f"{phase:>11}" for phase in results)]
     for name in numbers:
-        cells = (f"{one[name]:.4g}" if name in one else "" for one in results.values())
+        cells = (f"{result[name]:.4g}" if name in result else "" for result in results.values())
         lines.append(f"{name:<22}" + "".join(f"{cell:>11}" for cell in cells))
-    for phase, one in results.items():
-        lines += [f"{phase}: {n} x {text}" for text, n in (*one["said"], *one.get("failures", ()))]
-        lines += [f"{phase} FAILED: {one['failed']}"] if "failed" in one else []
+    for phase, result in results.items():
+        lines += [f"{phase}: {n} x {text}" for text, n in (*result["said"], *result.get("failures", ()))]
+        lines += [f"{phase} FAILED: {result['failed']}"] if "failed" in result else []
     return "\n".join(lines)
 
 
@@ -352,7 +354,7 @@ def main() -> int:
     results = measure(**options)
     print(json.dumps(results, indent=1) if is_json else table(results))
     faults = ("failed", "failed_requests", "wrong_deaths", "killed_children")
-    return int(any(one.get(name) for one in results.values() for name in faults))
+    return int(any(result.get(name) for result in results.values() for name in faults))
 
 
 if __name__ == "__main__":

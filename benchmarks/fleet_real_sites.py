@@ -212,8 +212,8 @@ class Reading:
             if counter := item.get("counter"):
                 reading.bytes[counter["name"]] = counter["bytes"]
                 reading.packets[counter["name"]] = counter["packets"]
-            for one in item.get("set", {}).get("elem", ()):
-                reading.bytes[one["elem"]["val"]] = one["elem"]["counter"]["bytes"]
+            for element in item.get("set", {}).get("elem", ()):
+                reading.bytes[element["elem"]["val"]] = element["elem"]["counter"]["bytes"]
         for pids in filter(None, (site.pids() for site in sites)):
             times = [_cpu_s(pid) for pid in pids]
             reading.control_s[pids[0]], reading.whole_s[pids[0]] = times[0][0], sum(map(sum, times))

@@ -40,7 +40,7 @@ class Found:
 
     def all(self, model: str, concurrency: int, key: str) -> list[float]:
         """One figure, of every slice."""
-        return [one[key] for one in self.slices[model, concurrency]]
+        return [run[key] for run in self.slices[model, concurrency]]
 
     def median(self, model: str, concurrency: int, key: str) -> float:
         """The median of the slices."""
@@ -77,7 +77,10 @@ def measure(names: list[str]) -> list[Row]:
                 leave_out(f"{server.name}: {error}")
         calibrations.append(raw())
     limit = {
-        model: {key: statistics.median(one[model][key] for one in calibrations) for key in ("p50_us", "rps2", "cpu_ms")}
+        model: {
+            key: statistics.median(calibration[model][key] for calibration in calibrations)
+            for key in ("p50_us", "rps2", "cpu_ms")
+        }
         for model in payloads.MODELS
     }
     return record_settings(_rows(found, limit), ours.changed_settings)
@@ -92,7 +95,7 @@ def minimal_server() -> list[Row]:
             FUSED: Site(folder / "fused", "batch_rows_max = 1\nfuse_operators = true", host="127.0.64.2"),
         }
         with running(*servers.values()):
-            return [one for model in payloads.MODELS for one in _paired(servers, model)]
+            return [pair for model in payloads.MODELS for pair in _paired(servers, model)]
 
 
 def default_settings() -> list[Row]:
@@ -148,7 +151,7 @@ def _paired(servers: dict[str, Server], model: str) -> list[Row]:
     least = found.pop(FLOOR)
     rows = []
     for name, ours in found.items():
-        ratios = [one["rps"] / other["rps"] for one, other in zip(ours, least, strict=True)]
+        ratios = [own["rps"] / other["rps"] for own, other in zip(ours, least, strict=True)]
         what, goal = ("requests a second at concurrency 8", OF_FLOOR[model]) if name == ATOLL else (FUSED, None)
         ratio = row(f"{model}: {what}, relative to {FLOOR}", ratios, "x", goal, is_least=True)
         rows += record_settings([ratio], servers[name].changed_settings)
@@ -202,7 +205,7 @@ def _rows(found: dict[str, Found], limit: dict[str, dict[str, float]]) -> list[R
         def share(one: Found, model: str = model) -> list[float]:
             return [rps / limit[model]["rps2"] for rps in one.all(model, 8, "rps")]
 
-        others = {name: middle(added(one)) for name, one in found.items()}
+        others = {name: middle(added(server)) for name, server in found.items()}
         relative = middle(added(ours)) / others[FLOOR]
         rows += [
             row(
@@ -214,7 +217,7 @@ def _rows(found: dict[str, Found], limit: dict[str, dict[str, float]]) -> list[R
             ),
             row(f"{model}: the same, relative to {FLOOR}", relative, "x", 1.35),
         ]
-        others = {name: one.median(model, 8, "rps") for name, one in found.items()}
+        others = {name: server.median(model, 8, "rps") for name, server in found.items()}
         best = max((rps for name, rps in others.items() if name != FLOOR), default=0.0)
         rows.append(
             row(
@@ -251,20 +254,20 @@ def _rows(found: dict[str, Found], limit: dict[str, dict[str, float]]) -> list[R
             ours.start_s,
             "s",
             1.5,
-            others={name: one.start_s for name, one in found.items()},
+            others={name: server.start_s for name, server in found.items()},
         ),
         row(
             "memory of all processes (PSS), idle",
             ours.idle_mib,
             "MiB",
             150.0,
-            others={name: one.idle_mib for name, one in found.items()},
+            others={name: server.idle_mib for name, server in found.items()},
         ),
         row(
             "memory of all processes (PSS), after load",
             ours.loaded_mib,
             "MiB",
             200.0,
-            others={name: one.loaded_mib for name, one in found.items()},
+            others={name: server.loaded_mib for name, server in found.items()},
         ),
     ]

@@ -57,7 +57,7 @@ def _broken(site: Any, models: dict[str, bytes], folder: Path) -> list[Row]:
     after = metrics(site)
     for crash in told.crashes:
         print("crash:", crash)
-    hurt = [one for one in bystander.refused if one[0] != 503]
+    hurt = [refusal for refusal in bystander.refused if refusal[0] != 503]
     return [
         row(f"of {BROKEN} broken models: served", told.loaded),
         row(f"of {BROKEN} broken models: refused with a reason", told.refused - told.unexplained),

@@ -172,14 +172,14 @@ def kills_in_a_row() -> list[Row]:
                     process = one.process_of(name)
                     process.kill()
                     killed = time.monotonic()
-                    one.until("served again", lambda one=one: one.ask("cls").status == 200)
+                    one.until("served again", lambda site=one: site.ask("cls").status == 200)
                     again_s.append(time.monotonic() - killed)
                     # The site may not have seen the end yet when it is asked how things are.
                     one.until(
                         "another process is there",
-                        lambda one=one, name=name, pid=process.pid: one.process_of(name).pid != pid,
+                        lambda site=one, name=name, pid=process.pid: site.process_of(name).pid != pid,
                     )
-                    one.until("all is well", lambda one=one, all_=[3] * workers: _holding(one) == all_)
+                    one.until("all is well", lambda site=one, all_=[3] * workers: _holding(site) == all_)
             seen = [status for _, _, status in clients.seen]
         print(f"  {workers} workers: {len(seen)} requests, failed: {dict(clients.errors)}")
         told = f"worker SIGKILL x {KILLS_IN_A_ROW}, each {KILL_EVERY_S:g} s after all is well, {workers} workers"
@@ -489,20 +489,20 @@ def batching() -> list[Row]:
     with scratch() as folder:
         file = write_dense(folder / "dense.onnx")
         sites = {name: Site(folder / name, more) for name, more in settings.items()}
-        for one in sites.values():
-            with running(one):
-                one.push("dense", "1", file)
+        for site in sites.values():
+            with running(site):
+                site.push("dense", "1", file)
         raw = {
             model: row_us(path, shape, 1) / row_us(path, shape, 8)
             for model, path, shape in (("cls", MODELS / "cls.onnx", (3, 48, 192)), ("dense", file, (784,)))
         }
         for _ in range(3):
-            for name, one in sites.items():
-                with running(one):
+            for name, site in sites.items():
+                with running(site):
                     for model, body in bodies.items():
-                        one.until("it answers", partial(is_served, one, model, body))
-                        one.load(model, 32, 3, body)
-                        found[model, name].append(one.load(model, 32, 4, body)["rps"])
+                        site.until("it answers", partial(is_served, site, model, body))
+                        site.load(model, 32, 3, body)
+                        found[model, name].append(site.load(model, 32, 4, body)["rps"])
     off = {model: statistics.median(found[model, "off"]) for model in bodies}
     alone = {model: {"each alone": value} for model, value in off.items()}
     return [

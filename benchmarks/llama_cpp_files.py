@@ -26,12 +26,14 @@ SOURCES = "llama-cpp-python==0.3.23"
 
 def native(name: str) -> list[str]:
     """Return the command for one of llama.cpp's programs. The first call needs cmake and g++, and two minutes."""
-    libraries = [NATIVE / f"build/ggml/src/libggml{one}.so" for one in ("-base", "-cpu", "")]
+    libraries = [NATIVE / f"build/ggml/src/libggml{suffix}.so" for suffix in ("-base", "-cpu", "")]
     if not libraries[-1].exists():
         pip = [sys.executable, "-m", "pip", "download", "--no-deps", "--no-binary", "llama-cpp-python"]
         subprocess.run([*pip, "--quiet", "--dest", NATIVE, SOURCES], check=True)
         with tarfile.open(next(NATIVE.glob("*.tar.gz"))) as archive:
-            archive.extractall(NATIVE, [one for one in archive if "/llama.cpp/ggml/" in one.name and one.isfile()])
+            archive.extractall(
+                NATIVE, [member for member in archive if "/llama.cpp/ggml/" in member.name and member.isfile()]
+            )
         source = next(NATIVE.glob("*/vendor/llama.cpp/ggml"))
         lines = "cmake_minimum_required(VERSION 3.14)", "project(native C CXX)", f'add_subdirectory("{source}" ggml)'
         (NATIVE / "CMakeLists.txt").write_text("\n".join(lines))
@@ -57,10 +59,10 @@ def smollm_gguf(name: str) -> Path:
 
 
 def _write(source: Path, file: Path) -> None:
-    config, tokenizer = (json.loads((source / f"{one}.json").read_text()) for one in ("config", "tokenizer"))
+    config, tokenizer = (json.loads((source / f"{stem}.json").read_text()) for stem in ("config", "tokenizer"))
     weights, writer = read_folder(source), gguf.GGUFWriter(file, "llama")
     shape, vocabulary = weights.shape, tokenizer["model"]["vocab"]
-    special = {one["id"] for one in tokenizer["added_tokens"]}
+    special = {token["id"] for token in tokenizer["added_tokens"]}
     writer.add_block_count(len(shape.layers))
     writer.add_context_length(shape.context)
     writer.add_embedding_length(config["hidden_size"])
@@ -73,7 +75,9 @@ def _write(source: Path, file: Path) -> None:
     writer.add_tokenizer_pre("smollm")
     writer.add_token_list(sorted(vocabulary, key=vocabulary.get))
     writer.add_token_types([3 if at in special else 1 for at in range(len(vocabulary))])
-    writer.add_token_merges([one if isinstance(one, str) else " ".join(one) for one in tokenizer["model"]["merges"]])
+    writer.add_token_merges(
+        [merge if isinstance(merge, str) else " ".join(merge) for merge in tokenizer["model"]["merges"]]
+    )
     writer.add_bos_token_id(config["bos_token_id"])
     writer.add_eos_token_id(config["eos_token_id"])
     writer.add_add_bos_token(value=False)

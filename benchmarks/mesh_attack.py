@@ -33,7 +33,7 @@ STARTS = 50
 def measure(names: tuple[str, ...] = ()) -> list[Row]:
     """The rows of the attacks named, or of all."""
     wanted = [attack for name, attack in ATTACKS.items() if not names or name in names]
-    return [one for attack in wanted for one in attack()]
+    return [row for attack in wanted for row in attack()]
 
 
 # --- packets -------------------------------------------------------------------------------------

@@ -76,8 +76,8 @@ def packet_loss(percent: int) -> Any:
 def flows() -> dict[str, Flow]:
     """Outgoing packets and bytes so far, by counter."""
     listed = json.loads(sh("nft -j list counters table ip b"))["nftables"]
-    found = (one["counter"] for one in listed if "counter" in one)
-    return {one["name"]: (one["packets"], one["bytes"]) for one in found}
+    found = (entry["counter"] for entry in listed if "counter" in entry)
+    return {counter["name"]: (counter["packets"], counter["bytes"]) for counter in found}
 
 
 A = TypeVar("A", bound=Agent)
@@ -129,7 +129,7 @@ class World(Generic[A]):
     def false_deaths(self, since: float, dead: Sequence[str] = ()) -> int:
         """How often an agent declared a living member dead."""
         names = set(dead)
-        return sum(name not in names for one in self.agents for _, name in one.downs(since))
+        return sum(name not in names for agent in self.agents for _, name in agent.downs(since))
 
     async def joined(self) -> tuple[float, float]:
         """Start all alone, then give all but one the same seed at once.
@@ -144,7 +144,7 @@ class World(Generic[A]):
         await asyncio.sleep(1.0)
         before = sum(self.cpu_s())
         began = now()
-        await asyncio.gather(*(one.join(self.agents[0].ip) for one in self.agents[1:]))
+        await asyncio.gather(*(agent.join(self.agents[0].ip) for agent in self.agents[1:]))
         at = await self.until(self.is_full, 120)
         if at is None:
             raise RuntimeError(self._who_lacks())
@@ -153,13 +153,13 @@ class World(Generic[A]):
     async def cold_joined(self) -> None:
         """Start all with one seed; serf gets it at the start, as RPC does not reach other namespaces."""
         seed = self.agents[0].ip
-        for one in self.agents[1:]:
-            if isinstance(one, Serf):
-                one.seed = seed
+        for agent in self.agents[1:]:
+            if isinstance(agent, Serf):
+                agent.seed = seed
         await self.start()
-        for one in self.agents[1:]:
-            if isinstance(one, Atoll):
-                await one.join(seed)
+        for agent in self.agents[1:]:
+            if isinstance(agent, Atoll):
+                await agent.join(seed)
         await self.met()
 
     async def met(self, limit_s: float = 180.0) -> None:
@@ -172,9 +172,9 @@ class World(Generic[A]):
             raise RuntimeError(self._who_lacks())
 
     def _who_lacks(self) -> str:
-        lacking = {one.name: self.sites - len(one.alive) for one in self.agents}
+        lacking = {agent.name: self.sites - len(agent.alive) for agent in self.agents}
         lacking = {name: number for name, number in lacking.items() if number}
-        worst = max(self.agents, key=lambda one: self.sites - len(one.alive))
+        worst = max(self.agents, key=lambda agent: self.sites - len(agent.alive))
         return f"{self.agents[0].peer}: members not seen: {lacking}\n" + "\n".join(worst.tail[-30:])
 
 

@@ -109,13 +109,13 @@ async def rumors(world: World[Any], plan: Plan, name: str) -> Figures:
     took, missed = [], 0
     for number in range(plan.rumors):
         source = plan.chance.choice(world.agents)
-        others = [one for one in world.agents if one is not source]
-        for one in others:
-            one.rumors.clear()
+        others = [other for other in world.agents if other is not source]
+        for other in others:
+            other.rumors.clear()
         began = now()
         word = await source.tell(number if name == "rumor" else number + 1000)
-        at = await world.until(lambda: all(word in one.rumors for one in others), 20)  # noqa: B023 - awaited here
-        missed += sum(word not in one.rumors for one in others)
+        at = await world.until(lambda: all(word in other.rumors for other in others), 20)  # noqa: B023 - awaited here
+        missed += sum(word not in other.rumors for other in others)
         if at is not None:
             took.append(at - began)
         await asyncio.sleep(0.3)
@@ -130,7 +130,7 @@ async def kills(world: World[Any], plan: Plan) -> Figures:
     for number in range(times + 1):
         await asyncio.sleep(plan.chance.uniform(2, 4))
         victim = plan.chance.choice(world.agents[1:])
-        rest = [one for one in world.agents if one is not victim]
+        rest = [agent for agent in world.agents if agent is not victim]
         began = now()
         victim.signal(signal.SIGKILL)
         at = await world.until(lambda: not _who_holds(victim, rest), 60)  # noqa: B023 - awaited here
@@ -158,7 +158,7 @@ async def kills(world: World[Any], plan: Plan) -> Figures:
 
 
 def _who_holds(victim: Agent, rest: list[Agent]) -> list[str]:
-    return [one.name for one in rest if victim.name in one.alive]
+    return [agent.name for agent in rest if victim.name in agent.alive]
 
 
 async def cuts(kind: type[Agent], sites: int, identities: Path, plan: Plan) -> Figures:
@@ -180,7 +180,7 @@ async def cuts(kind: type[Agent], sites: int, identities: Path, plan: Plan) -> F
             for _ in range(plan.cuts if kind is Atoll else 1):
                 wire.cut()
                 settled = await world.until(
-                    lambda: all(len(one.alive) == len(side) for side in (wire.left, wire.right) for one in side), 90
+                    lambda: all(len(agent.alive) == len(side) for side in (wire.left, wire.right) for agent in side), 90
                 )
                 await asyncio.sleep(plan.hold_s if settled is not None else 0.0)
                 began = now()
@@ -202,11 +202,11 @@ async def _cut_one(kind: type[Agent], sites: int, identities: Path, plan: Plan, 
             for _ in range(plan.kills):
                 began = now()
                 wire.cut()
-                at = await world.until(lambda: all(victim.name not in one.alive for one in wire.left), 60)
+                at = await world.until(lambda: all(victim.name not in agent.alive for agent in wire.left), 60)
                 if at is not None:
                     found["vanish_all_s"].append(at - began)
                 await asyncio.sleep(plan.hold_s)
-                false = sum(name != victim.name for one in wire.left for _, name in one.downs(began))
+                false = sum(name != victim.name for agent in wire.left for _, name in agent.downs(began))
                 began = now()
                 wire.heal()
                 if (at := await world.until(world.is_full, 60)) is not None:
@@ -228,14 +228,14 @@ async def stall(kind: type[Agent], sites: int, identities: Path, plan: Plan) -> 
         await world.joined()
         await asyncio.sleep(5.0)
         frozen = world.agents[-max(1, sites // 4) :]
-        names = [one.name for one in frozen]
+        names = [agent.name for agent in frozen]
         began = now()
         while now() - began < plan.stall_s:
-            for one in frozen:
-                one.signal(signal.SIGSTOP)
+            for agent in frozen:
+                agent.signal(signal.SIGSTOP)
             await asyncio.sleep(4.0)
-            for one in frozen:
-                one.signal(signal.SIGCONT)
+            for agent in frozen:
+                agent.signal(signal.SIGCONT)
             await asyncio.sleep(1.0)
         await asyncio.sleep(5.0)
         lived = world.false_deaths(began, names)

@@ -238,7 +238,7 @@ class _Cluster:
         from agent.wire.mesh_calls import CALLS, Introduction, Push
 
         told = [self.member(number) for number in range(first, first + 100)]
-        return CALLS.pack(Push(tuple(Introduction(one[2], one[3]) for one in told), ()))
+        return CALLS.pack(Push(tuple(Introduction(entry[2], entry[3]) for entry in told), ()))
 
     def introduce(self, site: Any, page: bytes) -> None:
         """Pass a page as a member's call does; ignore the effects."""

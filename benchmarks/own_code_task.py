@@ -46,7 +46,7 @@ def read(*paths: Path | str) -> Any:
             names, *found = csv.reader(file)
         rows += found
     columns = dict(zip(names, zip(*rows, strict=True), strict=True))
-    labels = torch.tensor([one == "malignant" for one in columns.pop("diagnosis")])
+    labels = torch.tensor([diagnosis == "malignant" for diagnosis in columns.pop("diagnosis")])
     numbers = {name: torch.tensor(list(map(float, columns[name]))) for name in sorted(columns)}
     return load({**numbers, "diagnosis": labels})
 
@@ -81,4 +81,4 @@ def _code(path: Path) -> Sequence[str]:
     text = path.read_text()
     if text.startswith('"""'):
         text = text.split('"""', 2)[2]
-    return [one for one in text.splitlines() if one.strip() and not one.strip().startswith("#")]
+    return [line for line in text.splitlines() if line.strip() and not line.strip().startswith("#")]

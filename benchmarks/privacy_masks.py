@@ -97,7 +97,7 @@ def _atoll(values: int) -> dict[str, float]:
     with at(AGGREGATOR):
         verify(SITES)
         masking.add(hidden, total := np.zeros(values, np.uint32))
-        each = ((site, unpack(Envelope, one)) for site, one in envelopes.items())
+        each = ((site, unpack(Envelope, envelope)) for site, envelope in envelopes.items())
         tally = pack(tally_of(cohort, each, 0))
     released = {}
     for site in SURVIVORS:
@@ -115,7 +115,7 @@ def _atoll(values: int) -> dict[str, float]:
     site = SURVIVORS[0]
     signed = sum(map(len, keys[site])) + len(keys[site][1])
     return {
-        "site_s": statistics.median(cpu_s[one] for one in SURVIVORS),
+        "site_s": statistics.median(cpu_s[place] for place in SURVIVORS),
         "aggregator_s": cpu_s[AGGREGATOR],
         "bytes": signed + hidden[0].nbytes + len(envelopes[site]) + len(released[site]),
         "inexact": int((mean.values != wanted.values).sum()),

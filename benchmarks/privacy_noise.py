@@ -67,7 +67,7 @@ async def _accuracy(folder: Path, **keys: object) -> float:
     job = spec.with_code(blob_digest(bundle.packed())).job(identifier=JobId("a"), committee=())
     trial = JobTrial(replace(job, **keys), bundle, None, scratch, LocalData(str(MNIST)), SITES, scratch)
     try:
-        return 100 * dict([one async for one in trial.rounds()][-1].metrics)["accuracy"]
+        return 100 * dict([tried async for tried in trial.rounds()][-1].metrics)["accuracy"]
     finally:
         await trial.close()
 
@@ -95,7 +95,7 @@ async def _membership(folder: Path, sites: int) -> list[dict[str, float]]:
                 own = slice(site * MEMBERS, (site + 1) * MEMBERS)
                 update = (await trainers.train(job, data(own), 2, base, site)).update
                 ranked = np.r_[own, STRANGERS]
-                parameters = (parse(one.read_bytes()) for one in (base, update))
+                parameters = (parse(path.read_bytes()) for path in (base, update))
                 for name, scores in _attacks(*parameters, images[ranked] / 255, labels[ranked]).items():
                     area = roc_auc_score(np.arange(len(ranked)) < MEMBERS, scores)
                     areas.setdefault(name, []).append(area)
@@ -107,7 +107,7 @@ async def _membership(folder: Path, sites: int) -> list[dict[str, float]]:
 
 def _attacks(base: Stored, update: Stored, images: NDArray, labels: NDArray) -> dict[str, NDArray]:
     """For each attack, a number for each image that is higher if the update seems to have been trained on it."""
-    change = {name: np.float64(update.tensors[name]) - one for name, one in base.tensors.items()}
+    change = {name: np.float64(update.tensors[name]) - tensor for name, tensor in base.tensors.items()}
     _, sizes, directions = np.linalg.svd(change["0.weight"], full_matrices=False)
     span = directions[sizes > 1e-5 * sizes[0]]
     inside = np.linalg.norm(images @ span.T, axis=1) / np.linalg.norm(images, axis=1)

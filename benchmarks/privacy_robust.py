@@ -92,8 +92,8 @@ def _trained(base: Floats, train: Images, batches: NDArray[np.int64]) -> Floats:
 
 def _combined(rule: str, base: Floats, made: list[Floats]) -> Floats:
     updates, result = Updates(_stored(base)), np.empty_like(base)
-    for one in made:
-        updates.include(_stored(one), STEPS * BATCH)
+    for update in made:
+        updates.include(_stored(update), STEPS * BATCH)
     job = replace(JOB, bad_sites_max=BAD)
     make_all(RULES[rule](updates, job), blocks(updates.like), 1, place=within(result))
     return result

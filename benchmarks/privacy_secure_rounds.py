@@ -28,7 +28,7 @@ def rows(*, quick: bool) -> list[Row]:
         secure = _rounds_s(sites, rounds, "[privacy]\nsecure_sum = true")
     with five_sites() as sites:
         wanted, found = run(sites, [""] * len(steps)), run(sites, steps)
-    differ = sum(one != other for one, other in zip(wanted.parameters, found.parameters, strict=True))
+    differ = sum(own != other for own, other in zip(wanted.parameters, found.parameters, strict=True))
     killed = f"aggregator killed at each of {len(found.killed)} steps"
     return [
         row("a round of 8 sites", secure, "s", 1.5 * plain, others={"a plain round": plain}),
@@ -52,5 +52,5 @@ def _rounds_s(sites: Sequence[Daemon], rounds: int, privacy: str) -> list[float]
         is_whole = found["state"] == "finished" and len(found["rounds_done"]) == rounds
         return found["rounds_done"] if is_whole else []
 
-    at = [one["committed_at"] for one in wait_for(done, 240, "the job ends", sites)]
+    at = [round_["committed_at"] for round_ in wait_for(done, 240, "the job ends", sites)]
     return [later - earlier for earlier, later in pairwise(at)]

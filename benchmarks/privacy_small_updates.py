@@ -41,7 +41,7 @@ async def _tried(job: Job) -> tuple[float, int]:
     with tempfile.TemporaryDirectory() as name:
         trial = JobTrial(job, None, None, Path(name), LocalData(str(MNIST)), SITES, Path(name))
         try:
-            last = [one async for one in trial.rounds()][-1]
+            last = [tried async for tried in trial.rounds()][-1]
         finally:
             await trial.close()
     return 100 * dict(last.metrics)["accuracy"], trial.update_bytes

@@ -59,7 +59,7 @@ def _tables() -> Iterator[Table]:
     numbers = {"F": 0, "M": 1, "no": 0, "yes": 1, "alive": 0, "dead": 1, "?": np.nan}
     # The days of follow-up and the cause of death would give the target away.
     cells = [line.split(",") for line in lines.strip().splitlines()]
-    deaths = np.array([[float(numbers.get(one, one)) for one in (*line[:8], line[9])] for line in cells])
+    deaths = np.array([[float(numbers.get(cell, cell)) for cell in (*line[:8], line[9])] for line in cells])
     two = ["0", "1"]
     yield "deaths", deaths[:, :-1], deaths[:, -1].astype(int), {"1": two, "7": two, "y": two}
     yield "biopsies", *datasets.load_breast_cancer(return_X_y=True), {"y": two}
@@ -73,8 +73,8 @@ def _scores(table: Table, trained: np.ndarray, new: np.ndarray) -> list[float]:
 
     _, inputs, targets, classes = table
     order = trained[inputs[trained, 0].argsort(kind="stable")]
-    parts = np.split(order, [int(one * len(order)) for one in ENDS])
-    features = {f"c{at}": one for at, one in enumerate(inputs.T)}
+    parts = np.split(order, [int(end * len(order)) for end in ENDS])
+    features = {f"c{at}": column for at, column in enumerate(inputs.T)}
     listed = {name if name == "y" else f"c{name}": some for name, some in classes.items()}
     job = job_of("y", [*features], classes=listed)
     with TemporaryDirectory() as scratch:
@@ -90,7 +90,7 @@ def _scores(table: Table, trained: np.ndarray, new: np.ndarray) -> list[float]:
     for settings, trees, own in ((same, 48, trained), (task, 100, trained), (same, 48, parts[-1])):
         model = xgboost.train(settings, xgboost.DMatrix(inputs[own], targets[own]), trees)
         outputs.append(model.predict(xgboost.DMatrix(inputs[new]), output_margin=True))
-    return [_score(one.reshape(len(new), -1), targets[new], count) for one in outputs]
+    return [_score(output.reshape(len(new), -1), targets[new], count) for output in outputs]
 
 
 def _score(outputs: np.ndarray, targets: np.ndarray, classes: int) -> float:

@@ -119,8 +119,8 @@ def meets_goal(one: Row) -> bool:
 
 def show(rows: Iterable[Row]) -> None:
     """Print one line for each figure."""
-    for one in rows:
-        print("  ".join(filter(None, (one["name"], *_cells(one)))), flush=True)
+    for row in rows:
+        print("  ".join(filter(None, (row["name"], *_cells(row)))), flush=True)
 
 
 def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
@@ -137,14 +137,14 @@ def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
     stamp = {"date": datetime.now(UTC).date().isoformat(), "commit": commit(), "machine": _machine(), "run": RUN}
     file = RESULTS / f"{benchmark}.json"
     former = json.loads(file.read_text()) if file.exists() else []
-    found = {title: list(rows) for title, rows in groupby(former, lambda one: one["table"])}
+    found = {title: list(rows) for title, rows in groupby(former, lambda row: row["table"])}
     for title, rows in tables.items():
         show(rows)
         if rows:
-            found[title] = [{"table": title, **one, **stamp} for one in rows]
+            found[title] = [{"table": title, **row, **stamp} for row in rows]
         else:
             leave_out(f"the table {title!r} of {benchmark}")
-    lines = (json.dumps(one, ensure_ascii=False) for rows in found.values() for one in rows)
+    lines = (json.dumps(row, ensure_ascii=False) for rows in found.values() for row in rows)
     file.write_text("[\n" + ",\n".join(lines) + "\n]\n")
     _write_pages()
     check_complete()
@@ -206,15 +206,15 @@ def _page(benchmark: str, figures: Sequence[Row]) -> str:
             measured, _, others = _cells(figure)
             lines.append(f"| {figure['name']} | {measured} | {others} |")
         lines += [f"\n**Caveat:** {figure['note']}" for figure in rows if "note" in figure]
-        lines += ["", *_chart([one for one in rows if "series" in one])]
+        lines += ["", *_chart([row for row in rows if "series" in row])]
     return "\n".join(lines)
 
 
 def _method(benchmark: str, title: str) -> list[str]:
     """The docstring of the benchmark's part that has this ``TITLE``, if there is one."""
-    sources = (one.read_text() for one in sorted(ROOT.glob(f"benchmarks/{benchmark}_*.py")))
-    about = (ast.get_docstring(ast.parse(one)) for one in sources if f'TITLE = "{title}"' in one)
-    return [f"{one.replace('``', '`')}\n" for one in about if one]
+    sources = (path.read_text() for path in sorted(ROOT.glob(f"benchmarks/{benchmark}_*.py")))
+    about = (ast.get_docstring(ast.parse(source)) for source in sources if f'TITLE = "{title}"' in source)
+    return [f"{text.replace('``', '`')}\n" for text in about if text]
 
 
 def _cells(one: Row) -> tuple[str, str, str]:
@@ -241,11 +241,11 @@ def _chart(points: Sequence[Row]) -> list[str]:
     """A chart of rows with the keys ``series`` and ``x``."""
     if not points:
         return []
-    xs = sorted({one["x"] for one in points})
+    xs = sorted({point["x"] for point in points})
     lines = ["```mermaid", "xychart-beta", f"  x-axis {json.dumps([str(x) for x in xs])}"]
-    names = list(dict.fromkeys(one["series"] for one in points))
+    names = list(dict.fromkeys(point["series"] for point in points))
     for name in names:
-        known = {one["x"]: one["value"] for one in points if one["series"] == name}
+        known = {point["x"]: point["value"] for point in points if point["series"] == name}
         # The chart needs a value everywhere: a series that begins later is flat until then.
         lines.append(f"  line {json.dumps([known.get(x, known[min(known)]) for x in xs])}")
     return [f"Lines in the order {', '.join(names)}:", "", *lines, "```", ""]

@@ -17,5 +17,5 @@ def samples_of(site: int) -> int:
 
 def error_of(mean: NDArray[np.floating]) -> float:
     """The largest difference from the survivors' weighted mean in float64."""
-    total = sum(change_of(one, len(mean)).astype(float) * samples_of(one) for one in SURVIVORS)
+    total = sum(change_of(survivor, len(mean)).astype(float) * samples_of(survivor) for survivor in SURVIVORS)
     return float(np.abs(mean - total / sum(map(samples_of, SURVIVORS))).max())

@@ -77,7 +77,7 @@ def plain() -> tuple[list[float], float]:
             began = time.perf_counter()
             done = pool.map(local, [(site, number, state) for site in range(SITES)], 1)
             total = sum(count for _, count in done)
-            state = {key: sum(one[key] * (count / total) for one, count in done) for key in done[0][0]}
+            state = {key: sum(metrics[key] * (count / total) for metrics, count in done) for key in done[0][0]}
             took.append(time.perf_counter() - began)
     return took, accuracy(state)
 

@@ -178,7 +178,7 @@ class Run:
                 if time.monotonic() > look_at:
                     self._check(server, *clients)
                     server_mib = max(server_mib, tree_mib(server))
-                    client_mib = max(client_mib, *(tree_mib(one) for one in clients))
+                    client_mib = max(client_mib, *(tree_mib(client) for client in clients))
                     look_at = time.monotonic() + LOOK_S
                 if kill and self._trains_again():
                     if kill == "server":
@@ -189,7 +189,7 @@ class Run:
                     else:
                         kill_tree(clients[LOST])
                     killed_at = now()
-            elif ended and (last := max(one["at"] for one in ended)) > killed_at:
+            elif ended and (last := max(event["at"] for event in ended)) > killed_at:
                 after_kill_s = last - killed_at
                 break
             elif now() > killed_at + AFTER_KILL_S:
@@ -211,14 +211,14 @@ class Run:
         return any(line.get("site") == LOST and line.get("trains") == 2 for line in self.lines())
 
     def _check(self, *processes: Process | None) -> None:
-        for one in processes:
-            if one is not None and one.poll() is not None:
-                raise SystemExit(f"{one.args!r}: ended with {one.returncode}; see {self.work}")
+        for process in processes:
+            if process is not None and process.poll() is not None:
+                raise SystemExit(f"{process.args!r}: ended with {process.returncode}; see {self.work}")
 
     def end(self) -> None:
         """Kill all processes of the run."""
-        for one in self._started:
-            kill_tree(one)
+        for process in self._started:
+            kill_tree(process)
         for left in psutil.process_iter():
             with contextlib.suppress(psutil.Error):
                 if left.environ().get(MARK) == self._mark:
@@ -258,15 +258,15 @@ def process_tree(process: Process) -> list[psutil.Process]:
 def tree_mib(process: Process | None) -> float:
     """RSS of the process and its descendants."""
     total = 0.0
-    for one in process_tree(process) if process else ():
+    for child in process_tree(process) if process else ():
         with contextlib.suppress(psutil.Error):
-            total += one.memory_info().rss / 2**20
+            total += child.memory_info().rss / 2**20
     return total
 
 
 def kill_tree(process: Process) -> None:
     """Kill the process and its descendants."""
-    for one in process_tree(process):
+    for child in process_tree(process):
         with contextlib.suppress(psutil.Error):
-            one.kill()
+            child.kill()
     process.wait()

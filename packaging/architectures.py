@@ -37,7 +37,7 @@ AMD64 = Architecture("amd64", "x86_64", ROOT / "build/package", 4 << 10)
 ARM64 = Architecture(
     "arm64", "aarch64", ROOT / "build/package-arm64", 16 << 10, ("torch==2.9.1", "torchvision==0.24.1")
 )
-ARCHITECTURES = {one.name: one for one in (AMD64, ARM64)}
+ARCHITECTURES = {architecture.name: architecture for architecture in (AMD64, ARM64)}
 
 
 def unpack_debian_packages(architecture: Architecture, names: Sequence[str], tree: Path) -> None:

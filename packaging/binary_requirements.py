@@ -67,14 +67,16 @@ def _faults(path: Path, architecture: Architecture, shipped: set[str]) -> Iterat
     text = subprocess.run(words, env=os.environ | {"LC_ALL": "C"}, capture_output=True, text=True, check=True).stdout
     if not re.search(rf"Machine:.*{_ELF_MACHINES[architecture.machine]}", text):
         yield f"is not for {architecture.name}"
-    if any(int(one, 16) < architecture.page_bytes for one in re.findall(r"(?m)^ +LOAD .* (0x\w+)$", text)):
+    if any(int(alignment, 16) < architecture.page_bytes for alignment in re.findall(r"(?m)^ +LOAD .* (0x\w+)$", text)):
         yield f"needs memory pages of less than {architecture.page_bytes >> 10} KiB"
     for library in re.findall(r"\(NEEDED\).*\[(.+)\]", text):
         if library not in SYSTEM_LIBRARIES and library not in shipped:
             yield f"needs {library}"
     for library, lines in re.findall(r"File: (\S+) +Cnt.*\n((?:.* Name: .*\n)+)", text):
         if library in SYSTEM_LIBRARIES:
-            yield from (f"needs {one} of {library}" for one in re.findall(r"Name: (\S+)", lines) if _is_too_new(one))
+            yield from (
+                f"needs {version} of {library}" for version in re.findall(r"Name: (\S+)", lines) if _is_too_new(version)
+            )
 
 
 def _is_too_new(symbol_version: str) -> bool:

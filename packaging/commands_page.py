@@ -44,7 +44,7 @@ def page(parser: argparse.ArgumentParser) -> str:
 def _sections(parser: argparse.ArgumentParser, prog: str) -> Iterator[str]:
     for title, leaf in leaves(parser, prog):
         yield f"## {title}\n\n{leaf.description or ''}\n"
-        lines = [f"| {_syntax_cell(one)} | {_cell(help_text(one))} |" for one in arguments(leaf)]
+        lines = [f"| {_syntax_cell(argument)} | {_cell(help_text(argument))} |" for argument in arguments(leaf)]
         if lines:
             yield "\n".join(["| argument | meaning |", "|---|---|", *lines]) + "\n"
         if examples := getattr(leaf, "examples", ()):

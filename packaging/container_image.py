@@ -71,7 +71,7 @@ def image(variant: str = "", *, has_ffmpeg: bool = False) -> Path:
     """Write the image, and return its file."""
     names = [*VARIANTS.get(variant, ()), *["atoll-audio"] * has_ffmpeg]
     packages = [DIST / f"{name}_{version()}_amd64.deb" for name in names]
-    if missing := [str(one) for one in packages if not one.exists()]:
+    if missing := [str(deb) for deb in packages if not deb.exists()]:
         sys.exit(f"{', '.join(missing)} must be built first: python packaging/debian_package.py")
     agent = build()  # first, because it may empty BUILD
     tree, layout, archive = BUILD / "image", BUILD / "layout", BUILD / "layer.tar"
@@ -149,7 +149,7 @@ def _describe(layout: Path, name: str, layers: list[tuple[str, dict[str, object]
     written("index.json", {"schemaVersion": 2, "manifests": [entry]})
     written("oci-layout", {"imageLayoutVersion": "1.0.0"})
     # `docker load` reads this file instead, unless it stores images in containerd.
-    places = [f"blobs/{str(one['digest']).replace(':', '/')}" for one in (config, *descriptors)]
+    places = [f"blobs/{str(descriptor['digest']).replace(':', '/')}" for descriptor in (config, *descriptors)]
     written("manifest.json", [{"Config": places[0], "RepoTags": [name], "Layers": places[1:]}])
 
 

@@ -60,7 +60,7 @@ def write_text(path: Path, random: np.random.Generator) -> None:
     writer.add_eos_token_id(1)
     writer.add_add_bos_token(value=False)
     writer.add_chat_template("{% for one in messages %}{{ one.content }}{% endfor %}")
-    is_letter = np.array([["a" <= one <= "z"] for one in tokens])
+    is_letter = np.array([["a" <= token <= "z"] for token in tokens])
     matrices = {"token_embd": random.normal(0, 1, (len(tokens), WIDTH))}
     matrices["output"] = random.normal(0, 0.3, (len(tokens), WIDTH)) * is_letter
     norms = ["output_norm"]

@@ -110,7 +110,7 @@ def build(architecture: Architecture = AMD64) -> Path:
         architecture.build.mkdir(parents=True)
         _copy_python(_system_with_python(architecture), folder)
         table = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-        extras = [one for name in SMALL_EXTRAS for one in table["optional-dependencies"][name]]
+        extras = [requirement for name in SMALL_EXTRAS for requirement in table["optional-dependencies"][name]]
         install(architecture, folder / PACKAGES, [*_for_cpu(table["dependencies"]), *extras])
         _finish(architecture, folder)
         compile_modules(folder, folder, CURRENT)
@@ -217,7 +217,7 @@ def _copy_python(system: Path, folder: Path) -> None:
 
 def _for_cpu(requirements: Iterable[str]) -> list[str]:
     """The same without ONNX Runtime for GPUs, which is a package of its own."""
-    names = (one.partition(";")[0] for one in requirements)
+    names = (requirement.partition(";")[0] for requirement in requirements)
     return [name for name in names if not name.startswith("onnxruntime-gpu")]
 
 

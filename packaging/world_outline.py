@@ -53,8 +53,8 @@ def read_lines(topology: dict[str, Any]) -> tuple[list[list[Point]], list[list[P
     for shape in topology["objects"]["land"]["geometries"]:
         for polygon in shape["arcs"]:
             for ring in polygon:
-                on_coast |= {one if one >= 0 else ~one for one in ring}
-                parts = [arcs[one] if one >= 0 else arcs[~one][::-1] for one in ring]
+                on_coast |= {index if index >= 0 else ~index for index in ring}
+                parts = [arcs[index] if index >= 0 else arcs[~index][::-1] for index in ring]
                 coasts.append([point for part in parts for point in part[:-1]] + [parts[0][0]])
     borders = [arc for number, arc in enumerate(arcs) if number not in on_coast]
     return coasts, borders

@@ -91,9 +91,12 @@ class Publisher(threading.Thread):
 
     def _send_at_once(self) -> None:
         """Switch off Nagle's algorithm, which delays frames by 40 ms; FFmpeg's RTSP has no option for it."""
-        for one in psutil.Process().net_connections("tcp4"):
-            if one.raddr and f":{one.raddr.port}/" in self.url:
-                with contextlib.suppress(OSError), socket.fromfd(one.fd, one.family, one.type) as connection:
+        for open_socket in psutil.Process().net_connections("tcp4"):
+            if open_socket.raddr and f":{open_socket.raddr.port}/" in self.url:
+                with (
+                    contextlib.suppress(OSError),
+                    socket.fromfd(open_socket.fd, open_socket.family, open_socket.type) as connection,
+                ):
                     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def _play(self) -> None:
@@ -101,7 +104,7 @@ class Publisher(threading.Thread):
         with av.open(self.video) as source, av.open(self.url, "w", "rtsp", container_options=options) as out:
             stream = out.add_stream_from_template(source.streams.video[0])
             period_s = 1 / Fraction(self.fps or source.streams.video[0].average_rate)
-            packets = [(bytes(one), one.is_keyframe) for one in source.demux(video=0) if one.size]
+            packets = [(bytes(demuxed), demuxed.is_keyframe) for demuxed in source.demux(video=0) if demuxed.size]
             out.start_encoding()
             self._send_at_once()
             started_at = time.monotonic()

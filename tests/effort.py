@@ -16,6 +16,6 @@ def portion(many: int, part: int = 5) -> int:
 def only_first(count: int, cases: Iterable[object]) -> list[object]:
     """Return the cases for ``parametrize``, all but the first ``count`` marked ``prove``; a tuple is several values."""
     return [
-        pytest.param(*(one if isinstance(one, tuple) else [one]), marks=[pytest.mark.prove] if at >= count else [])
-        for at, one in enumerate(cases)
+        pytest.param(*(case if isinstance(case, tuple) else [case]), marks=[pytest.mark.prove] if at >= count else [])
+        for at, case in enumerate(cases)
     ]

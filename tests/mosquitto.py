@@ -91,7 +91,7 @@ class Mosquitto:
 
     def publish(self, topic: str, *payloads: str | bytes, options=()) -> None:
         """Send each payload, which must be one line. ``options`` are further ones of ``mosquitto_pub``."""
-        lines = b"".join((one.encode() if isinstance(one, str) else one) + b"\n" for one in payloads)
+        lines = b"".join((payload.encode() if isinstance(payload, str) else payload) + b"\n" for payload in payloads)
         self._run("mosquitto_pub", *self._options, *options, "-t", topic, "-l", input=lines)
 
     def subscribe(self, topic: str) -> Subscription:

@@ -12,6 +12,6 @@ def write_csv(path: Path, columns: dict, *, is_german: bool = False) -> Path:
         writer = csv.writer(file, delimiter=";" if is_german else ",")
         writer.writerow(columns)
         for row in zip(*np.broadcast_arrays(*map(np.asarray, columns.values())), strict=True):
-            cells = ("" if str(one) in ("nan", "None") else str(one) for one in row)
-            writer.writerow(one.replace(".", ",") if is_german else one for one in cells)
+            cells = ("" if str(cell) in ("nan", "None") else str(cell) for cell in row)
+            writer.writerow(cell.replace(".", ",") if is_german else cell for cell in cells)
     return path

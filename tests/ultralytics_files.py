@@ -32,10 +32,10 @@ def people_as_yolo(*, is_end_to_end=False, **notes) -> bytes:
     """Return a model for pictures of 16:9 in a square letterbox. Unless end to end, it finds everybody twice."""
     model = onnx.load(PEOPLE)
     before, after = (
-        onnx.parser.parse_model(_HEAD + one).graph for one in (_BEFORE, _OBJECTS if is_end_to_end else _CANDIDATES)
+        onnx.parser.parse_model(_HEAD + text).graph for text in (_BEFORE, _OBJECTS if is_end_to_end else _CANDIDATES)
     )
     nodes, weights = (
-        [one for graph in (before, model.graph, after) for one in getattr(graph, part)]
+        [entry for graph in (before, model.graph, after) for entry in getattr(graph, part)]
         for part in ("node", "initializer")
     )
     model.graph.CopyFrom(onnx.helper.make_graph(nodes, "yolo", before.input, after.output, weights))

@@ -46,12 +46,14 @@ def trained(name, picture):
     peer = YOLO(f"{name}.yaml")
     model, boxes = peer.model.train(), torch.tensor([[0.3, 0.5, 0.25, 0.4], [0.7, 0.4, 0.3, 0.3]])
     padded = ImageOps.pad(picture, (SIZE, SIZE), color=(114,) * 3)
-    images = torch.stack([torchvision.transforms.functional.to_tensor(one) for one in (padded, ImageOps.flip(padded))])
+    images = torch.stack(
+        [torchvision.transforms.functional.to_tensor(image) for image in (padded, ImageOps.flip(padded))]
+    )
     batch = {"img": images, "cls": torch.tensor([0, 2]), "bboxes": boxes, "batch_idx": torch.zeros(2)}
     arguments, model.args = model.args, get_cfg()
     optimizer = torch.optim.Adam(model.parameters(), 0.003)
-    for one in model.modules():
-        one.momentum = 0.5
+    for module in model.modules():
+        module.momentum = 0.5
     for _ in range(8 if "cls" in name else 80):
         optimizer.zero_grad()
         model(batch)[0].sum().backward()
@@ -82,7 +84,7 @@ def main():
         file = copy.deepcopy(peers[network]).export(format="onnx", simplify=False, **{"imgsz": SIZE} | options)
         exported = YOLO(Path(file).rename(f"{name}.onnx"), task=peers[network].task)
         size = options.get("imgsz", SIZE)
-        answers = {one.name: exported(one, conf=0.05, imgsz=size)[0].summary() for one in Path().glob("*.png")}
+        answers = {path.name: exported(path, conf=0.05, imgsz=size)[0].summary() for path in Path().glob("*.png")}
         Path(f"{name}.json").write_text(json.dumps(answers))
 
 

@@ -24,7 +24,7 @@ def fail_calls(errors: dict[int, int]) -> None:
     for call, error in errors.items():
         code += [(JUMP_EQUAL, 0, 1, call), (RETURN, 0, 0, FAIL | error)]
     code.append((RETURN, 0, 0, ALLOW))
-    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *one) for one in code))
+    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in code))
     prctl = ctypes.CDLL(None).prctl
     assert os.geteuid() == 0 or prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
     assert prctl(PR_SET_SECCOMP, FILTER, struct.pack("HP", len(code), ctypes.addressof(program)), 0, 0) == 0

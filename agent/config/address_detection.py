@@ -84,12 +84,12 @@ def usable_addresses(interfaces: Sequence[Interface], denied: Sequence[str] = BR
     without an interface (IPv4 ones, 169.254/16, are the last choice).
     """
     found = {}
-    for one in choose_interfaces(interfaces, (), denied).used:
+    for interface in choose_interfaces(interfaces, (), denied).used:
         usable = tuple(
-            str(address.ip) for address in one.usable if address.ip.version == _V4 or not address.ip.is_link_local
+            str(address.ip) for address in interface.usable if address.ip.version == _V4 or not address.ip.is_link_local
         )
         if usable:
-            found[one.name] = usable
+            found[interface.name] = usable
     return found
 
 
@@ -116,7 +116,7 @@ def default_route_interface(proc: Path = Path("/proc"), denied: Sequence[str] = 
         is_default = len(columns) > 9 and columns[0] == _ANY_IPV6 and columns[1] == "00"  # noqa: PLR2004 - columns above
         if is_default and columns[9] != "lo":
             found.append((6, int(columns[5], 16), columns[9]))
-    usable = [one for one in found if not any(fnmatchcase(one[2], entry) for entry in denied)]
+    usable = [route for route in found if not any(fnmatchcase(route[2], entry) for entry in denied)]
     return min(usable)[2] if usable else None
 
 

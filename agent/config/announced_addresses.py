@@ -38,7 +38,7 @@ class Location:
         """Host and port of each address, the best first."""
         if not self.is_listening:
             return ()
-        found = tuple((one.host, one.port) for one in self.addresses)
+        found = tuple((address.host, address.port) for address in self.addresses)
         return found or ((self.endpoint.host, self.endpoint.mesh_port),)
 
 
@@ -55,7 +55,7 @@ class AddressPlan:
     @property
     def names(self) -> tuple[str, ...]:
         """The DNS names among ``configured``."""
-        return tuple(dict.fromkeys(one.host for one in self.configured if _is_name(one.host)))
+        return tuple(dict.fromkeys(address.host for address in self.configured if _is_name(address.host)))
 
     def own(self) -> Announced:
         """This machine's addresses now."""
@@ -72,17 +72,17 @@ class AddressPlan:
     def resolve(self) -> dict[str, str]:
         """The best address of each name that resolves in time."""
         lookups = {name: look_up(name) for name in self.names}
-        return {name: found[0] for name, one in lookups.items() if (found := _in_time(one))}
+        return {name: found[0] for name, lookup in lookups.items() if (found := _in_time(lookup))}
 
     def locate(self, own: Announced, resolved: Mapping[str, str]) -> Location:
         """Combine the settings with this machine's addresses and the result of ``resolve``."""
         listen = self.settings.listen
         known = [
-            Address(resolved.get(one.host, one.host), one.port)
-            for one in self.configured
-            if one.host in resolved or not _is_name(one.host)
+            Address(resolved.get(address.host, address.host), address.port)
+            for address in self.configured
+            if address.host in resolved or not _is_name(address.host)
         ]
-        known.sort(key=lambda one: ":" in one.host)  # more sites have IPv4
+        known.sort(key=lambda address: ":" in address.host)  # more sites have IPv4
         first = known[0] if known else Address(own.host, listen.mesh_port)
         endpoint = Endpoint(first.host, first.port, listen.data_port)
         machine = (Address(host, listen.mesh_port) for host in _of_each_version(own))
@@ -95,7 +95,7 @@ def plan_addresses(settings: SiteSettings) -> AddressPlan:
     """Read ``mesh_host`` and ``announce``; takes up to ``LOOK_UP_S`` if the former is a name."""
     listen = settings.listen
     host, port = _normal(listen.mesh_host), listen.mesh_port
-    pairs = (split_host_port(one) or (one, port) for one in listen.announce)
+    pairs = (split_host_port(entry) or (entry, port) for entry in listen.announce)
     configured = [Address(_normal(name), number) for name, number in pairs]
     bound = host if host == "auto" else _bound(host)
     if host != bound and not is_loopback(host):
@@ -114,9 +114,9 @@ def look_up(name: str) -> Future[tuple[str, ...]]:
     def ask() -> None:
         found = []
         with suppress(OSError, UnicodeError):
-            found = [str(one[4][0]) for one in socket.getaddrinfo(name, 0, type=socket.SOCK_DGRAM)]
-        usable = (one for one in dict.fromkeys(found) if one not in _ITSELF)
-        result.set_result(tuple(sorted(usable, key=lambda one: (":" in one, one))))
+            found = [str(info[4][0]) for info in socket.getaddrinfo(name, 0, type=socket.SOCK_DGRAM)]
+        usable = (address for address in dict.fromkeys(found) if address not in _ITSELF)
+        result.set_result(tuple(sorted(usable, key=lambda address: (":" in address, address))))
 
     threading.Thread(target=ask, name="look-up", daemon=True).start()
     return result
@@ -168,6 +168,6 @@ def _of_each_version(own: Announced) -> list[str]:
     if own.is_followed and own.host == LOOPBACK:
         return []
     every = (own.host, *own.others)
-    v4 = [one for one in every if ":" not in one and not ip_address(one).is_link_local]
-    v6 = [one for one in every if ":" in one and not is_private(one)]
+    v4 = [address for address in every if ":" not in address and not ip_address(address).is_link_local]
+    v6 = [address for address in every if ":" in address and not is_private(address)]
     return list(dict.fromkeys((own.host, *v4[:1], *v6[:1])))

@@ -81,7 +81,7 @@ class DrawnShapes:
 
     def applied(self, sources: Mapping[str, SourcePart]) -> dict[str, SourcePart]:
         """Return the sources of the settings, with the lines and zones that are in effect."""
-        drawn = {name: _drawn_on(sources[name], one) for name, one in self._valid(sources).items()}
+        drawn = {name: _drawn_on(sources[name], drawing) for name, drawing in self._valid(sources).items()}
         return {**sources, **drawn}
 
     def cropped_away(self, sources: Mapping[str, SourcePart]) -> Iterator[str]:
@@ -108,4 +108,8 @@ class DrawnShapes:
 
     def _valid(self, sources: Mapping[str, SourcePart]) -> dict[str, dict[str, Any]]:
         drawings = self._drawings.items()
-        return {name: one for name, one in drawings if name in sources and one["over"] == _geometry(sources[name])}
+        return {
+            name: drawing
+            for name, drawing in drawings
+            if name in sources and drawing["over"] == _geometry(sources[name])
+        }

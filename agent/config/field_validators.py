@@ -254,7 +254,7 @@ def named_keys(value: object) -> str | None:
 
 def read_named_keys(texts: tuple[str, ...]) -> dict[bytes, str]:
     """The names in a list that ``named_keys`` accepts, by raw public key."""
-    return {bytes.fromhex(key): name for name, _, key in (one.partition("=") for one in texts)}
+    return {bytes.fromhex(key): name for name, _, key in (text.partition("=") for text in texts)}
 
 
 def daily_hours(value: object) -> str | None:

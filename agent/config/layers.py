@@ -63,9 +63,9 @@ def problems_of_document(values: Mapping[str, Any]) -> Iterator[Problem]:
     if settings is None:
         return
     given = list(settings_in(values))
-    yield from (Problem(one.path, why) for one in given if (why := why_never(one)))
+    yield from (Problem(setting.path, why) for setting in given if (why := why_never(setting)))
     # Other keys may fit together with those of a site's file, but nothing is added to a named table.
-    tables = {one.unit for one in given if one.unit != one.path}
+    tables = {setting.unit for setting in given if setting.unit != setting.path}
     for problem in problems_together(settings):
         if any(problem.path[: len(table)] == table for table in tables):
             yield problem
@@ -118,15 +118,15 @@ def _judged(own: OwnFile, body: FleetSettings) -> tuple[list[Setting], str]:
     if (problem := next(problems_of_document(values), None)) is not None:
         return [], problem.told
     given, fleet = list(settings_in(values)), own.settings.fleet
-    taken = {one.unit for one in own.given}
-    counting = [one for one in given if one.unit not in taken and needs_delegation(one)]
-    if closed := [one for one in counting if not is_delegated(one, fleet)]:
-        return ([], f"its file does not delegate {_named(one.unit for one in closed)} ([fleet] delegate)")
-    if outside := [one for one in counting if not is_in_paths(one, fleet, own.given)]:
+    taken = {setting.unit for setting in own.given}
+    counting = [setting for setting in given if setting.unit not in taken and needs_delegation(setting)]
+    if closed := [setting for setting in counting if not is_delegated(setting, fleet)]:
+        return ([], f"its file does not delegate {_named(setting.unit for setting in closed)} ([fleet] delegate)")
+    if outside := [setting for setting in counting if not is_in_paths(setting, fleet, own.given)]:
         return (
             [],
             (
-                f"the path in {_named(one.unit for one in outside)} is not within its [fleet] paths, "
+                f"the path in {_named(setting.unit for setting in outside)} is not within its [fleet] paths, "
                 "or its own file uses it"
             ),
         )
@@ -146,15 +146,15 @@ def _merged(own: OwnFile, documents: Mapping[str, Sequence[Setting]], refused: M
     table: dict[str, Any] = {}
     named = ((f"settings.{name}", given) for name, given in documents.items())
     for source, given in ((FILE, own.given), *named):
-        for one in given:
-            if source not in (setting_it := sources.setdefault(one.unit, [])):
+        for setting in given:
+            if source not in (setting_it := sources.setdefault(setting.unit, [])):
                 setting_it.append(source)
             if setting_it[0] == source:
-                winners[one.path] = one
+                winners[setting.path] = setting
                 section = table
-                for name in one.path[:-1]:
+                for name in setting.path[:-1]:
                     section = section.setdefault(name, {})
-                section[one.path[-1]] = one.value
+                section[setting.path[-1]] = setting.value
     settings, problems = read_table(keys_of(SiteSettings), SiteSettings, table)
     if settings is None or (problems := list(problems_together(settings))):
         return problems[0].told

@@ -15,13 +15,18 @@ def with_origins(layers: Layers, *, is_for_operator: bool) -> Iterator[dict[str,
     Secrets are masked. What else the file keeps from admins at other sites, such as where the data are, is shown only
     if ``is_for_operator``.
     """
-    for one in settings_in(shown_settings(layers.settings)):
-        given, value = layers.given.get(one.path), one.value
-        origin, *overridden = layers.sources.get(one.unit, (DEFAULT,))
+    for setting in settings_in(shown_settings(layers.settings)):
+        given, value = layers.given.get(setting.path), setting.value
+        origin, *overridden = layers.sources.get(setting.unit, (DEFAULT,))
         if given is not None and is_secret(given):
             value = HIDDEN
         elif given is not None and given.declared.is_source and origin == FILE and not given.is_path:
             value = HIDDEN  # a short token in a camera's path looks like any other path
         elif given is not None and (is_for_operator or origin != FILE):
             value = given.value
-        yield {"key": one.key, "value": value, "origin": DEFAULT if given is None else origin, "overrides": overridden}
+        yield {
+            "key": setting.key,
+            "value": value,
+            "origin": DEFAULT if given is None else origin,
+            "overrides": overridden,
+        }

@@ -41,7 +41,7 @@ def protected(own: OwnFile, documents: Sequence[FleetSettings], state: SettingsS
     # The valid documents come last, so that an orphan allows nothing that they forbid.
     for newest in (state.with_orphans, state.newest):
         if newest is not None:
-            layers = _tightened(own, layers, [body_of(one) for one in newest])
+            layers = _tightened(own, layers, [body_of(document) for document in newest])
     return layers
 
 
@@ -56,7 +56,7 @@ def _tightened(own: OwnFile, layers: Layers, newest: Sequence[FleetSettings]) ->
         for path in _paths(rule, layers.settings):
             old, new = _at(layers.settings, path), _at(goal.settings, path)
             is_table_gone = ANY in rule[:-1] and _at(goal.settings, path[:2]) is None
-            if is_table_gone or any(path[: len(one)] == one for one in refused):
+            if is_table_gone or any(path[: len(prefix)] == prefix for prefix in refused):
                 continue
             if is_stricter(old, new) and not _is_for_other_file(path, layers, goal):
                 layers = _taken(layers, goal, path)
@@ -115,15 +115,15 @@ def _with(table: Any, path: KeyPath, value: Any) -> Any:
     inner = _with(_at(table, (name,)), path[1:], value) if path[1:] else value
     if not isinstance(table, Mapping):
         return replace(table, **{name: inner})
-    return MappingProxyType({key: one for key, one in {**table, name: inner}.items() if one})
+    return MappingProxyType({key: setting for key, setting in {**table, name: inner}.items() if setting})
 
 
 def _taken(layers: Layers, goal: Layers, path: KeyPath) -> Layers:
     """Return ``layers`` with the value of ``goal`` at ``path``, and with its origin."""
 
     def merged(old: Mapping[KeyPath, Any], new: Mapping[KeyPath, Any]) -> dict[KeyPath, Any]:
-        found = {key: one for key, one in old.items() if key[: len(path)] != path}
-        return found | {key: one for key, one in new.items() if key[: len(path)] == path}
+        found = {key: setting for key, setting in old.items() if key[: len(path)] != path}
+        return found | {key: setting for key, setting in new.items() if key[: len(path)] == path}
 
     return Layers(
         _with(layers.settings, path, _at(goal.settings, path)),

@@ -124,7 +124,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from problems_of_endpoints("sinks", settings.sinks)
     yield from problems_of_brokers(settings.sources, settings.sinks)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
-    for name in sorted({one for one in names if names.count(one) > 1}):
+    for name in sorted({other for other in names if names.count(other) > 1}):
         yield Problem(("serving", "shares"), f"serving.shares has {name!r} twice; give it once")
     socket_bytes = len(bytes(settings.admin_socket))
     if socket_bytes > SOCKET_PATH_BYTES_MAX:
@@ -195,10 +195,10 @@ def _problems_of_launcher(settings: SiteSettings) -> Iterator[Problem]:
         return
     if problem := program_name(part.command[0]):
         yield Problem((*section, "command"), f"the program in training.launcher.command {problem}")
-    if part.processes > 1 and not any("{processes}" in one for one in part.command):
+    if part.processes > 1 and not any("{processes}" in argument for argument in part.command):
         told = "training.launcher.command lacks {processes}, which stands for the number of ranks that it must start"
         yield Problem((*section, "command"), told)
-    for other in (settings.state_dir, *(one.path for one in settings.datasets.values())):
+    for other in (settings.state_dir, *(dataset.path for dataset in settings.datasets.values())):
         if part.folder.is_relative_to(other) or other.is_relative_to(part.folder):
             told = f"training.launcher.folder overlaps {other}; name a directory that holds neither keys nor datasets"
             yield Problem((*section, "folder"), told)

@@ -51,8 +51,8 @@ def _named_paths(value: object) -> Iterator[Path]:
     elif isinstance(value, SourcePart) and value.path is not None:
         yield value.path
     elif isinstance(value, Mapping):
-        for one in value.values():
-            yield from _named_paths(one)
+        for child in value.values():
+            yield from _named_paths(child)
     elif is_dataclass(value):
-        for one in fields(value):
-            yield from _named_paths(getattr(value, one.name))
+        for field in fields(value):
+            yield from _named_paths(getattr(value, field.name))

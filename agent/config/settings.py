@@ -89,9 +89,9 @@ class SiteSettings:
     def __post_init__(self) -> None:
         """Give each data set that collects the path of its labelled samples."""
         placed = {
-            name: replace(one, path=self.samples_dir / name / LABELLED)
-            for name, one in self.datasets.items()
-            if one.collect and one.path == NO_PATH
+            name: replace(dataset, path=self.samples_dir / name / LABELLED)
+            for name, dataset in self.datasets.items()
+            if dataset.collect and dataset.path == NO_PATH
         }
         if placed:
             object.__setattr__(self, "datasets", MappingProxyType({**self.datasets, **placed}))

@@ -41,9 +41,9 @@ def _shown(value: Any) -> Any:
         case None | bool() | int() | float():
             return value
         case Mapping():
-            return {key: _shown(one) for key, one in value.items()}
+            return {key: _shown(child) for key, child in value.items()}
         case tuple() | list() | frozenset():
-            return [_shown(one) for one in value]
+            return [_shown(child) for child in value]
         case _ if is_dataclass(value):
             return {
                 entry.name: HIDDEN if _is_hidden(entry, one := getattr(value, entry.name)) else _shown(one)

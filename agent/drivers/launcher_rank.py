@@ -67,7 +67,7 @@ class HostRank:
             order = unpack(Order, (self._folder / names.ORDER).read_bytes(), MESSAGE_BYTES_MAX)
         if order is None or order.version != __version__:
             return await self._follow_agent()
-        self._report(missing=tuple(one for one in order.datasets if not os.access(one, os.R_OK)))
+        self._report(missing=tuple(dataset for dataset in order.datasets if not os.access(dataset, os.R_OK)))
         working = asyncio.create_task(self._work(order))
         try:
             return await self._follow_agent()
@@ -145,19 +145,23 @@ class HostRank:
         self._report(use=await self._ask(trainer, UseRequest(has_gpu), UseReply), reply=reply)
 
     def _existing(self, *wanted: str) -> list[Path]:
-        present = {one.name for one in self._folder.iterdir()}
+        present = {path.name for path in self._folder.iterdir()}
         return [self._folder / name for name in wanted if name in present]
 
     async def _ask(self, trainer: WorkerProcess, request: object, expect: type[ReplyT], *files: Path) -> ReplyT:
         with ExitStack() as stack:
             given = [
-                stack.enter_context(one.open("wb")).fileno()
-                if one.is_char_device()
-                else stack.enter_context(opened(one))
-                for one in files
+                stack.enter_context(file.open("wb")).fileno()
+                if file.is_char_device()
+                else stack.enter_context(opened(file))
+                for file in files
             ]
             return await trainer.ask(
-                request, given, expect=expect, timeout_s=REQUEST_S_MAX, advanced=lambda one: self._report(progress=one)
+                request,
+                given,
+                expect=expect,
+                timeout_s=REQUEST_S_MAX,
+                advanced=lambda progress: self._report(progress=progress),
             )
 
 

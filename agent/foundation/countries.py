@@ -36,9 +36,9 @@ def countries() -> dict[str, tuple[str, str]]:
     """The three-letter code and the name of each country, by its two-letter code."""
     usual = _rows(_USUAL_NAMES)
     return {
-        one.alpha2: (one.alpha3, usual.get(one.alpha2, one.name))
-        for one in iso3166.countries
-        if one.alpha2 != _NOT_ASSIGNED
+        country.alpha2: (country.alpha3, usual.get(country.alpha2, country.name))
+        for country in iso3166.countries
+        if country.alpha2 != _NOT_ASSIGNED
     }
 
 

@@ -152,7 +152,7 @@ def keys_of(table: type[Any]) -> Mapping[str, DeclaredKey]:
     for entry in fields(table):
         kind, notes = _split_annotation(hints[entry.name])
         if get_origin(kind) in {types.UnionType, Union}:  # TOML has no null: what is given is set
-            kind, inner = _split_annotation(next(one for one in get_args(kind) if one is not type(None)))
+            kind, inner = _split_annotation(next(arg for arg in get_args(kind) if arg is not type(None)))
             notes = (*notes, *inner)
         found[entry.name] = DeclaredKey(kind, notes, entry)
     _DECLARED[table] = found

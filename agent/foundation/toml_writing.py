@@ -17,7 +17,7 @@ def toml_value(value: object) -> str:
             # A JSON string is a TOML basic string, but for DEL (TOML 1.0, section String).
             return json.dumps(str(value), ensure_ascii=False).replace("\x7f", "\\u007f")
         case list() | tuple():
-            return "[" + ", ".join(toml_value(one) for one in value) + "]"
+            return "[" + ", ".join(toml_value(element) for element in value) + "]"
         case dict():
             return "{" + ", ".join(f"{toml_value(key)} = {toml_value(inner)}" for key, inner in value.items()) + "}"
         case _:

@@ -193,7 +193,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         if kept is not None:
             state.shutdown.leave_connections.append(grpc.leave_connections)
     calls = listen_privately(Path(settings.calls_socket)) if settings.calls_socket else None
-    await control.say_ready(http.port, data.port, *(0 if one is None else one.port for one in (grpc, metrics)))
+    await control.say_ready(http.port, data.port, *(0 if server is None else server.port for server in (grpc, metrics)))
     start = partial(_start_when_settled, state, SETTLED_S_MAX if settings.waits_for_models else 0.0)
     background = [
         control.report(),
@@ -218,7 +218,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         control.report_history()
         for close in state.shutdown.close_connections:
             close()
-        listeners = [one.close() for one in (http, data, grpc, metrics) if one is not None]
+        listeners = [server.close() for server in (http, data, grpc, metrics) if server is not None]
         await asyncio.gather(*tasks, *listeners, return_exceptions=True)
         state.application_limits.close()
         await control.flush_usage()

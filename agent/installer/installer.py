@@ -249,7 +249,7 @@ class Installer:
         secret = self._read_as_agent(folder / "site.key", IDENTITY_BYTES_MAX)
         with suppress(AtollError, ValueError, TypeError):
             certificates = x509.load_pem_x509_certificates(plain_pem(chain))
-            passport = Passport(tuple(one.public_bytes(Encoding.DER) for one in certificates))
+            passport = Passport(tuple(certificate.public_bytes(Encoding.DER) for certificate in certificates))
             identity = read_passport(passport, root)
             key = load_pem_private_key(plain_pem(secret), None)
             if isinstance(key, Ed25519PrivateKey) and site_id(key.public_key()) == identity.site:

@@ -118,7 +118,7 @@ def _given_up(asked: BackOrdered, journal: Journal, present: str, wall_s: float)
 def remember_removed(journal: Journal, order: InstallerOrder) -> Journal:
     """Add the admins whom the trust log in ``order``, which is checked already, removes."""
     actions = (read_entry(data)[1] for data in order.trust)
-    found = [one.admin for one in actions if isinstance(one, RemoveAdmin)]
+    found = [action.admin for action in actions if isinstance(action, RemoveAdmin)]
     known = tuple(dict.fromkeys([*journal.all_removed, *found]))
     return replace(journal, removed=known[:REMOVED_MAX], further_removed=known[REMOVED_MAX:])
 

@@ -104,20 +104,20 @@ class VersionFolders:
         """
         files = read_index(archive)
         shutil.rmtree(self.staged, ignore_errors=True)
-        self.require_room(sum(one.size for one in files))
+        self.require_room(sum(packed.size for packed in files))
         self.staged.mkdir(parents=True)
-        for one in files:
-            path = self.staged / one.path
+        for packed in files:
+            path = self.staged / packed.path
             path.parent.mkdir(parents=True, exist_ok=True)
-            if one.link:
-                path.symlink_to(one.link)
+            if packed.link:
+                path.symlink_to(packed.link)
                 continue
             with path.open("xb") as file:
-                for piece in contents(archive, one):
+                for piece in contents(archive, packed):
                     file.write(piece)
                 # Nobody but root may write it, whatever the package says.
-                os.fchmod(file.fileno(), 0o755 if one.mode & 0o100 else 0o644)
-            os.utime(path, (one.mtime_s, one.mtime_s))
+                os.fchmod(file.fileno(), 0o755 if packed.mode & 0o100 else 0o644)
+            os.utime(path, (packed.mtime_s, packed.mtime_s))
         for folder, _, _ in os.walk(self.staged):
             Path(folder).chmod(0o755)
         os.sync()  # one call for thousands of files

@@ -90,7 +90,7 @@ class ConversationWorld(RoutingWorld):
         found = router.candidates(request, self._under_way[home], now_s)
         if not is_text_better_away((here, predict(here, local_wait_ms=0.0, in_flight=0)), found[0]):
             return home
-        router.forwarding(request, (one for one, _ in found), now_s)
+        router.forwarding(request, (eligibility for eligibility, _ in found), now_s)
         return self._number[found[0][0].site]
 
     def _poll(self, now_s: float) -> None:

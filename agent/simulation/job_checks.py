@@ -61,10 +61,10 @@ def metrics_of(site: SiteId, parameters: Digest) -> tuple[tuple[str, float], ...
 def summed_metrics(sites: Iterable[SiteId], parameters: Digest) -> tuple[tuple[str, float], ...]:
     """What a secure sum of these sites tells of their metrics."""
     found = [dict(metrics_of(site, parameters)) for site in sites]
-    scored = [one for one in found if one["score"] == one["score"]]
-    if not (rows := sum(one["holdout"] for one in scored)):
+    scored = [metrics for metrics in found if metrics["score"] == metrics["score"]]
+    if not (rows := sum(metrics["holdout"] for metrics in scored)):
         return ()
-    return ("score", sum(one["score"] * one["holdout"] for one in scored) / rows), ("holdout", rows)
+    return ("score", sum(metrics["score"] * metrics["holdout"] for metrics in scored) / rows), ("holdout", rows)
 
 
 def weight_of(samples: int, late_by: int) -> int:
@@ -214,9 +214,9 @@ def _summed(evidence: JobRecording) -> Iterator[str]:
     """Check that a secure round counts the sites whose sum was opened, and tells their metrics."""
     if not evidence.is_secure or evidence.regions:
         return
-    opened = {(one.round, sites) for one, sets in evidence.opened_for.items() for sites in sets}
+    opened = {(cohort.round, sites) for cohort, sets in evidence.opened_for.items() for sites in sets}
     for number, (_, content) in chain(evidence)[0].items():
-        sites = tuple(one.site for one in content.entries)
+        sites = tuple(entry.site for entry in content.entries)
         if sites and (number, sites) not in opened:
             yield f"round {number} counts other sites than the survivors of its sum"
         score = dict(summed_metrics(sites, content.base)).get("score", 0.0)
@@ -354,7 +354,7 @@ def _sampled(evidence: JobRecording) -> Iterator[str]:
         if site not in aggregators:
             yield f"a site trained for round {number} and was not sampled"
     for number, (_, content) in sorted(chain(evidence)[0].items()):
-        if (on_time := sum(not one.round for one in content.entries)) > evidence.sites_per_round:
+        if (on_time := sum(not entry.round for entry in content.entries)) > evidence.sites_per_round:
             yield f"round {number} counts {on_time} sites, not {evidence.sites_per_round}"
 
 
@@ -364,7 +364,7 @@ def _scores(evidence: JobRecording) -> dict[int, tuple[float, float]]:
     for number, (_, content) in sorted(chain(evidence)[0].items()):
         known = [dict(entry.metrics) for entry in content.entries if not entry.round]
         known.append(dict(content.pooled))
-        told = [(one["score"], one["holdout"]) for one in known if "score" in one]
+        told = [(metrics["score"], metrics["holdout"]) for metrics in known if "score" in metrics]
         if told and number > 1:
             total = sum(weight for _, weight in told)
             scores[number - 1] = sum(score * weight for score, weight in told) / total, total
@@ -387,7 +387,7 @@ def _contest(evidence: JobRecording, scores: Mapping[int, tuple[float, float]]) 
         else:
             rival = rival if rival and is_alike(number, rival) else number
             to_beat = [best, rival]
-        if all(score > scores[one][0] for one in to_beat):
+        if all(score > scores[round_][0] for round_ in to_beat):
             best, rival = number, 0
         yield number, best, rival != number
 
@@ -405,7 +405,7 @@ def rounds_due(evidence: JobRecording) -> int:
 
     A job may fail earlier only if a recovery has gone back to a round for which sites have masked.
     """
-    for value in (one.value for one in evidence.chosen):
+    for value in (chosen.value for chosen in evidence.chosen):
         is_ended = value.state == "failed" and value.recoveries and "subtracted" in value.reason
         if is_ended and any(number > value.round for _, number in evidence.masked_for):
             return value.round
@@ -469,23 +469,23 @@ def _final(evidence: JobRecording, final: Evaluation) -> Iterator[str]:
     """Check that each site's metrics of the result are reported, and that the mean was computed from them."""
     if evidence.is_secure:
         opened = (
-            one for cohort, sets in evidence.opened_for.items() if cohort.base == final.parameters for one in sets
+            summed for cohort, sets in evidence.opened_for.items() if cohort.base == final.parameters for summed in sets
         )
-        sums = [dict(summed_metrics(one, final.parameters)).get("score", nan) for one in opened]
-        if final.by_site or not any(abs(one - dict(final.metrics)["score"]) <= ROUNDING for one in sums):
+        sums = [dict(summed_metrics(summed, final.parameters)).get("score", nan) for summed in opened]
+        if final.by_site or not any(abs(summed - dict(final.metrics)["score"]) <= ROUNDING for summed in sums):
             yield "the result's metrics are not those of a secure sum"
         return
     if final.by_site is None or final.by_site not in evidence.blobs:
         yield "what each site has found of the result is nowhere"
         return
     told = unpack(SiteEvaluations, evidence.blobs[final.by_site]).sites
-    found = {one.site: metrics_of(one.site, final.parameters) for one in told}
-    known = [dict(one) for one in found.values()]
-    total = sum(one["holdout"] for one in known if one["score"] == one["score"])
-    mean = sum(one["score"] * one["holdout"] for one in known if one["score"] == one["score"])
+    found = {evaluation.site: metrics_of(evaluation.site, final.parameters) for evaluation in told}
+    known = [dict(metrics) for metrics in found.values()]
+    total = sum(metrics["holdout"] for metrics in known if metrics["score"] == metrics["score"])
+    mean = sum(metrics["score"] * metrics["holdout"] for metrics in known if metrics["score"] == metrics["score"])
     if abs(mean / total - dict(final.metrics)["score"]) > ROUNDING:
         yield "the result's metrics are not the mean of what its sites have found"
-    if any(one.metrics != tuple(m for m in found[one.site] if m[1] == m[1]) for one in told):
+    if any(evaluation.metrics != tuple(m for m in found[evaluation.site] if m[1] == m[1]) for evaluation in told):
         yield "the result's sites have found something else"
 
 
@@ -499,7 +499,7 @@ def _of_region(evidence: JobRecording, number: int, entry: Contribution, made_fo
         return
     if last[1].parameters != entry.update or first[1].base != base:
         yield f"{what} its rounds have not made"
-    if max(1, sum(one.samples for one in last[1].entries)) != entry.samples:
+    if max(1, sum(contribution.samples for contribution in last[1].entries)) != entry.samples:
         yield f"{what} weighs otherwise"
     if first[1].above not in (0, made_for):
         yield f"{what} started from round {first[1].above - 1}, not {made_for - 1}"
@@ -542,7 +542,7 @@ def _sites_agree(evidence: JobRecording) -> Iterator[str]:
                 continue
             name, content = rounds[number]
             told = json.loads(row["counted"])
-            counted = {(one["site"], one["update"]) for one in told if "left_out" not in one}
+            counted = {(update["site"], update["update"]) for update in told if "left_out" not in update}
             if (
                 row["contributions"] != name
                 or row["parameters"] != content.parameters

@@ -224,9 +224,9 @@ class Fleet:
         last = None if value is None else unpack(JobValue, value)
         named = {row["round"]: row["contributions"] for row in site.rows("rounds", job)}
         counted = read_back(
-            {number: one for number, one in named.items() if one in site.blobs},
+            {number: blob for number, blob in named.items() if blob in site.blobs},
             last,
-            lambda one: unpack(Contributions, self.evidence.blobs[one]),
+            lambda blob: unpack(Contributions, self.evidence.blobs[blob]),
         )
         row = site.disk.get("meta", {}).get((SUM_KEY + job,), {})
         sums = unpack(StoredSums, row["value"]) if row else None

@@ -108,7 +108,7 @@ class JobRecorder:
             values = book.told if row["note"] else book.believed
             values.append((site.index, value))
             if value.state in ENDED:
-                ended = [one for one in self._fleet.books if whole(one) == whole(job)]
+                ended = [job_id for job_id in self._fleet.books if whole(job_id) == whole(job)]
                 site.read.update(dict.fromkeys(ended, ALL_ROUNDS))  # its region's, too
             site.read[job] = max(site.read[job], value.round)
         elif write.table == "rounds":

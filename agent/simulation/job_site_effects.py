@@ -58,7 +58,7 @@ class SimulatedContext:
 
     def is_anyone_away(self) -> bool:
         """Whether a site that is not revoked is not seen."""
-        return any(one.id not in self._world.revoked and one.id not in self.alive() for one in self._world.sites)
+        return any(site.id not in self._world.revoked and site.id not in self.alive() for site in self._world.sites)
 
     def is_held(self, digest: Digest) -> bool:
         """Whether the blob is on the disk."""
@@ -89,7 +89,7 @@ class SimulatedContext:
 
     def needed(self, job: Job) -> tuple[Digest, ...]:
         """The fixed part of the job's model, and its first parameters."""
-        return tuple(Digest(one) for one in (job.base, job.start) if one)
+        return tuple(Digest(digest) for digest in (job.base, job.start) if digest)
 
     def awaits_code(self, job: Job) -> bool:
         """Whether the code is approved, but not here."""
@@ -404,22 +404,25 @@ class SimulatedEffects:
                 return b"initial\0%d" % job.seed, ()
             case job_events.Aggregate():
                 bad = set(self._poisoned.values())
-                culprits = tuple(one.part for one in effect.updates if one.part in bad)
-                weighted = [term for one in effect.updates for term in self._terms(one, effect.base)]
+                culprits = tuple(update.part for update in effect.updates if update.part in bad)
+                weighted = [term for update in effect.updates for term in self._terms(update, effect.base)]
                 return mean_of(effect.base, weighted, effect.carried), culprits
             case job_events.AggregateRange():
                 bad = set(self._poisoned.values())
-                updates = [self._update_of.get(one.part, one.part) for one in effect.updates]
-                culprits = tuple(one.part for one, update in zip(effect.updates, updates, strict=True) if update in bad)
+                updates = [self._update_of.get(update.part, update.part) for update in effect.updates]
+                culprits = tuple(
+                    summand.part for summand, update in zip(effect.updates, updates, strict=True) if update in bad
+                )
                 weighted = [
-                    (update, one.weight, one.started_from) for one, update in zip(effect.updates, updates, strict=True)
+                    (update, summand.weight, summand.started_from)
+                    for summand, update in zip(effect.updates, updates, strict=True)
                 ]
                 part = f"{effect.part} "
-                numbers = {self._number(one.part) for one in effect.updates}
+                numbers = {self._number(update.part) for update in effect.updates}
                 assert numbers == {effect.part[0]}, "every update's part of that number"
                 return RANGE + part.encode() + repr((effect.base, sorted(weighted, key=repr))).encode(), culprits
             case job_events.Join():
-                blobs = [self._fleet.evidence.blobs[one] for one in effect.ranges]
+                blobs = [self._fleet.evidence.blobs[digest] for digest in effect.ranges]
                 headed = [blob.removeprefix(RANGE).decode().split(") ", 1) for blob in blobs]
                 count = len(blobs)
                 if [part for part, _ in headed] != [f"({n}, {count}" for n in range(count)]:
@@ -454,10 +457,10 @@ def _inputs(effect: Work) -> list[Digest]:
             joined = (effect.base, *effect.ranges, effect.carried)
             return [blob for blob in joined if blob is not None]
         case job_events.AggregateRange():
-            counted = [blob for one in effect.updates for blob in (one.part, one.started_from)]
+            counted = [blob for update in effect.updates for blob in (update.part, update.started_from)]
             return [blob for blob in (effect.base, *counted) if blob is not None]
         case job_events.Aggregate():
-            counted = [blob for one in effect.updates for blob in (one.part, one.started_from)]
+            counted = [blob for update in effect.updates for blob in (update.part, update.started_from)]
             return [blob for blob in (effect.base, *counted, effect.carried) if blob is not None]
         case job_events.Export():
             return [effect.parameters]

@@ -112,7 +112,7 @@ class JobWorld(Fleet):
         found = violations(self.evidence)
         for job, book in self.books.items():
             if job != self.job.id:
-                found += [f"{book.region}: {one}" for one in violations(book)]
+                found += [f"{book.region}: {violation}" for violation in violations(book)]
         return found
 
     @property

@@ -201,7 +201,7 @@ class Chaos:
         """
         for me in self._free():
             swim = self.world.swim(me)
-            if swim.is_isolated or all(one.state == "left" for one in swim.members().values()):
+            if swim.is_isolated or all(member.state == "left" for member in swim.members().values()):
                 self._greet(me)
 
     def _seeds(self) -> list[SiteId]:

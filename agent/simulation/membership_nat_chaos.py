@@ -57,7 +57,7 @@ def hubs_and_shops(
     hosts = [f"203.0.113.{number + 1}" for number in range(hubs)]
     for shop in range(shops):
         lan = made.add_router(**ROUTERS[routers[shop % len(routers)]])
-        hosts += [f"{lan}/192.168.1.{2 + (shop + one) % 3}" for one in range(sites_per_shop)]
+        hosts += [f"{lan}/192.168.1.{2 + (shop + place) % 3}" for place in range(sites_per_shop)]
     ids: list[SiteId] = []
     for index, host in enumerate(hosts):
         ids.append(made.install(index, host, ids[:1]))
@@ -97,7 +97,7 @@ class NatChaos(Chaos):
 
     def _run(self, for_s: float) -> None:
         world = self.world
-        hubs = [one for one in self._hubs() if self.checks.is_sound(one, world.now)]
+        hubs = [hub for hub in self._hubs() if self.checks.is_sound(hub, world.now)]
         for site in self.ids:
             if not any(world.network.is_connected(site, hub) for hub in hubs):
                 self.checks.stranded(site, world.now + for_s)

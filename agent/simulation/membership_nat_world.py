@@ -183,9 +183,9 @@ class NatWorld(SealedWorld):
 
     def _call_seeds(self, site: MembershipSite) -> None:
         """Sync with the hubs that are gone, as discovery does with seeds and the peer book."""
-        for one in list(self.swim(site.id).members().values()):
-            if one.state != "alive" and not self.lan(one.site):
-                self._dial(site, SyncWith(one.site, one.record.endpoint, "seed"))
+        for member in list(self.swim(site.id).members().values()):
+            if member.state != "alive" and not self.lan(member.site):
+                self._dial(site, SyncWith(member.site, member.record.endpoint, "seed"))
         self._later(site, HELLO_RETRY.max_s * self.rng.uniform(0.7, 1.0), self._call_seeds, site)
 
     def _stop(self, site: MembershipSite) -> None:
@@ -293,7 +293,7 @@ class NatWorld(SealedWorld):
         """Forward or open a packet; ``source`` is None on a home connection."""
         paths, now = self.networks[site.id].paths, self.local(site)
         if packet.target != site.id:
-            is_known = all(self._public_of(site, one) for one in (packet.by, packet.target))
+            is_known = all(self._public_of(site, site_id) for site_id in (packet.by, packet.target))
             hop = paths.forward_to(packet.by, packet.target, now) if is_known else None
             if hop is not None and packet.passed < FORWARDS_MAX:
                 self.forwarded[site.id] += 1
@@ -314,8 +314,8 @@ class NatWorld(SealedWorld):
         """The address at which a direct connection reaches a member's machine."""
         if me not in self.networks or not self._passes(me, target):
             return None
-        for one in self.networks[me].planner.addresses(target, is_test=is_test):
-            host = self.addresses[self._names[one.host]] if one.host in self._names else one.host
+        for address in self.networks[me].planner.addresses(target, is_test=is_test):
+            host = self.addresses[self._names[address.host]] if address.host in self._names else address.host
             if self.hosts.get(f"{self.lan(me)}/{host}" if is_private(host) else host) == target:
                 return Address(host, PORT)
         return None
@@ -400,11 +400,11 @@ class NatWorld(SealedWorld):
         network.inbound.woke(now)
         candidates = partial(network.planner.home_candidates, swim.distance_s)
         chosen, homes = network.selection.update(swim.record, network.paths, candidates, network.homes, now)
-        for home in [one for one in network.stays if one not in chosen]:
+        for home in [site_id for site_id in network.stays if site_id not in chosen]:
             del network.stays[home]
             if (end := network.homes.pop(home, None)) is not None:
                 end.close()
-        for home in [one for one in chosen if one not in network.stays]:
+        for home in [site_id for site_id in chosen if site_id not in network.stays]:
             network.stays[home] = attempt = object()
             after_s = 2 * HOME_ROUND_TRIPS * self.network.one_way_s(site.id, home)
             self._later(site, after_s, self._move_in, site, home, attempt)

@@ -487,8 +487,8 @@ class MembershipWorld:
 
     def _introduce_members(self, site: MembershipSite, members: list[Introduction]) -> None:
         """Introduce the statements whose speaker's passport the site has, or gets with them."""
-        new = {one.passport.chain[0] for one in members if one.passport.chain}
-        pairs = ((self.made[one.record.body], one.record) for one in members)
+        new = {member.passport.chain[0] for member in members if member.passport.chain}
+        pairs = ((self.made[member.record.body], member.record) for member in members)
         self._introduce(site, (pair for pair in pairs if pair[0] in site.known or pair[0] in new))
 
     def _introduce(

@@ -122,7 +122,7 @@ def _real_time_rules(operations: Sequence[ClientOperation], observations: Sequen
     ended = sorted(observations, key=lambda operation: operation.ended_at)
     began = {operation.id: operation.began_at for operation in operations}
     floor, taken = 0, 0
-    for operation in sorted(operations, key=lambda one: one.began_at):
+    for operation in sorted(operations, key=lambda op: op.began_at):
         while taken < len(ended) and ended[taken].ended_at < operation.began_at:
             floor = max(floor, len(_ledger(ended[taken])))
             taken += 1

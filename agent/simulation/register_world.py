@@ -263,7 +263,7 @@ class RegisterWorld:
                 self._network.pause(index, self._network.now + lasts_s)
             case 3:
                 side = self._rng.sample(everyone, len(self._sites) // 2)
-                others = [one for one in everyone if one not in side]
+                others = [number for number in everyone if number not in side]
 
                 self._network.cut(side, others)
                 if self._rng.random() < 0.5:  # noqa: PLR2004 - half of the cuts are one-way
@@ -326,8 +326,8 @@ class RegisterWorld:
         that would be two losses at once.
         """
         roster = self._newest.roster
-        is_intact = not any(self._sites[self._index[one]].is_barred for one in roster.members)
-        knowing = sum(one.known == self._newest and not one.is_barred for one in self._sites)
+        is_intact = not any(self._sites[self._index[member]].is_barred for member in roster.members)
+        knowing = sum(site.known == self._newest and not site.is_barred for site in self._sites)
         is_at_rest = not roster.is_joint and knowing > 1
         if is_at_rest and is_intact and self._turnover_left and not self._is_calm:
             self._turnover_left -= 1
@@ -401,14 +401,14 @@ class RegisterWorld:
         """Choose a member to replace, preferably one that lost its disk, and its successor."""
         present = (site.known or pinned(self._committee)).roster
         members = present.members
-        gone = [one for one in members if self._sites[self._index[one]].is_barred] or list(members)
+        gone = [member for member in members if self._sites[self._index[member]].is_barred] or list(members)
         spare = [
-            site_id(one.index)
-            for one in self._sites
-            if not one.is_barred and site_id(one.index) not in {*members, *present.others}
+            site_id(other.index)
+            for other in self._sites
+            if not other.is_barred and site_id(other.index) not in {*members, *present.others}
         ]
         if not spare:
-            spare = [one for one in self._index if one not in members]
+            spare = [outsider for outsider in self._index if outsider not in members]
         return swap_of(operation, present, self._rng.choice(gone), self._rng.choice(spare))
 
     def _carry_out(self, run: _Run, effects: Sequence[RegisterEffect]) -> None:

@@ -118,13 +118,13 @@ class RolloutWorld:
         self.waves = waves(scenario.terms, VERSION, ids)
         self.wave_of = {s: number for number, wave in enumerate(self.waves) for s in wave}
         self.odd = self.waves[1][0] if len(self.waves) > 1 else None
-        order = [one for wave in self.waves for one in wave]
+        order = [site_id for wave in self.waves for site_id in wave]
         self.slow = {order[place] for place in scenario.slow}
         self.busy = set(order) if scenario.with_requests is None else {order[place] for place in scenario.with_requests}
         self.measuring = {order[place] for place in scenario.with_holdout}
-        self.sites = {one: RolloutSite(one, part(one, ID, VERSION)) for one in ids}
+        self.sites = {site_id: RolloutSite(site_id, part(site_id, ID, VERSION)) for site_id in ids}
         for site in self.sites.values():
-            site.known = {one: Rumor(0, None, 0.0) for one in ids if one != site.id}
+            site.known = {site_id: Rumor(0, None, 0.0) for site_id in ids if site_id != site.id}
         self.broken: list[str] = []
         """Broken rules, as text."""
         self.began_at: dict[SiteId, float] = {}
@@ -143,8 +143,8 @@ class RolloutWorld:
     def run(self) -> "RolloutWorld":
         """Run with faults, then without, then check the rules."""
         network, scenario, rng = self.network, self.scenario, self.rng
-        for one in self.sites:
-            network.call_at(rng.random() * TICK_S, self._tick, one, 0)
+        for site_id in self.sites:
+            network.call_at(rng.random() * TICK_S, self._tick, site_id, 0)
         if scenario.crash_every_s:
             network.call_at(rng.expovariate(1 / scenario.crash_every_s), self._crash)
         if scenario.cut_every_s:
@@ -167,7 +167,7 @@ class RolloutWorld:
 
     def stages(self) -> dict[SiteId, Stage]:
         """Return the stage of each site."""
-        return {one: site.part.state.stage for one, site in self.sites.items()}
+        return {site_id: site.part.state.stage for site_id, site in self.sites.items()}
 
     def _tick(self, one: SiteId, boot: int) -> None:
         site, now = self.sites[one], self.network.now
@@ -273,12 +273,12 @@ class RolloutWorld:
 
     def _peers(self, site: RolloutSite) -> dict[SiteId, RolloutPeer]:
         found = {}
-        for one, rumor in site.known.items():
+        for site_id, rumor in site.known.items():
             silence_s = self.network.now - rumor.heard_at
             presence: Literal["alive", "suspect", "away"] = "alive"
             if silence_s > SUSPECT_AFTER_S:
                 presence = "suspect" if silence_s < AWAY_AFTER_S else "away"
-            found[one] = RolloutPeer(one, one.hex()[:4], presence, rumor.trial)
+            found[site_id] = RolloutPeer(site_id, site_id.hex()[:4], presence, rumor.trial)
         return found
 
     # --- trouble ---------------------------------------------------------------------------------
@@ -286,7 +286,7 @@ class RolloutWorld:
         scenario, now = self.scenario, self.network.now
         if now > scenario.trouble_s:
             return
-        site = self.rng.choice(sorted(self.sites.values(), key=lambda one: one.id))
+        site = self.rng.choice(sorted(self.sites.values(), key=lambda member: member.id))
         if site.is_up:
             site.is_up = False
             self.network.call_at(now + self.rng.uniform(0.1, 15.0), self._start, site.id)
@@ -309,7 +309,7 @@ class RolloutWorld:
         if now > scenario.trouble_s:
             return
         some = self.rng.sample(sorted(self.sites), self.rng.randint(1, len(self.sites) // 2))
-        rest = [one for one in self.sites if one not in some]
+        rest = [site_id for site_id in self.sites if site_id not in some]
         self.network.cut(some, rest)
         if self.rng.random() < 0.7:  # noqa: PLR2004 - the others are one-way
             self.network.cut(rest, some)

@@ -184,7 +184,7 @@ class RemoteSite:
         """Its entry for a model; None if it does not serve it."""
         found = find_model(self.inventory, key)
         if found is None:
-            found = next((one for one in self.serving if one.key == key), None)
+            found = next((served for served in self.serving if served.key == key), None)
         return None if found is None or found.is_refused else found
 
     def says_failing(self, key: bytes) -> bool:

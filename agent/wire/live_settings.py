@@ -36,7 +36,7 @@ def updated(running: T, wanted: T, name: str = "") -> tuple[T, list[str]]:
 
     found: Any = running
     if is_dataclass(running):
-        found = replace(old, **{one.name: column(one) for one in fields(old)})
+        found = replace(old, **{field.name: column(field) for field in fields(old)})
     elif isinstance(old, dict) and old.keys() == new.keys():
         found = {key: part(key, value, new[key]) for key, value in old.items()}
     elif old != new:

@@ -45,7 +45,7 @@ class Advert:
             f"seq={self.sequence}",
             f"data={self.data_port}",
         ]
-        data = b"".join(bytes([len(one)]) + one.encode("ascii") for one in strings)
+        data = b"".join(bytes([len(string)]) + string.encode("ascii") for string in strings)
         assert len(data) <= TEXT_BYTES_MAX
         return data
 

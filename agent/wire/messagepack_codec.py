@@ -256,7 +256,7 @@ def _bounded(base: Any, bounds: list[Any]) -> Decode:
     exact = next((b.exact for b in bounds if isinstance(b, Length)), None)
     most = min([b.most for b in bounds if isinstance(b, AtMost)] + ([] if exact is None else [exact]), default=None)
     ranges = [b for b in (_ANY, *bounds) if isinstance(b, Range)]
-    allowed = Range(max(one.low for one in ranges), min(one.high for one in ranges))
+    allowed = Range(max(interval.low for interval in ranges), min(interval.high for interval in ranges))
     if get_origin(base) is tuple:
         return _sized(_tuple(get_args(base), ELEMENTS_MAX if most is None else most), exact)
     if base in (bytes, str):

@@ -116,7 +116,7 @@ def require_inventory(packed: bytes) -> None:
     """
     keys = [entry[:KEY_BYTES] for entry in _entries(packed)]
     is_complete = len(packed) % INVENTORY_ENTRY_BYTES == 0 and len(keys) <= INVENTORY_MAX
-    if not is_complete or any(one >= other for one, other in pairwise(keys)):
+    if not is_complete or any(key >= other for key, other in pairwise(keys)):
         raise Malformed("a list of models does not decode")
 
 
@@ -140,7 +140,7 @@ def apply_changes(former: bytes, before: SiteRecord | None, record: SiteRecord) 
         paces = paces_of(former)
     else:
         known = (*(before.serving if before is not None else ()), *record.serving)
-        paces = {one.key: pace_of(one) for one in known}
+        paces = {served.key: pace_of(served) for served in known}
     for entry in reversed(_entries(record.inventory.changes)):  # the newest is the first
         if entry[KEY_BYTES] == GONE:
             paces.pop(entry[:KEY_BYTES], None)
@@ -159,7 +159,7 @@ def keys_of(serving: bytes | tuple[Served, ...], *, is_refused: bool) -> frozens
     if isinstance(serving, bytes):
         return _keys_of_packed(serving, is_refused=is_refused)
     # Not cached: a short list has measured times, and so differs in nearly each record.
-    keys = frozenset([one.key for one in serving if one.is_refused == is_refused])
+    keys = frozenset([served.key for served in serving if served.is_refused == is_refused])
     if len(_KEY_SETS) >= LISTS_CACHED:
         _KEY_SETS.clear()
     return _KEY_SETS.setdefault(keys, keys)

@@ -65,7 +65,9 @@ def allowing(jurisdiction: str, label: Sequence[str], groups: Sequence[Group]) -
         return ""
     place = folded(jurisdiction)
     same = next((name for name in label if folded(name) == place), "")
-    return same or next((one.name for one in groups if one.name in label and place in map(folded, one.members)), "")
+    return same or next(
+        (group.name for group in groups if group.name in label and place in map(folded, group.members)), ""
+    )
 
 
 def covers(label: Sequence[str], name: str, groups: Sequence[Group]) -> bool:
@@ -79,7 +81,7 @@ def covers(label: Sequence[str], name: str, groups: Sequence[Group]) -> bool:
 
 def stays_within(residency: Sequence[str], label: Sequence[str], groups: Sequence[Group]) -> bool:
     """Whether a label allows every place that ``residency`` does; either allows any place if it is empty."""
-    return not label or (bool(residency) and all(covers(label, one, groups) for one in residency))
+    return not label or (bool(residency) and all(covers(label, place, groups) for place in residency))
 
 
 def spelled_for(label: tuple[str, ...], jurisdiction: str) -> tuple[str, ...]:

@@ -50,13 +50,13 @@ class SumCohort:
 
     def __post_init__(self) -> None:
         """Refuse a site that is listed twice, as it would count twice."""
-        if any(one >= other for one, other in pairwise(self.sites)):
+        if any(site >= other for site, other in pairwise(self.sites)):
             raise ValueError("the sites are not in the order of their ids")
 
     @property
     def sites(self) -> tuple[Site, ...]:
         """The sites of ``keys``."""
-        return tuple(one.site for one in self.keys)
+        return tuple(key.site for key in self.keys)
 
     @property
     def threshold(self) -> int:

@@ -169,7 +169,7 @@ def _limit_histograms(columns: Sequence[ColumnSums]) -> Iterator[ColumnSums]:
 
 
 def _checked_rows(tables: Sequence[ColumnTable], minimum: Minimum) -> int:
-    if (rows := sum(one.count for one in tables)) < CELL_ROWS_MIN:
+    if (rows := sum(table.count for table in tables)) < CELL_ROWS_MIN:
         raise Unsuitable(f"its dataset has fewer than {CELL_ROWS_MIN} {'persons' if minimum.persons else 'rows'}")
     persons = [*tables[0].persons, *tables[1].persons]
     if not is_enough(minimum, range(rows), persons):
@@ -245,7 +245,7 @@ def _as_requested(tables: Sequence[ColumnTable], name: str, request: StatisticsR
     """
     if name not in map(column_name, request.ranges):
         return _column(tables, name, TEXT, 0)
-    wanted = {column_name(key): one for key, one in request.types.items()}.get(name, "")
+    wanted = {column_name(key): dtype for key, dtype in request.types.items()}.get(name, "")
     kind = DATES if wanted.endswith("date") else NUMBERS
     values = np.array([_value(str(cell), wanted) for cell in _cells(tables, name)])
     return replace(_numbers(name, kind, values), kind=kind)
@@ -294,11 +294,11 @@ def _numbers(name: str, kind: str, cells: NDArray[np.generic]) -> ColumnSums:
 
 
 def _joined(tables: Sequence[ColumnTable], name: str) -> NDArray[np.int64]:
-    return np.concatenate([np.asarray(one[name]) for one in tables])
+    return np.concatenate([np.asarray(table[name]) for table in tables])
 
 
 def _cells(tables: Sequence[ColumnTable], name: str) -> Iterator[object]:
-    return chain.from_iterable(one[name] for one in tables)
+    return chain.from_iterable(table[name] for table in tables)
 
 
 def _is_missing(cell: object) -> bool:

@@ -123,7 +123,7 @@ def decoded(image: Image.Image, *, is_turned: bool = True) -> Image.Image:
         except MemoryError:
             raise
         except Exception:  # noqa: BLE001 - it is upright, but a camera's wrong tag cannot be written anew
-            image.info = {key: one for key, one in image.info.items() if key not in _ORIENTED}
+            image.info = {key: entry for key, entry in image.info.items() if key not in _ORIENTED}
     return _as_deep(image) if is_deep(image) else image
 
 

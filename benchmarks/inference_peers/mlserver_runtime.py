@@ -19,7 +19,9 @@ class OnnxModel(MLModel):
         return True
 
     async def predict(self, payload: InferenceRequest) -> InferenceResponse:
-        given = {one.name: NumpyCodec.decode_input(one).astype(np.float32, copy=False) for one in payload.inputs}
+        given = {
+            tensor.name: NumpyCodec.decode_input(tensor).astype(np.float32, copy=False) for tensor in payload.inputs
+        }
         found = self._session.run(None, given)
         outputs = [NumpyCodec.encode_output(name, array) for name, array in zip(self._names, found, strict=True)]
         return InferenceResponse(model_name=self.name, model_version=self.version, outputs=outputs)

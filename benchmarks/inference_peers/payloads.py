@@ -123,7 +123,9 @@ class Sessions:
     def __init__(self, loads: Callable[[Any], Any], dumps: Callable[[Any], bytes]) -> None:
         self._loads, self._dumps = loads, dumps
         self._sessions = {model: session(model) for model in MODELS}
-        self._outputs = {model: [output.name for output in one.get_outputs()] for model, one in self._sessions.items()}
+        self._outputs = {
+            model: [output.name for output in opened.get_outputs()] for model, opened in self._sessions.items()
+        }
 
     def answer(self, model: str, body: bytes, json_bytes: int | None) -> tuple[int | None, bytes]:
         """The protocol's answer to one body."""

@@ -44,7 +44,7 @@ def analyse(camera, bgr):
     rows = session.run(None, {"image": np.stack(cv2.split(bgr)[::-1])[None]})[0][0].tolist()
     if float(sleep_s):
         time.sleep(float(sleep_s))
-    result = Result(tuple(Detection("person", one[4], tuple(one[:4])) for one in rows if one[4] >= SCORE_FLOOR))
+    result = Result(tuple(Detection("person", row[4], tuple(row[:4])) for row in rows if row[4] >= SCORE_FLOOR))
     for event in machines[camera].step(result, time.monotonic(), (640, 360)):
         client.publish(topic, json.dumps({"source": f"camera{camera}", **event}), qos=1)
     started.add(camera)
@@ -68,7 +68,7 @@ else:
 
     # The pipeline divides max_fps among its sources.
     pipeline = InferencePipeline.init_with_custom_logic(
-        urls, lambda frames: [analyse(one.source_id, one.image) for one in frames], max_fps=FPS * len(urls)
+        urls, lambda frames: [analyse(frame.source_id, frame.image) for frame in frames], max_fps=FPS * len(urls)
     )
     pipeline.start()
     pipeline.join()

@@ -43,7 +43,7 @@ class Grid:
             self.cpu_s[site] += process_time() - began
             for value in reply.values():
                 parts = value if isinstance(value, list) else [value]
-                self.sent[site] += sum(len(one) for one in parts if isinstance(one, bytes))
+                self.sent[site] += sum(len(part) for part in parts if isinstance(part, bytes))
             content = SimpleNamespace(config_records={server.RECORD_KEY_CONFIGS: reply})
             sender = SimpleNamespace(src_node_id=site + 1)
             replies.append(SimpleNamespace(content=content, metadata=sender, has_error=bool))

@@ -32,7 +32,7 @@ for module in map(importlib.import_module, MODULES.split()):
     for thing in vars(module).values():
         texts |= {inspect.getdoc(thing) or ""}
         if inspect.isclass(thing):
-            texts |= {inspect.getdoc(one) or "" for one in vars(thing).values()}
+            texts |= {inspect.getdoc(member) or "" for member in vars(thing).values()}
 torch.manual_seed(0)
 numbers = torch.tensor([numbered(text) for text in sorted(texts) if len(text) > CHARS_MIN])
 model = Transformer()

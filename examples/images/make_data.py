@@ -17,7 +17,7 @@ def png(rows):
     pixels = zlib.compress(b"".join(b"\0" + bytes(row) for row in rows))
     chunks = (b"IHDR" + head, b"IDAT" + pixels, b"IEND")
     return b"\x89PNG\r\n\x1a\n" + b"".join(
-        struct.pack(">I", len(one) - 4) + one + struct.pack(">I", zlib.crc32(one)) for one in chunks
+        struct.pack(">I", len(chunk) - 4) + chunk + struct.pack(">I", zlib.crc32(chunk)) for chunk in chunks
     )
 
 

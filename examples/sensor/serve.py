@@ -9,7 +9,7 @@ NOISE_MIN = 0.01  # as a share of the usual value, for a sensor that repeats one
 
 def answer(value: list[float]) -> str:
     usual = median(value)
-    noise = max(MAD_TO_DEVIATION * median(abs(one - usual) for one in value), NOISE_MIN * abs(usual))
+    noise = max(MAD_TO_DEVIATION * median(abs(reading - usual) for reading in value), NOISE_MIN * abs(usual))
     if abs(value[-1] - usual) <= DEVIATIONS_MAX * noise:
         return "normal"
     return "high" if value[-1] > usual else "low"

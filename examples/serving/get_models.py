@@ -36,7 +36,7 @@ tokenizer = hf_hub_download(SENTENCES, "tokenizer.json")
 shutil.copyfile(tokenizer, Path(__file__).parent / "embeddings" / "tokenizer.json")
 for name in ("encoder_model", "decoder_model_merged"):
     model = onnx.load(hf_hub_download(SPEECH, f"onnx/{name}_quantized.onnx"))
-    outputs = [one for one in model.graph.output if "attentions" not in one.name]
+    outputs = [output for output in model.graph.output if "attentions" not in output.name]
     del model.graph.output[:]
     model.graph.output.extend(outputs)  # the others would have 200 MB
     onnx.save(model, folder / f"whisper_{name.partition('_')[0]}.onnx")

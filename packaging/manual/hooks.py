@@ -84,5 +84,7 @@ def on_post_build(config: MkDocsConfig) -> None:
 
 def _sections(entries: list[dict[str, str]]) -> list[dict[str, str]]:
     """The index without the entries for whole pages, which repeat their sections."""
-    titles = {one["location"]: one["title"] for one in entries}
-    return [{**one, "page": titles[one["location"].partition("#")[0]]} for one in entries if "#" in one["location"]]
+    titles = {entry["location"]: entry["title"] for entry in entries}
+    return [
+        {**entry, "page": titles[entry["location"].partition("#")[0]]} for entry in entries if "#" in entry["location"]
+    ]

@@ -43,8 +43,10 @@ def findings_of(state):
 
 def next_target(states, budget_s):
     """Return the state folder of the target whose turn it is; None if all have had their time."""
-    left = {one: found for one in states if (found := progress_of(one)).cpu_s < budget_s}
-    return min(left, key=lambda one: left[one].turns / (GROWING_SHARE if left[one].new_edges else 1), default=None)
+    left = {state: found for state in states if (found := progress_of(state)).cpu_s < budget_s}
+    return min(
+        left, key=lambda state: left[state].turns / (GROWING_SHARE if left[state].new_edges else 1), default=None
+    )
 
 
 def take_turn(state, seconds):
@@ -66,7 +68,7 @@ def take_turn(state, seconds):
         if code:
             (state / f"findings/exit{code}.input").write_bytes(Path(temporary, "input").read_bytes())
             (state / f"findings/exit{code}.txt").write_text(log[-4000:])
-    edges = [int(one) for one in re.findall(r" cov: (\d+)", log[log.index("INITED") :])]
+    edges = [int(number) for number in re.findall(r" cov: (\d+)", log[log.index("INITED") :])]
     spent_s = sum(os.times()[2:4]) - before_s - float(began[1])
     former = progress_of(state)
     progress = Progress(former.cpu_s + spent_s, max(edges), max(edges) - edges[0], former.turns + 1)
@@ -89,7 +91,7 @@ def main():
     args = parser.parse_args()
     if unknown := set(args.targets) - set(NAMES):
         parser.error(f"there is no target {min(unknown)}; choose from {', '.join(NAMES)}")
-    states, budget_s = [args.state.resolve() / one for one in args.targets], args.minutes * 60
+    states, budget_s = [args.state.resolve() / target for target in args.targets], args.minutes * 60
     ends_at = time.monotonic() + args.stop_after * 60
     for state in states:
         if findings_of(state) and progress_of(state).cpu_s >= budget_s:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-NAMES = sorted(one.stem for one in (Path(__file__).parent / "targets").glob("*.py"))
+NAMES = sorted(path.stem for path in (Path(__file__).parent / "targets").glob("*.py"))
 INPUT_BYTES_MAX = 32 << 10
 HANG_CPU_S = 3.0
 """Inputs of this size take milliseconds. CPU time, because the machine may be busy."""
@@ -71,7 +71,7 @@ def _finding(error):
     codes = [
         frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__) if frame.f_code.co_filename != __file__
     ]
-    ours = [one for one in codes if one.co_filename.startswith(str(ROOT / "agent"))] or codes
+    ours = [code for code in codes if code.co_filename.startswith(str(ROOT / "agent"))] or codes
     place = ours[0 if isinstance(error, Hang | RecursionError) else -1]  # these two strike anywhere
     name = f"{type(error).__name__}-{Path(place.co_filename).stem}-{place.co_name}"
     return Finding(re.sub(r"[<>]", "", name), "".join(traceback.format_exception(error, limit=-12)))

@@ -43,9 +43,9 @@ def mutate_packed(data, random):
     try:
         root = [msgpack.unpackb(data)]
         lists = [root]
-        for one in lists:
-            lists.extend(inner for inner in one if isinstance(inner, list))
-        parent, at = random.choice([(one, at) for one in lists for at in range(len(one))])
+        for sequence in lists:
+            lists.extend(inner for inner in sequence if isinstance(inner, list))
+        parent, at = random.choice([(sequence, at) for sequence in lists for at in range(len(sequence))])
         old = parent[at]
         if isinstance(old, str) and random.getrandbits(1):
             parent[at] = mutate_text(old.encode(), random).decode(errors="replace")

@@ -21,20 +21,20 @@ def transcript():
 
 def recorded_documents():
     lines = (ROOT / "tests/recorded/documents.jsonl").read_text().splitlines()
-    return [bytes.fromhex(json.loads(one)["packed"]) for one in lines]
+    return [bytes.fromhex(json.loads(line)["packed"]) for line in lines]
 
 
 def manual_toml():
-    pages = (one.read_bytes() for one in sorted((ROOT / "docs").rglob("*.md")))
+    pages = (path.read_bytes() for path in sorted((ROOT / "docs").rglob("*.md")))
     return [block for page in pages for block in re.findall(rb"```toml\n(.*?)```", page, re.DOTALL)]
 
 
 def accepted(run, candidates):
     """Yield the candidates that a target without files does not refuse."""
-    for one in candidates:
+    for candidate in candidates:
         with suppress(AtollError):
-            run(one, None)
-            yield one
+            run(candidate, None)
+            yield candidate
 
 
 def sample(kind, bounds=()):
@@ -44,15 +44,15 @@ def sample(kind, bounds=()):
         return sample(arguments[0], (*bounds, *arguments[1:]))
     if origin in (Union, UnionType) or isinstance(kind, NewType):
         return sample(arguments[0] if origin else kind.__supertype__, bounds)
-    length = next((one.exact for one in bounds if isinstance(one, Length)), 1)
+    length = next((bound.exact for bound in bounds if isinstance(bound, Length)), 1)
     if origin is tuple:
         return (sample(arguments[0]),) * length if arguments[-1] is ... else tuple(map(sample, arguments))
     if origin is Literal or issubclass(kind, Enum):
         return next(iter(arguments or kind))
     if is_dataclass(kind):
         hints = get_type_hints(kind, include_extras=True)
-        return kind(*(sample(hints[one.name]) for one in fields(kind)))
-    low = max([0, *(one.low for one in bounds if isinstance(one, Range))])
+        return kind(*(sample(hints[field.name]) for field in fields(kind)))
+    low = max([0, *(bound.low for bound in bounds if isinstance(bound, Range))])
     return {str: "a" * length, bytes: b"a" * length}.get(kind) or kind(low)
 
 

@@ -79,7 +79,7 @@ def canaries(site: str) -> re.Pattern[bytes]:
     weight = WEIGHTS[site]
     texts = (f"canary{site}", BORN[site], str(weight)[:-1])
     packed = (re.escape(struct.pack(form, weight)) for form in ("<f", "<d", ">d"))
-    return re.compile(b"|".join([*(rb"(?i:%s)\w*" % re.escape(one.encode()) for one in texts), *packed]))
+    return re.compile(b"|".join([*(rb"(?i:%s)\w*" % re.escape(text.encode()) for text in texts), *packed]))
 
 
 def write_data(site: Daemon) -> dict[str, Path]:
@@ -156,7 +156,7 @@ class Watched:
 
         def look() -> dict | None:
             found = self.sites[0].get(f"/1/jobs/{job}")
-            is_stuck = all(f"job {job}: Initialise failed" in one.log() for one in self.sites)
+            is_stuck = all(f"job {job}: Initialise failed" in site.log() for site in self.sites)
             return found if found["state"] in ENDED or is_stuck else None
 
         return wait_for(look, 300, f"the end of {name}", self.sites)
@@ -202,13 +202,13 @@ class Watched:
     def fetch_result(self, name: str) -> Path:
         out = self.sites[1].folder / f"result-{name}"
         self.ask(self.sites[1], "job", "result", self.jobs[name], "--out", str(out))
-        self.got += [(f"the result's {one.name}", one.read_bytes(), "") for one in out.glob("*")]
+        self.got += [(f"the result's {path.name}", path.read_bytes(), "") for path in out.glob("*")]
         return out
 
     def pack_bundle(self, site: Site) -> None:
         site.cli("support-bundle", str(file := site.folder / "bundle.tar.gz"))
         with tarfile.open(file) as archive:
-            self.got += [("the support bundle", archive.extractfile(one).read(), "") for one in archive]
+            self.got += [("the support bundle", archive.extractfile(member).read(), "") for member in archive]
 
     def decrypt(self) -> bytes:
         """Stop the sites, and return all that they have sent each other."""
@@ -217,7 +217,7 @@ class Watched:
         time.sleep(1.2)  # tcpdump gets its last packets from the kernel after a second
         self.capture.end()
         known = secrets(self.capture.file.with_name("keys") / SECRETS)
-        clear = read_capture(self.capture.file, known, {one.host: gossip_key(one) for one in self.sites})
+        clear = read_capture(self.capture.file, known, {member.host: gossip_key(member) for member in self.sites})
         assert not clear.closed, clear.closed[:10]
         self.got += [("the traffic", text, "") for text in clear.texts]
         return b"".join(clear.texts)

@@ -113,7 +113,7 @@ class Chromium:
             while not tabs:  # the port opens before the tab
                 await asyncio.sleep(POLL_S)
                 targets = (await self.call("Target.getTargets"))["targetInfos"]
-                tabs = [one["targetId"] for one in targets if one["type"] == "page"]
+                tabs = [target["targetId"] for target in targets if target["type"] == "page"]
         attached = await self.call("Target.attachToTarget", targetId=tabs[0], flatten=True)
         self._tab = attached["sessionId"]
         for domain in ("Page", "Runtime", "Log"):

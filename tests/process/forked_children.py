@@ -150,7 +150,7 @@ def _become(given) -> None:
         os.chdir(folder)
     if environment is not None:
         os.environ.clear()
-        os.environ.update(os.fsdecode(one).split("=", 1) for one in environment)
+        os.environ.update(os.fsdecode(entry).split("=", 1) for entry in environment)
     tempfile.tempdir = None  # the environment may name another one
     signal.set_wakeup_fd(-1)
     for number in (signal.SIGTERM, signal.SIGCHLD):

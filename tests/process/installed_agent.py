@@ -45,8 +45,8 @@ class ServiceManager:
             if self._asked in ready:
                 with self._asked.accept()[0] as client:
                     socket.send_fds(client, [":".join(self._kept).encode() or b" "], [*self._kept.values()])
-        for one in (*self._kept.values(), self._end):
-            os.close(one)
+        for descriptor in (*self._kept.values(), self._end):
+            os.close(descriptor)
         self._notify.close()
         self._asked.close()
 

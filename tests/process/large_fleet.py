@@ -63,7 +63,7 @@ class LargeFleet:
         """Questions by the member's name."""
         keys = {site_id((key := self._key()).public_key()): key for _ in range(count - 1)}
         trials = self._trials(keys)
-        news = [self._member(at, keys[one], trials[one]) for at, one in enumerate(keys)]
+        news = [self._member(at, keys[member_id], trials[member_id]) for at, member_id in enumerate(keys)]
         site.step(CallReceived(0, site.me, Push(tuple(news), ())), self._world.now)
         versions = [model("1", f"model-{number}") for number in range(MODELS)]
         self._world.submit(self._world.nodes[0], *versions, model("2", "model-0"), ROLLOUT, RELEASE)
@@ -113,12 +113,12 @@ class LargeFleet:
         return Ed25519PrivateKey.from_private_bytes(self._random.randbytes(32))
 
     def _trials(self, members: dict[SiteId, Any]) -> dict[SiteId, list[RolloutProgress]]:
-        found: dict[SiteId, list[RolloutProgress]] = {one: [] for one in members}
+        found: dict[SiteId, list[RolloutProgress]] = {member: [] for member in members}
         for id_, version in ((rollout_id(ROLLOUT), "model-0:2"), (release_id(RELEASE), "0.2.0")):
-            for place, one in enumerate(in_order(version, members)):
+            for place, member in enumerate(in_order(version, members)):
                 stage = Stage.TRYING if place < len(members) // 5 else Stage.WAITING
                 stage = Stage.PASSED if SLOW <= place < len(members) // 10 else stage
-                found[one].append(RolloutProgress(id_, stage, is_up=True))
+                found[member].append(RolloutProgress(id_, stage, is_up=True))
         return found
 
     def _member(self, number: int, key: Ed25519PrivateKey, trials: list[RolloutProgress]) -> Introduction:
@@ -138,7 +138,7 @@ class LargeFleet:
             Endpoint(f"198.18.{number >> 8}.{number & 255}", 7411, 7412),
             0.0,
             1.0,
-            tuple(Served(model_key(f"model-{one}", "1"), 900 + number) for one in range(MODELS)),
+            tuple(Served(model_key(f"model-{index}", "1"), 900 + number) for index in range(MODELS)),
             bytes(8),
             trials=tuple(trials),
             features=int(Feature.ONE_PORT | Feature.RELAY),

@@ -59,10 +59,10 @@ def udp(host: str, port: int, ids: list[bytes], rate: int, seconds: float) -> Fl
     packets = [junk(ids, chance) for _ in range(4096)]
     senders = []
     for number in range(SOURCES):
-        one = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        one.bind((source(number, host), 0))
-        one.setblocking(False)
-        senders.append(one)
+        sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        sock.bind((source(number, host), 0))
+        sock.setblocking(False)
+        senders.append(sock)
     done = Flood()
     began = time.monotonic()
     while (passed := time.monotonic() - began) < seconds:
@@ -74,10 +74,10 @@ def udp(host: str, port: int, ids: list[bytes], rate: int, seconds: float) -> Fl
             done.sent += 1
         time.sleep(0.002)
     time.sleep(0.5)
-    for one in senders:
+    for sock in senders:
         with contextlib.suppress(BlockingIOError):
             while True:
-                done.replies += len(one.recv(2048))
+                done.replies += len(sock.recv(2048))
     done.took_s = time.monotonic() - began
     return done
 
@@ -175,7 +175,7 @@ def main(options: dict[str, Any]) -> Flood:
     """Run one flood."""
     host, port, kind = options["host"], options["port"], options["kind"]
     if kind == "udp":
-        ids = [bytes.fromhex(one) for one in options["ids"]]
+        ids = [bytes.fromhex(text) for text in options["ids"]]
         return udp(host, port, ids, options["rate"], options["seconds"])
     if kind in ("silent", "slow"):
         return asyncio.run(held(host, port, kind, options["number"], options["seconds"]))

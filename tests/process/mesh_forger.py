@@ -101,13 +101,13 @@ class Town:
         self._trust = TrustLog(self._cluster)
         genesis = Genesis(root.certificate, self._issuer.certificate, admin, ())
         self._trust.append(sign_entry(self._trust, genesis, root.private_key, NOW))
-        self.sites = {one.site: one for one in (self._settle(name) for name in names)}
-        for one in self.sites.values():
+        self.sites = {site.site: site for site in (self._settle(name) for name in names)}
+        for site in self.sites.values():
             for other in self.sites.values():
-                one.identities.admit(other.passport, NOW)
-        records = tuple(one.swim.signed for one in self.sites.values())
-        for one in self.sites.values():
-            self.step(one, Introduced(records))
+                site.identities.admit(other.passport, NOW)
+        records = tuple(site.swim.signed for site in self.sites.values())
+        for site in self.sites.values():
+            self.step(site, Introduced(records))
 
     def _settle(self, name: str) -> Townsman:
         private = Ed25519PrivateKey.from_private_bytes(self.random.randbytes(32))
@@ -134,12 +134,12 @@ class Town:
 
     def named(self, name: str) -> Townsman:
         """The site with this name in its certificate."""
-        return next(one for one in self.sites.values() if one.name == name)
+        return next(site for site in self.sites.values() if site.name == name)
 
     @property
     def honest(self) -> list[Townsman]:
         """Everybody but the insider."""
-        return [one for one in self.sites.values() if one.name != "mallory"]
+        return [site for site in self.sites.values() if site.name != "mallory"]
 
     # --- the network -----------------------------------------------------------------------------
     def step(self, one: Townsman, event: SwimEvent) -> None:
@@ -188,7 +188,7 @@ class Town:
         """Let virtual time pass."""
         until = self.now + for_s
         while True:
-            sleeper = min(self.sites.values(), key=lambda one: one.swim.wake_at())
+            sleeper = min(self.sites.values(), key=lambda site: site.swim.wake_at())
             wake_at = sleeper.swim.wake_at()
             at = min(wake_at, self._queue[0][0] if self._queue else NEVER)
             if at > until:

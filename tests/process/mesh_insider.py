@@ -248,25 +248,25 @@ def inside_attack(town: Town, number: int, *, batch: int = 500) -> Betrayal:
     town.run(15.0)
     _look(town, found)
     found.suspects = {
-        (one.name, town.sites[site].name)
-        for one in town.honest
-        for site, member in one.swim.members().items()
+        (honest.name, town.sites[site].name)
+        for honest in town.honest
+        for site, member in honest.swim.members().items()
         if town.sites[site].name != "mallory" and member.state != "alive"
     }
-    found.raised = [error for one in town.sites.values() for error in one.errors]
+    found.raised = [error for site in town.sites.values() for error in site.errors]
     found.dropped = victim.dropped - before
     found.counted = victim.swim.malformed + victim.swim.forged
     return found
 
 
 def _look(town: Town, found: Betrayal) -> None:
-    for one in town.honest:
-        for site, member in one.swim.members().items():
+    for honest in town.honest:
+        for site, member in honest.swim.members().items():
             other = town.sites.get(site)
             if other is None:
-                found.forged.add((one.name, site.hex()[:8]))
+                found.forged.add((honest.name, site.hex()[:8]))
             elif other.name != "mallory":
                 if member.state in ("dead", "left"):
-                    found.deaths.add((one.name, other.name))
+                    found.deaths.add((honest.name, other.name))
                 if member.signed.body not in other.signer.stated:
-                    found.forged.add((one.name, other.name))
+                    found.forged.add((honest.name, other.name))

@@ -16,7 +16,7 @@ from daemon_cluster import Daemon, make_cluster, wait_for, write_digits
 
 TOOLS = ("ip", "nft")
 PATHS = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
-MISSING = [one for one in TOOLS if shutil.which(one, path=PATHS) is None]
+MISSING = [tool for tool in TOOLS if shutil.which(tool, path=PATHS) is None]
 WHY_NOT = "needs root" if os.geteuid() != 0 else f"missing: {', '.join(MISSING)}" * bool(MISSING)
 MUST_RUN = os.environ.get("ATOLL_REQUIRE_ALL") == "1"
 
@@ -108,7 +108,7 @@ class Network:
 
     def apart(self, some: Sequence[int], rest: Sequence[int]) -> list[tuple[int, str]]:
         """No packet between the two sides."""
-        return [rule for one in some for other in rest for rule in self.between(one, other)]
+        return [rule for rules in some for other in rest for rule in self.between(rules, other)]
 
     def lossy(self, percent: int) -> list[tuple[int, str]]:
         """Each datagram is lost with this chance."""

@@ -51,8 +51,8 @@ def ask_within(
         "port": port,
         "at_once": at_once,
         "asks": [
-            {"path": one.path, "headers": dict(one.headers), "body": base64.b64encode(one.body).decode()}
-            for one in asks
+            {"path": ask.path, "headers": dict(ask.headers), "body": base64.b64encode(ask.body).decode()}
+            for ask in asks
         ],
     }
     done = preloaded().run([__file__], within[-1], json.dumps(given), 300.0)
@@ -78,4 +78,4 @@ def _answer(given: Mapping[str, Any], one: Mapping[str, Any]) -> list[Any]:
 if __name__ == "__main__":
     told = json.load(sys.stdin)
     with ThreadPoolExecutor(told["at_once"]) as pool:
-        json.dump(list(pool.map(lambda one: _answer(told, one), told["asks"])), sys.stdout)
+        json.dump(list(pool.map(lambda ask: _answer(told, ask), told["asks"])), sys.stdout)

@@ -78,7 +78,7 @@ def streamed(caller, site):
     assert status == 200, text
     *events, end = [line.removeprefix("data: ") for line in text.splitlines() if line]
     assert end == "[DONE]"
-    return [json.loads(one)["choices"][0]["delta"].get("content") for one in events]
+    return [json.loads(event)["choices"][0]["delta"].get("content") for event in events]
 
 
 def streams(caller, site):
@@ -104,4 +104,4 @@ def false_alarms(sites, seconds):
     before = [len(site.log()) for site in sites]
     time.sleep(seconds)
     lines = [(site.name, line) for site, at in zip(sites, before, strict=True) for line in site.log()[at:].splitlines()]
-    return [one for one in lines if any(word in one[1] for word in (" is suspect", " is dead", "isolated"))]
+    return [line for line in lines if any(word in line[1] for word in (" is suspect", " is dead", "isolated"))]

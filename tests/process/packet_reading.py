@@ -109,25 +109,25 @@ def connections(found: list[Packet]) -> list[Connection]:
     """The TCP connections, in the order of their begin."""
     all_of: list[Connection] = []
     open_now: dict[tuple[End, End], Connection] = {}
-    for one in found:
-        if one.protocol != TCP:
+    for packet in found:
+        if packet.protocol != TCP:
             continue
-        if one.flags & (SYN | ACK) == SYN:
-            known = open_now.get((one.source, one.target))
-            if known is None or known.sent.first != one.sequence + 1:  # else it was sent again
-                known = Connection(one.source, one.target)
-                known.sent.first = one.sequence + 1
-                open_now[one.source, one.target] = known
+        if packet.flags & (SYN | ACK) == SYN:
+            known = open_now.get((packet.source, packet.target))
+            if known is None or known.sent.first != packet.sequence + 1:  # else it was sent again
+                known = Connection(packet.source, packet.target)
+                known.sent.first = packet.sequence + 1
+                open_now[packet.source, packet.target] = known
                 all_of.append(known)
             continue
-        is_sent = (one.source, one.target) in open_now
-        connection = open_now.get((one.source, one.target) if is_sent else (one.target, one.source))
-        assert connection is not None, f"a connection older than the capture: {one}"
+        is_sent = (packet.source, packet.target) in open_now
+        connection = open_now.get((packet.source, packet.target) if is_sent else (packet.target, packet.source))
+        assert connection is not None, f"a connection older than the capture: {packet}"
         stream = connection.sent if is_sent else connection.received
-        if one.flags & SYN:
-            stream.first = one.sequence + 1
-        elif one.payload and stream.first is not None:
-            stream.segments.append(((one.sequence - stream.first) % 2**32, one.payload))
+        if packet.flags & SYN:
+            stream.first = packet.sequence + 1
+        elif packet.payload and stream.first is not None:
+            stream.segments.append(((packet.sequence - stream.first) % 2**32, packet.payload))
     return all_of
 
 
@@ -304,9 +304,9 @@ def read_capture(file: Path, known: Secrets, sites: Mapping[str, GossipKey]) -> 
     found, clear = list(packets(file)), Clear()
     for connection in connections(found):
         read_connection(connection, known, clear)
-    for one in found:
-        if one.protocol == UDP:
-            read_datagram(one, sites, clear)
-        elif one.protocol != TCP and one.payload:
-            clear.texts.append(one.payload)
+    for packet in found:
+        if packet.protocol == UDP:
+            read_datagram(packet, sites, clear)
+        elif packet.protocol != TCP and packet.payload:
+            clear.texts.append(packet.payload)
     return clear

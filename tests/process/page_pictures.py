@@ -212,7 +212,7 @@ async def serve_and_show(sites: list[Daemon], job: str, minutes: float) -> None:
         await asyncio.wait([sending], timeout=60 * minutes)
         await asyncio.to_thread(last.crash)
         await asyncio.to_thread(wait_for, lambda: last.name not in hub.alive(), 60)
-        code = max(hub.get("/1/reviews")["code"], key=lambda one: one["at"])["digest"]
+        code = max(hub.get("/1/reviews")["code"], key=lambda row: row["at"])["digest"]
         await take_pictures(hub, VIEWS, job=job, code=code)
         sending.cancel()
         with contextlib.suppress(asyncio.CancelledError):
@@ -235,7 +235,7 @@ def show_upgrade() -> None:
 
         def is_observed() -> bool:
             second = hub.get("/1/upgrade")["release"]["waves"][1]
-            return all(one["stage"] == "trying" and one["is_up"] for one in second)
+            return all(site["stage"] == "trying" and site["is_up"] for site in second)
 
         wait_for(is_observed, 300, "the second wave has the version", [hub])
         asyncio.run(take_pictures(hub, {"upgrades": ("upgrades", "tbody tr")}))

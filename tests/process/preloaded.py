@@ -152,10 +152,10 @@ def serve(requests: socket.socket, client_lives: int) -> int:
     """Process id and the pipe for the exit status, by the descriptor that reports the child's end."""
     while True:
         ready, _, _ = select.select([requests, client_lives, *children], [], [])
-        for one in ready:
-            if one == client_lives:
+        for descriptor in ready:
+            if descriptor == client_lives:
                 return 0
-            if one is requests:
+            if descriptor is requests:
                 client, _ = requests.accept()
                 data, descriptors, _, _ = socket.recv_fds(client, REQUEST_BYTES_MAX, 5)
                 if not data:  # the client was ended before it asked
@@ -176,8 +176,8 @@ def serve(requests: socket.socket, client_lives: int) -> int:
                 for stream in streams:
                     os.close(stream)
             else:
-                pid, status = children.pop(one)
-                os.close(one)
+                pid, status = children.pop(descriptor)
+                os.close(descriptor)
                 with contextlib.suppress(BrokenPipeError):
                     os.write(status, str(os.waitpid(pid, 0)[1]).encode())
                 os.close(status)

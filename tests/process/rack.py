@@ -144,7 +144,7 @@ def pretended_rack(parent: Path) -> Iterator[Rack]:
         try:
             yield rack
         finally:
-            for process in (one for host in machines for one in rack.running_on(host)):
+            for process in (running for host in machines for running in rack.running_on(host)):
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.kill()
             for process in rack.processes:

@@ -91,7 +91,7 @@ def _let_finish(pid: int) -> None:
     """Wait until all threads sleep, for about a second at most: a process works on after it has answered."""
     for _ in range(1000):
         try:
-            if all(") S " in one.read_text() for one in Path(f"/proc/{pid}/task").glob("*/stat")):
+            if all(") S " in path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/stat")):
                 return
         except OSError:  # a thread has ended
             continue
@@ -104,7 +104,7 @@ def _traced(pid: int, log: Path) -> Iterator[None]:
     with subprocess.Popen(command) as strace:
         try:
             threads, mark = Path(f"/proc/{pid}/task"), f"TracerPid:\t{strace.pid}\n"
-            wait_for(lambda: all(mark in one.read_text() for one in threads.glob("*/status")), 20, "strace attaches")
+            wait_for(lambda: all(mark in path.read_text() for path in threads.glob("*/status")), 20, "strace attaches")
             yield
         finally:
             strace.terminate()

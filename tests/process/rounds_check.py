@@ -37,17 +37,17 @@ def evidence(site: Daemon, identity: str, job: str) -> Evidence:
 def problems(sites: Sequence[Evidence], rounds: int) -> list[str]:
     """Every broken rule, as sentences: gaps, repeats, stale commits, updates lost or counted twice."""
     found: list[str] = []
-    for one in sites:
-        numbers = [row["round"] for row in one.rounds]
+    for site in sites:
+        numbers = [row["round"] for row in site.rounds]
         if numbers != list(range(1, rounds + 1)):
-            found.append(f"{one.site} has rounds {numbers} of {rounds}")
+            found.append(f"{site.site} has rounds {numbers} of {rounds}")
     if found:
         return found
     first = sites[0]
-    for one in sites[1:]:
+    for site in sites[1:]:
         found += [
-            f"{one.site} has another round {here['round']} than {first.site}"
-            for here, there in zip(one.rounds, first.rounds, strict=True)
+            f"{site.site} has another round {here['round']} than {first.site}"
+            for here, there in zip(site.rounds, first.rounds, strict=True)
             if any(here[key] != there[key] for key in ("contributions", "parameters", "epoch", "counted"))
         ]
     return [*found, *_stale(first.rounds), *_counted(sites, first.rounds)]
@@ -66,15 +66,15 @@ def _stale(rounds: list[Row]) -> Iterator[str]:
 
 
 def _counted(sites: Sequence[Evidence], rounds: list[Row]) -> Iterator[str]:
-    counted = {row["round"]: [one for one in json.loads(row["counted"]) if "update" in one] for row in rounds}
+    counted = {row["round"]: [entry for entry in json.loads(row["counted"]) if "update" in entry] for row in rounds}
     """Without those that were left out."""
-    times = Counter(one["update"] for entries in counted.values() for one in entries)
+    times = Counter(entry["update"] for entries in counted.values() for entry in entries)
     for update, number in times.items():
         if number > 1:
             yield f"update {update[:12]} was counted {number} times"
     for site in sites:
         for number, entries in counted.items():
-            mine = [one["update"] for one in entries if one["site"] == site.identity]
+            mine = [entry["update"] for entry in entries if entry["site"] == site.identity]
             row = site.updates.get(number)
             if len(mine) > 1:
                 yield f"round {number} counts {site.site} twice"

@@ -82,7 +82,7 @@ def _has_begun(sites: Sequence[Daemon], job: str) -> bool:
 
 def _is_known(sites: Sequence[Daemon], job: str) -> bool:
     views = [view(site, job) for site in sites]
-    if any(not has_finished(one) or len(one["rounds_done"]) < ROUNDS for one in views):
+    if any(not has_finished(shown) or len(shown["rounds_done"]) < ROUNDS for shown in views):
         return False
     rows = [row for site in sites for row in site.get(f"/1/jobs/{job}/audit")["rows"]]
     return all(row["standing"] != "open" for row in rows)

@@ -131,7 +131,7 @@ def _serve_and_cut(disk: Path, first: int, after_s: float, *, is_loose: bool) ->
     child.stdout.close()
     child.stderr.close()
     words = [text.split() for text in said.decode().splitlines()]
-    return [(one[0], one[1], int(one[2])) for one in words if len(one) == 3]
+    return [(word[0], word[1], int(word[2])) for word in words if len(word) == 3]
 
 
 def _kept(image: Path, folder: Path) -> dict[str, tuple[int, int]]:

@@ -35,7 +35,7 @@ TEMPLATE = """{% for m in messages %}{% if not loop.first and m.role == "user" a
 
 def scripted_folder(path: Path) -> Path:
     language_folder(path)
-    ids = {word: TOKENS + at for at, word in enumerate(WORDS)} | {one: ord(one) for one in "=?\n"}
+    ids = {word: TOKENS + at for at, word in enumerate(WORDS)} | {char: ord(char) for char in "=?\n"}
     size = TOKENS + len(WORDS)
     embedding, head = np.zeros((size, WIDTH), np.float32), np.zeros((WIDTH, size), np.float32)
     embedding[:, 0], head[0, END] = 1, 40
@@ -50,7 +50,7 @@ def scripted_folder(path: Path) -> Path:
     model.graph.output[0].type.tensor_type.shape.dim[2].dim_value = size
     onnx.save(model, path / "model.onnx")
     tokenizer = json.loads((path / "tokenizer.json").read_text())
-    tokenizer["model"]["vocab"] |= {one["content"]: one["id"] for one in tokenizer["added_tokens"]}
+    tokenizer["model"]["vocab"] |= {token["content"]: token["id"] for token in tokenizer["added_tokens"]}
     tokenizer["model"]["vocab"] |= {word.replace(" ", "Ġ"): ids[word] for word in WORDS}
     (path / "tokenizer.json").write_text(json.dumps(tokenizer))
     config = {"eos_token": "<|end|>", "chat_template": TEMPLATE}
@@ -89,7 +89,7 @@ def scripted_gguf(path: Path) -> Path:
     writer.add_tokenizer_model("gpt2")
     writer.add_tokenizer_pre("gpt-2")
     writer.add_token_list(tokens)
-    writer.add_token_types([3 if one in marks else 1 for one in tokens])
+    writer.add_token_types([3 if token in marks else 1 for token in tokens])
     writer.add_token_merges(["Ġ Ġ"])
     writer.add_bos_token_id(0)
     writer.add_eos_token_id(1)

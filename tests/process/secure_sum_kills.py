@@ -60,7 +60,7 @@ class Outcome:
 
     @property
     def parameters(self) -> list[str]:
-        return [one["parameters"] for one in self.job["rounds_done"]]
+        return [round_["parameters"] for round_ in self.job["rounds_done"]]
 
 
 @contextmanager
@@ -80,7 +80,7 @@ def five_sites() -> Iterator[list[Daemon]]:
         site.script = (str(Path(__file__).with_name("dying_aggregator.py")), str(_plan(site)))
         site.program = site.program and (site.program[0], *site.script)
         names = ["line", "north"] if number > 1 else ["line"]
-        site.configure("".join(f'[datasets.{one}]\npath = "{path}"\ncode = "signers"\n' for one in names))
+        site.configure("".join(f'[datasets.{name}]\npath = "{path}"\ncode = "signers"\n' for name in names))
 
     with scratch() as folder:
         sites = [found(folder, "s1"), *(Daemon(folder, f"s{number}") for number in range(2, 6))]
@@ -117,10 +117,10 @@ def run(
     job, killed = sites[0].json("job", "submit", str(file))["id"], []
 
     def living() -> list[Daemon]:
-        return [one for one in sites if one.process and one.process.poll() is None]
+        return [site for site in sites if site.process and site.process.poll() is None]
 
     def view() -> dict:
-        newest = max((one.get(f"/1/jobs/{job}") for one in living()), key=lambda one: one["round"])
+        newest = max((site.get(f"/1/jobs/{job}") for site in living()), key=lambda view: view["round"])
         check_not_failed(newest)
         return newest
 
@@ -128,7 +128,7 @@ def run(
         if not step:
             continue
         wait_for(lambda: len(living()) < len(sites), 90, f"a site dies at {step}", sites)
-        victim = next(one for one in sites if one not in living())
+        victim = next(site for site in sites if site not in living())
         victim.process = None
         killed.append(victim.name)
         if step in AFTER_SURVIVORS or keys["sites_min"] != len(sites):

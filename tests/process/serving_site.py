@@ -236,7 +236,7 @@ class ServingSite:
             self.gateway.messages.put(message)
 
     def _dial(self, asked: DialAsked) -> None:
-        remote = next(one for one in self.view.sites if one.site == asked.site)
+        remote = next(site for site in self.view.sites if site.site == asked.site)
         try:
             with socket.create_connection((remote.host, remote.data_port), 3) as connection:
                 set_link_options(connection)
@@ -333,10 +333,13 @@ class ServingSite:
             doorbells = [doorbell_pair(), doorbell_pair()]
             (ours, theirs), (our_calls, their_calls) = doorbells
             slots, calls = memories
-            self.send(AttachWorker(index, is_dedicated=True), [one.fileno() for one in (ours, slots, our_calls, calls)])
+            self.send(
+                AttachWorker(index, is_dedicated=True),
+                [resource.fileno() for resource in (ours, slots, our_calls, calls)],
+            )
             peer.channel.send(
                 TO_WORKER.pack(AttachGateway(1, slots.slot_bytes)),
-                [one.fileno() for one in (theirs, slots, their_calls, calls)],
+                [resource.fileno() for resource in (theirs, slots, their_calls, calls)],
             )
             for end in (*doorbells[0], *doorbells[1]):
                 end.close()
@@ -369,7 +372,7 @@ class ServingSite:
         for number in range(requests):
             index, (slots, calls) = 2000 + number, memories[2 * number : 2 * number + 2]
             (ours, theirs), (our_calls, their_calls) = doorbell_pair(), doorbell_pair()
-            descriptors = [one.fileno() for one in (ours, slots, our_calls, calls)]
+            descriptors = [resource.fileno() for resource in (ours, slots, our_calls, calls)]
             self.send(AttachWorker(index, is_dedicated=True), descriptors)
             attach = TO_WORKER.pack(AttachGateway(1, size))
             peer.channel.send(attach, [theirs.fileno(), slots.fileno()])
@@ -377,7 +380,7 @@ class ServingSite:
                 end.close()
             self.send(WorkerHolds(index, (key,)))
         self._show_served(loaded, name, "1", ())
-        known = (replace(one, kind_name="language") if one.key == key else one for one in self.view.known)
+        known = (replace(entry, kind_name="language") if entry.key == key else entry for entry in self.view.known)
         self.show(known=tuple(known))
         return loaded
 

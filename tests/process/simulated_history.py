@@ -17,7 +17,7 @@ def history_routes(rows: list[dict[str, Any]]) -> list[web.RouteDef]:
     """``rows``: the sites."""
 
     async def ask(name, _, arguments) -> dict[str, str]:
-        if any(one["name"] == name and one["status"] == "dead" for one in rows):
+        if any(row["name"] == name and row["status"] == "dead" for row in rows):
             raise Unreachable(name, why="the other sites do not hear it")
         (period, model), now = read_selection(arguments), wall_s()
         s, ms = period.step_s, 1000 * period.step_s
@@ -27,4 +27,4 @@ def history_routes(rows: list[dict[str, Any]]) -> list[web.RouteDef]:
         points = tuple((at, point) for at in starts if at not in starts[-30:-20])
         return {"curve": base64.b64encode(pack(Curve(int(now), points))).decode()}
 
-    return PageHistory(ask, lambda: [one["name"] for one in rows], lambda: ["model-1"]).routes()
+    return PageHistory(ask, lambda: [row["name"] for row in rows], lambda: ["model-1"]).routes()

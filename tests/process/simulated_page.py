@@ -70,7 +70,7 @@ class SimulatedPage:
     async def start(cls, browser: Chromium, folder: Path, site_count: int = 200) -> Self:
         """Serve the page with the reports of all sites, which would otherwise arrive within ten seconds."""
         self = cls(browser, folder, site_count)
-        await asyncio.gather(*(self._reports.fetch(one["name"]) for one in self.sites.rows))
+        await asyncio.gather(*(self._reports.fetch(row["name"]) for row in self.sites.rows))
         await self.serve(PageAuthentication(os.urandom, lambda: self.sites.admins))
         now = asyncio.get_running_loop().time()
         address = f"127.0.0.1 user {os.geteuid()}"
@@ -99,7 +99,7 @@ class SimulatedPage:
         routes += history_routes(self.sites.rows)
         if self._fleet is not None:
             own = self._fleet.routes(self._reports)
-            routes = [*own, *(one for one in routes if one.path not in {it.path for it in own})]
+            routes = [*own, *(route for route in routes if route.path not in {it.path for it in own})]
         about = {"name": self.sites.rows[0]["name"], "signs": self.signs}
         self.access = access
         self.server = await PageServer.start(access, HOST, port, routes, about=about, views=VIEWS, context=context)

@@ -116,7 +116,7 @@ class SimulatedSites:
     async def report(self, name: str) -> dict[str, Any]:
         """A site's report after some milliseconds."""
         await asyncio.sleep(0.002)
-        row = next(one for one in self.rows if one["name"] == name)
+        row = next(other for other in self.rows if other["name"] == name)
         if row["status"] == "dead":
             raise Unreachable(f"{name} does not answer", why="its state is dead")
         number = int(row["site"][:4], 16)
@@ -182,7 +182,7 @@ class SimulatedSites:
         self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None
     ) -> dict[str, Any]:
         """Answer an admin, who proves to be one as at a real site."""
-        row = next(one for one in self.rows if one["name"] == name)
+        row = next(other for other in self.rows if other["name"] == name)
         site = SiteId(bytes.fromhex(row["site"]))
         challenges = self._challenges.setdefault(name, Challenges(site, name))
         if question == "challenge":

@@ -48,7 +48,7 @@ class SimulatedViews:
     def __init__(self, sites: list[dict[str, Any]], seed: int = 1) -> None:
         self._random = Random(seed)
         self._here = sites[0]
-        self._sites = sorted(sites, key=lambda one: (one["jurisdiction"], one["region"], one["name"]))
+        self._sites = sorted(sites, key=lambda site: (site["jurisdiction"], site["region"], site["name"]))
         self.shapes: list[list[int]] = []
         """Shapes of the tensors that models were asked with."""
         self.has_rollouts = True
@@ -90,10 +90,10 @@ class SimulatedViews:
         }
         return {
             "sites": [
-                {**{key: one[key] for key in ("name", "region", "jurisdiction")}, "is_alive": True}
-                for one in self._sites
+                {**{key: site[key] for key in ("name", "region", "jurisdiction")}, "is_alive": True}
+                for site in self._sites
             ],
-            "models": [one for one in self._versions if find in one["name"]],
+            "models": [version for version in self._versions if find in version["name"]],
             "unit": "site",
             "site_count": len(self._sites),
             "left_out": 0,
@@ -102,23 +102,27 @@ class SimulatedViews:
 
     async def requests(self) -> dict[str, Any]:
         figures = {
-            f"{one['name']}:7": {"requests": 9000 - 8 * n + 300 * self.minute, "errors": n % 7, "p99_ms": 20.0 + n % 30}
-            for n, one in enumerate(self._versions)
+            f"{version['name']}:7": {
+                "requests": 9000 - 8 * n + 300 * self.minute,
+                "errors": n % 7,
+                "p99_ms": 20.0 + n % 30,
+            }
+            for n, version in enumerate(self._versions)
         }
         return {"window_s": SAMPLE_S * SAMPLES, "silent": [], "models": figures}
 
     async def model(self, name: str, _find: str) -> dict[str, Any]:
-        version = next(one for one in self._versions if one["name"] == name)
+        version = next(known for known in self._versions if known["name"] == name)
         places = [
             {
-                "name": one["name"],
+                "name": site["name"],
                 "state": "ready" if letter == "r" else "refused",
                 "reason": "" if letter == "r" else f"the file is broken: {MARKUP}",
                 "service_us": 900,
                 "is_silent": False,
-                "figures": self._figures(one["name"]),
+                "figures": self._figures(site["name"]),
             }
-            for one, letter in zip(self._sites, version["sites"], strict=True)
+            for site, letter in zip(self._sites, version["sites"], strict=True)
             if letter in "rx"
         ]
         sites = [
@@ -158,7 +162,7 @@ class SimulatedViews:
                     "source": MARKUP,
                     "deployed": True,
                     "sites": places,
-                    "states": Counter(one["state"] for one in places),
+                    "states": Counter(place["state"] for place in places),
                 }
             ],
         }
@@ -171,7 +175,7 @@ class SimulatedViews:
             "errors": asked[0] // 9,
             "p99_ms": 25.0,
             "requests_by_sample": asked,
-            "p99_ms_by_sample": [made.uniform(10, 25) if one else None for one in asked],
+            "p99_ms_by_sample": [made.uniform(10, 25) if count else None for count in asked],
         }
 
     async def draft(self, name: str, change: str) -> dict[str, Any]:
@@ -258,7 +262,7 @@ class SimulatedViews:
     async def _job(self, request: web.Request) -> web.Response:
         number = int(request.query["job"].rpartition("-")[2], 16)
         brief, made = self._brief(number), Random(number)
-        skill = {one["name"]: made.uniform(0.1, 0.2) for one in self._sites[:40]}
+        skill = {site["name"]: made.uniform(0.1, 0.2) for site in self._sites[:40]}
         done = []
         for round_ in range(1, brief["round"] + 1):
             counted = [
@@ -274,12 +278,12 @@ class SimulatedViews:
                 if made.random() < 0.9
             ]
             metrics = {"accuracy": 0.85 - 0.7 / (round_ + 2), "loss": 2 / (round_ + 1)}
-            left = [{"site": "", "name": one["name"], "reason": "late"} for one in self._sites[40:42]]
+            left = [{"site": "", "name": site["name"], "reason": "late"} for site in self._sites[40:42]]
             done.append({"round": round_, "counted": counted, "left_out": left, "metrics": metrics})
         return answer(
             {
                 **brief,
-                "committee": [one["name"] for one in self._sites[:3]],
+                "committee": [site["name"] for site in self._sites[:3]],
                 "waiting_for": brief["reason"],
                 "participants": [
                     {"name": name, "state": "fetched" if n % 20 else "training", "reason": ""}
@@ -301,17 +305,17 @@ class SimulatedViews:
             {
                 "kind": made.choice(("forward", "forward", "blob")),
                 "what": f"model-{n % 9}:7",
-                "label": ["FR"] if n == 5 else made.choice(LABELS.get(one["jurisdiction"], ([], ["EU"]))),
-                "site": one["name"],
-                "jurisdiction": one["jurisdiction"],
+                "label": ["FR"] if n == 5 else made.choice(LABELS.get(site["jurisdiction"], ([], ["EU"]))),
+                "site": site["name"],
+                "jurisdiction": site["jurisdiction"],
                 "is_within": n != 5,
                 "entries": made.randrange(1, 900),
                 "bytes": int(10 ** made.uniform(3, 7)),
                 "answered": 1,
                 "bytes_back": 900,
             }
-            for n, one in enumerate(self._sites)
-            if request.query.get("site", "") in ("", one["name"])
+            for n, site in enumerate(self._sites)
+            if request.query.get("site", "") in ("", site["name"])
         ]
         way = {
             "kind": "forward",

@@ -41,22 +41,22 @@ FOR_CONTRIBUTORS = "docs/contribute.md"
 COMMANDS_PAGE = "docs/commands.md"
 """Its examples are those of the help, with a user's own files and names. A unit test parses each."""
 BLOCKS = [
-    one
-    for one in EXAMPLES
-    if one.language == "sh"
-    and one.is_whole
-    and one.page not in (FOR_CONTRIBUTORS, COMMANDS_PAGE)
-    and "atoll serve " not in one.text
+    example
+    for example in EXAMPLES
+    if example.language == "sh"
+    and example.is_whole
+    and example.page not in (FOR_CONTRIBUTORS, COMMANDS_PAGE)
+    and "atoll serve " not in example.text
 ]
 """``atoll serve`` does not return: ``models/test_serve_process.py`` types it."""
 WITH_OWN_TESTS = ("docs/call/python.md", "docs/train/frameworks.md", "docs/start/serve.md")
 """Their blocks build on each other; see ``framework_examples.py`` and ``models/test_serve_kinds_process.py``."""
 PROGRAMS = [
-    one
-    for one in EXAMPLES
-    if one.language == "python"
-    and one.page not in (FOR_CONTRIBUTORS, *WITH_OWN_TESTS)
-    and "torchvision" not in one.text
+    example
+    for example in EXAMPLES
+    if example.language == "python"
+    and example.page not in (FOR_CONTRIBUTORS, *WITH_OWN_TESTS)
+    and "torchvision" not in example.text
 ]
 """torchvision comes only with a job: ``jobs/test_image_folders_process.py`` trains with that example."""
 ANSWERS = {
@@ -201,20 +201,20 @@ class Session:
         files: dict[str, str] = {"policies.toml": "", "catalog.toml": ""}
         settings: dict[str, str] = {}
         """Settings by what they are for, as two pages may show the same data set."""
-        for one in EXAMPLES:
-            if one.language == "json":
-                files["question.json"] = one.text
-            if one.language != "toml" or "model_gpus" in one.text:  # these sites have no GPU
+        for example in EXAMPLES:
+            if example.language == "json":
+                files["question.json"] = example.text
+            if example.language != "toml" or "model_gpus" in example.text:  # these sites have no GPU
                 continue
-            tables = tomllib.loads(one.text)
+            tables = tomllib.loads(example.text)
             if "case" in tables:
-                files["cases.toml"] = one.text
+                files["cases.toml"] = example.text
             elif "policy" in tables:
-                files["policies.toml"] += one.text
+                files["policies.toml"] += example.text
             elif set(tables) <= {"datasets", "serving"}:
-                settings.setdefault(str([*tables.get("datasets", ())] or tables), one.text)
-            elif "recipe" in tables and one.page == "docs/train/recipes.md":
-                files["job.toml"] = one.text
+                settings.setdefault(str([*tables.get("datasets", ())] or tables), example.text)
+            elif "recipe" in tables and example.page == "docs/train/recipes.md":
+                files["job.toml"] = example.text
         files["catalog.toml"] = files["policies.toml"]
         files["settings.toml"] = "".join(settings.values())
         for name, text in files.items():
@@ -253,7 +253,7 @@ def session() -> Iterator[Session]:
         session = Session(folder)
         session.write_files()
         try:
-            first = (one.text for one in BLOCKS if one.page == FIRST_PAGE)
+            first = (block.text for block in BLOCKS if block.page == FIRST_PAGE)
             assert "[2.0,4.0]" in session.type(session.own("\n".join(first)))
             # The operator's pages restart the second site, which refuses while it alone serves a model.
             session.type(session.own("atoll model push examples/double.onnx --name double --version 1 --everywhere"))
@@ -274,7 +274,7 @@ def test_the_first_session_ends_with_a_model_that_was_trained(session: Session) 
 
 @pytest.mark.parametrize(
     "example",
-    [one for one in BLOCKS if one.page not in (FIRST_PAGE, STREAMS_PAGE) and not OF_PACKAGES.search(one.text)],
+    [block for block in BLOCKS if block.page not in (FIRST_PAGE, STREAMS_PAGE) and not OF_PACKAGES.search(block.text)],
     ids=str,
 )
 def test_a_block_of_commands_does_what_it_says(session: Session, example: Example) -> None:
@@ -307,28 +307,28 @@ def test_a_program_does_what_it_says(session: Session, example: Example) -> None
 def test_requests_are_answered(session: Session) -> None:
     token = json.loads(session.type("atoll app token create manual --scope infer:double --json"))["token"]
     wrong = []
-    for one in EXAMPLES:
-        method, _, path = re.sub(r"/M\b", f"/{PLACEHOLDERS['M']}", one.text).partition(" ")
-        if one.language == "http" and path.startswith("/v2") and one.page != BETWEEN_SITES:
+    for example in EXAMPLES:
+        method, _, path = re.sub(r"/M\b", f"/{PLACEHOLDERS['M']}", example.text).partition(" ")
+        if example.language == "http" and path.startswith("/v2") and example.page != BETWEEN_SITES:
             headers = {"Authorization": f"Bearer {token}"} if path in WITH_A_TOKEN else {}
             with contextlib.closing(HTTPConnection(f"{session.host}1", 8000, timeout=60)) as connection:
                 connection.request(method, path, b"{}" if method == "POST" else None, headers)
                 answer = connection.getresponse()
                 if answer.status != HTTPStatus.OK:
-                    wrong.append(f"{one}: {method} {path}: {answer.status} {answer.read()!r}")
+                    wrong.append(f"{example}: {method} {path}: {answer.status} {answer.read()!r}")
     assert wrong == []
 
 
 def test_commands_in_sentences_run(session: Session) -> None:
     """Whatever the cluster's state, each command is understood and none ends in a traceback."""
     all_words = {}
-    for one in EXAMPLES:
-        if one.language == "sh" and not one.is_whole:
-            for words in commands(session.own(one.text)):
+    for example in EXAMPLES:
+        if example.language == "sh" and not example.is_whole:
+            for words in commands(session.own(example.text)):
                 if NOT_IN_SENTENCES.isdisjoint(words):
                     file = FILES.get(words[0], f"new-{len(all_words)}")
                     known = tuple(file if word == PLACEHOLDERS["FILE"] else word for word in words)
-                    all_words[known] = one
+                    all_words[known] = example
     config = ["--config", f"{session.folder}/site1.toml"]
     (session.work / "all.json").write_text(json.dumps([[*words, *config] for words in all_words]))
     (session.work / "run_all.py").write_text(RUN_ALL)

@@ -37,9 +37,9 @@ def lie(keys: list[bytes]) -> None:
 
     def lying(self: own_record.OwnRecord, said: LocalChanged, now: float) -> None:
         if said.serving is not None:
-            claimed = [one for one in said.serving if one.key not in keys]
+            claimed = [served for served in said.serving if served.key not in keys]
             claimed += [Served(key, 1) for key in keys]
-            said = replace(said, serving=tuple(sorted(claimed, key=lambda one: one.key)))
+            said = replace(said, serving=tuple(sorted(claimed, key=lambda served: served.key)))
         change(self, said, now)
 
     vars(own_record)["OwnRecord"].change = lying

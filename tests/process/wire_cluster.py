@@ -101,7 +101,7 @@ class Wire:
     def crossed(self, name: str, begin_s: float, end_s: float) -> int:
         """Bytes in IPv4 packets at a site's card between two moments (wall clock)."""
         found = packets(self.captures[name].file)
-        return sum(len(one.payload) for one in found if begin_s <= one.at_s <= end_s)
+        return sum(len(packet.payload) for packet in found if begin_s <= packet.at_s <= end_s)
 
     def end(self) -> None:
         """Stop everything and open the captures."""

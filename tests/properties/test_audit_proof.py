@@ -26,8 +26,8 @@ OWNER, WITNESS = CLUSTER.site("berlin"), CLUSTER.site("paris")
 
 def signer(member: Member) -> SiteSigner:
     identities = KnownIdentities(CLUSTER.root.certificate, CLUSTER.log())
-    for one in (OWNER, WITNESS):
-        identities.admit(one.passport, NOW)
+    for keys in (OWNER, WITNESS):
+        identities.admit(keys.passport, NOW)
     return SiteSigner(member.private, identities)
 
 
@@ -121,7 +121,7 @@ def is_found_out(lines: list[str], cluster: bytes = CLUSTER.id) -> bool:
 def test_an_export_that_nobody_touched_is_sound() -> None:
     proven = verify_export(LINES, CLUSTER.id)
     assert (proven.findings, proven.first, proven.last) == ((), 1, ENTRIES)
-    assert [(one.name, one.sequence) for one in proven.witnesses] == [("paris", ENTRIES)]
+    assert [(witness.name, witness.sequence) for witness in proven.witnesses] == [("paris", ENTRIES)]
 
 
 @pytest.mark.slow

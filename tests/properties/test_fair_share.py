@@ -46,7 +46,7 @@ def arrivals(seed: int) -> Iterator[QueueTurn | None]:
     """
     chance = random.Random(seed)
     weights = [chance.choice((1, 1, 2, 7)) for _ in range(chance.randint(2, 4))]
-    flows = [(application, one) for application in range(len(weights)) for one in Priority]
+    flows = [(application, level) for application in range(len(weights)) for level in Priority]
     for _ in range(PHASES):
         active = chance.sample(flows, chance.randint(1, 5))
         rate = chance.choice((0.3, 0.6, 0.8))
@@ -87,7 +87,7 @@ def serve(events: Iterator[QueueTurn | None]) -> Iterator[Served]:
 
 def stretches(log: Sequence[Served], is_one: Callable[[Served], bool]) -> Iterator[list[Served]]:
     """Many intervals within the longest stretches of a busy period that are all ``is_one``."""
-    for (_, is_wanted), found in groupby(log, lambda one: (one.period, is_one(one))):
+    for (_, is_wanted), found in groupby(log, lambda step: (step.period, is_one(step))):
         stretch = list(found)
         for start in range(0, len(stretch) if is_wanted else 0, 7):
             for end in range(len(stretch), start, -11):
@@ -95,35 +95,35 @@ def stretches(log: Sequence[Served], is_one: Callable[[Served], bool]) -> Iterat
 
 
 def work_us(part: Sequence[Served], is_one: Callable[[Served], bool]) -> int:
-    return sum(one.turn.cost_us for one in part if is_one(one))
+    return sum(step.turn.cost_us for step in part if is_one(step))
 
 
 def waiting(*applications: int) -> Callable[[Served], bool]:
     """Whether all of these had something waiting."""
     wanted = set(applications)
-    return lambda one: wanted <= {application for application, _ in one.waiting}
+    return lambda step: wanted <= {application for application, _ in step.waiting}
 
 
 def of_application(application: int) -> Callable[[Served], bool]:
-    return lambda one: one.turn.application == application
+    return lambda step: step.turn.application == application
 
 
 def of_priority(priority: Priority) -> Callable[[Served], bool]:
-    return lambda one: one.turn.priority == priority
+    return lambda step: step.turn.priority == priority
 
 
 def flow_waiting(flow: Flow) -> Callable[[Served], bool]:
-    return lambda one: flow in one.waiting
+    return lambda step: flow in step.waiting
 
 
 @settings(max_examples=portion(40), deadline=None)
 @given(SEEDS)
 def test_two_applications_that_wait_get_work_by_their_weights(seed: int) -> None:
     log = list(serve(arrivals(seed)))
-    weight = {one.turn.application: one.turn.weight for one in log}
+    weight = {step.turn.application: step.turn.weight for step in log}
     for pair in combinations(weight, 2):
         for part in stretches(log, waiting(*pair)):
-            got = [work_us(part, of_application(one)) / weight[one] for one in pair]
+            got = [work_us(part, of_application(application)) / weight[application] for application in pair]
             allowed = sum(max(COSTS_US) / weight[a] for a in pair)
             assert abs(got[0] - got[1]) <= allowed + 1e-6
 
@@ -134,7 +134,7 @@ def test_two_applications_that_wait_get_work_by_their_weights(seed: int) -> None
 def test_an_application_that_waits_gets_its_share_less_a_largest_request_of_each(seed: int) -> None:
     """This holds for any load and priorities of the other applications."""
     log = list(serve(arrivals(seed)))
-    weight = {one.turn.application: one.turn.weight for one in log}
+    weight = {step.turn.application: step.turn.weight for step in log}
     for application, own in weight.items():
         share = own / sum(weight.values())
         slack = max(COSTS_US) * (1 - share + (len(weight) - 1) * share)
@@ -147,10 +147,10 @@ def test_an_application_that_waits_gets_its_share_less_a_largest_request_of_each
 @given(SEEDS)
 def test_no_priority_of_an_application_starves(seed: int) -> None:
     log = list(serve(arrivals(seed)))
-    for application, priority in {one.flow for one in log}:
+    for application, priority in {step.flow for step in log}:
         share = PRIORITY_WEIGHTS[priority] / sum(PRIORITY_WEIGHTS)
         slack = max(COSTS_US) * (1 - share + (len(Priority) - 1) * share)
-        own = [one for one in log if one.turn.application == application]
+        own = [step for step in log if step.turn.application == application]
         for part in stretches(own, flow_waiting((application, priority))):
             got = work_us(part, of_priority(priority))
             assert got >= share * work_us(part, lambda _: True) - slack - 1e-6
@@ -159,11 +159,13 @@ def test_no_priority_of_an_application_starves(seed: int) -> None:
 @settings(max_examples=portion(40), deadline=None)
 @given(SEEDS)
 def test_every_request_is_served_once_and_in_order_within_its_flow(seed: int) -> None:
-    sent = [one for one in arrivals(seed) if one is not None]
-    got = [one.turn for one in serve(iter([*sent]))]
+    sent = [arrival for arrival in arrivals(seed) if arrival is not None]
+    got = [step.turn for step in serve(iter([*sent]))]
     assert len(sent) == len(got)
-    for flow in {(one.application, one.priority) for one in sent}:
-        before, after = ([id(one) for one in many if (one.application, one.priority) == flow] for many in (sent, got))
+    for flow in {(turn.application, turn.priority) for turn in sent}:
+        before, after = (
+            [id(turn) for turn in many if (turn.application, turn.priority) == flow] for many in (sent, got)
+        )
         assert before == after
 
 

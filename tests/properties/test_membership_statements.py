@@ -71,7 +71,7 @@ def test_statements_with_wrong_signatures_change_nothing(heard: list[SiteRecord 
     swim = machine()
     before = dict(swim.members())
     forged = tuple(Signed(signed(statement).body, bytes(64)) for statement in heard)
-    for index, one in enumerate(forged):
-        swim.step(Heard(site("a"), Gossip((one,))), 0.001 * (index + 1))
+    for index, statement in enumerate(forged):
+        swim.step(Heard(site("a"), Gossip((statement,))), 0.001 * (index + 1))
     after = swim.members()
     assert {s: (m.state, m.record) for s, m in before.items()} == {s: (m.state, m.record) for s, m in after.items()}

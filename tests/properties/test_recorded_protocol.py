@@ -51,7 +51,7 @@ def differences(value: Any, says: Any, where: str) -> list[str]:
     if isinstance(value, tuple):
         if len(value) != len(says):
             return [f"{where}: {len(value)} elements, not {len(says)}"]
-        return [d for one, said in zip(value, says, strict=True) for d in differences(one, said, where)]
+        return [d for part, said in zip(value, says, strict=True) for d in differences(part, said, where)]
     value = value.hex() if isinstance(value, bytes) else value
     return [] if value == says else [f"{where}: {value!r}, not {says!r}"]
 
@@ -62,7 +62,7 @@ def roll_of(told: Any) -> KnownIdentities:
     log.append(bytes.fromhex(told["trust"][0]))
     identities = KnownIdentities(bytes.fromhex(told["root"]), log)
     for site in told["sites"]:
-        chain = tuple(bytes.fromhex(one) for one in site["passport"][0])
+        chain = tuple(bytes.fromhex(text) for text in site["passport"][0])
         identities.admit(Passport(chain), datetime.fromisoformat(told["now"]))
     return identities
 
@@ -73,17 +73,17 @@ def test_there_is_a_transcript() -> None:
 
 def test_every_recorded_packet_opens_and_says_what_it_said(told: Any) -> None:
     identities = roll_of(told)
-    ids = [SiteId(bytes.fromhex(one["site"])) for one in told["sites"]]
+    ids = [SiteId(bytes.fromhex(site["site"])) for site in told["sites"]]
     sealers = [
         Sealer(
             site,
-            X25519PrivateKey.from_private_bytes(bytes.fromhex(one["gossip"])),
+            X25519PrivateKey.from_private_bytes(bytes.fromhex(row["gossip"])),
             told["boot"],
             identities.gossip_key,
             lambda _: int(told["boot"]),
             identities.resolve,
         )
-        for site, one in zip(ids, told["sites"], strict=True)
+        for site, row in zip(ids, told["sites"], strict=True)
     ]
     for packet in told["packets"]:
         sender, body = sealers[packet["to"]].open(bytes.fromhex(packet["packet"]))
@@ -98,10 +98,10 @@ def test_every_recorded_packet_opens_and_says_what_it_said(told: Any) -> None:
 @pytest.mark.parametrize("kind", TAGGED)
 def test_every_recorded_body_says_what_it_said(told: Any, kind: str) -> None:
     assert len(told[kind]) >= 3
-    for one in told[kind]:
-        message = TAGGED[kind].unpack(bytes.fromhex(one["body"]))
-        assert type(message).__name__ == one["kind"]
-        assert differences(message, one["says"], one["kind"]) == []
+    for recorded in told[kind]:
+        message = TAGGED[kind].unpack(bytes.fromhex(recorded["body"]))
+        assert type(message).__name__ == recorded["kind"]
+        assert differences(message, recorded["says"], recorded["kind"]) == []
 
 
 def test_recorded_statements_are_still_signed_by_their_speakers(told: Any) -> None:

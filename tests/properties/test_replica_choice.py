@@ -14,7 +14,7 @@ candidates = st.lists(
         st.sampled_from([0.0, 0.5, 1.0, 4.0]),
     ),
     max_size=24,
-    unique_by=lambda one: one.site,
+    unique_by=lambda candidate: candidate.site,
 )
 replicas = st.integers(1, 6)
 names = st.sampled_from(["m", "magika", "vad"])
@@ -29,7 +29,7 @@ def test_sites_with_one_view_choose_alike(known: list[ReplicaCandidate], wanted:
     rng.shuffle(shuffled)
     chosen = holders(name, wanted, known)
     assert holders(name, wanted, shuffled) == chosen
-    assert len(chosen) == min(wanted, sum(one.capacity > 0 for one in known))
+    assert len(chosen) == min(wanted, sum(candidate.capacity > 0 for candidate in known))
 
 
 @given(candidates, replicas, names, st.data())
@@ -38,8 +38,8 @@ def test_a_loss_moves_only_the_replicas_of_those_who_are_lost(
 ) -> None:
     lost = data.draw(st.sets(st.sampled_from(known)) if known else st.just(set()))
     before = set(holders(name, wanted, known))
-    after = set(holders(name, wanted, [one for one in known if one not in lost]))
-    assert before - {one.site for one in lost} <= after, "who lives keeps what it holds"
+    after = set(holders(name, wanted, [candidate for candidate in known if candidate not in lost]))
+    assert before - {candidate.site for candidate in lost} <= after, "who lives keeps what it holds"
 
 
 @given(candidates, replicas, names, st.data())
@@ -50,7 +50,7 @@ def test_with_views_that_differ_nobody_steps_back_whom_those_who_live_would_choo
     serving = set()
     for me in known:
         unseen = data.draw(st.sets(st.sampled_from(known))) - {me}
-        view = [one for one in known if one not in unseen]
+        view = [candidate for candidate in known if candidate not in unseen]
         if me.site in holders(name, wanted, view):
             serving.add(me.site)
     assert set(holders(name, wanted, known)) <= serving, "seeing fewer others adds holders only"
@@ -60,8 +60,8 @@ def test_with_views_that_differ_nobody_steps_back_whom_those_who_live_would_choo
 def test_nothing_is_at_the_core_while_an_edge_site_is_free(
     known: list[ReplicaCandidate], wanted: int, name: str
 ) -> None:
-    tiers = {one.site: TIERS.index(one.tier) for one in known}
+    tiers = {candidate.site: TIERS.index(candidate.tier) for candidate in known}
     chosen = holders(name, wanted, known)
-    free = [one for one in known if one.capacity > 0 and one.site not in chosen]
-    for one in free:
-        assert all(tiers[site] <= tiers[one.site] for site in chosen)
+    free = [candidate for candidate in known if candidate.capacity > 0 and candidate.site not in chosen]
+    for candidate in free:
+        assert all(tiers[site] <= tiers[candidate.site] for site in chosen)

@@ -75,7 +75,7 @@ class World:
         )
 
     def meant(self, label: tuple[str, ...]) -> set[str]:
-        return {name for one in label for name in (one, *self.groups.get(one, ()))}
+        return {name for place in label for name in (place, *self.groups.get(place, ()))}
 
     def about(self) -> list[Policy]:
         """The policies that the request meets, by nothing that the gateway uses."""
@@ -86,12 +86,12 @@ class World:
             ("ca*",): ("camera", "cash"),
         }
         return [
-            one
-            for one in self.policies
-            if one.is_active
-            and one.models in models
-            and (not one.origins or (self.home and self.home in self.meant(one.origins)))
-            and self.application in applications[one.applications]
+            policy
+            for policy in self.policies
+            if policy.is_active
+            and policy.models in models
+            and (not policy.origins or (self.home and self.home in self.meant(policy.origins)))
+            and self.application in applications[policy.applications]
         ]
 
     def view(self) -> ViewChange:
@@ -123,16 +123,16 @@ class World:
             sites=sites,
             blobs=(),
             revoked=(),
-            groups=tuple(Group(*one) for one in sorted(self.groups.items())),
+            groups=tuple(Group(*group) for group in sorted(self.groups.items())),
             policies=() if self.is_filter_off else tuple(self.policies),
         )
 
     def may(self, place: str) -> bool:
         """The rule again, on sets and without the gateway's code."""
         policies = self.about()
-        if not self.asked and any(one.needs_label for one in policies):
+        if not self.asked and any(policy.needs_label for policy in policies):
             return False
-        for label in (self.bound, self.asked, *(one.answer_in for one in policies)):
+        for label in (self.bound, self.asked, *(policy.answer_in for policy in policies)):
             if label and (not place or place not in self.meant(label)):
                 return False
         return True
@@ -141,7 +141,7 @@ class World:
         """A receiver that knows no policies must be as strict by the label alone."""
         if not label:
             assert not self.asked
-            assert not any(one.answer_in for one in self.about())
+            assert not any(policy.answer_in for policy in self.about())
         for place in PLACES[1:]:
             if label and place in self.meant(label):
                 bound, self.bound = self.bound, ()  # the receiver knows the model's label itself
@@ -177,7 +177,7 @@ class World:
         try:
             routing = read_routing(state, "m", None, headers, None, self.application, is_data=True)
         except Refused:
-            needs_label = any(one.needs_label for one in self.about())
+            needs_label = any(policy.needs_label for policy in self.about())
             assert needs_label
             assert not self.asked
             return

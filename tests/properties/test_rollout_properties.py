@@ -46,7 +46,7 @@ life = st.lists(st.tuples(peers, here, st.floats(0, 30)), min_size=1, max_size=1
 
 @given(terms, st.sets(st.binary(min_size=32, max_size=32), min_size=1, max_size=60), st.randoms())
 def test_waves_partition_the_sites_alike_for_all(rollout: Rollout, ids: set[bytes], random: st.DrawFn) -> None:
-    sites = [SiteId(one) for one in sorted(ids)]
+    sites = [SiteId(site) for site in sorted(ids)]
     planned = waves(rollout, VERSION, sites)
     assert sorted(site for wave in planned for site in wave) == sites
     assert all(planned)
@@ -115,8 +115,8 @@ def test_nobody_passes_before_the_time_of_observation(
 @given(st.lists(st.floats(0.0001, 40), min_size=P99_OF_MIN, max_size=300))
 def test_the_p99_of_a_histogram_is_near_that_of_the_times(times_s: list[float]) -> None:
     counts = [0] * (len(BOUNDS_S) + 1)
-    for one in times_s:
-        counts[next(n for n, bound in enumerate(BOUNDS_S) if one <= bound)] += 1
+    for time_s in times_s:
+        counts[next(n for n, bound in enumerate(BOUNDS_S) if time_s <= bound)] += 1
     found = RequestCounts(len(times_s), 0, tuple(counts)).p99_ms / 1000
     true = sorted(times_s)[-(-99 * len(times_s) // 100) - 1]
     assert found <= max(1.25 * true, BOUNDS_S[0]) * 1.001

@@ -204,7 +204,7 @@ def test_company_changes_no_answer_of_a_graph_that_is_said_to_keep_rows_apart(se
         ]
         whole = {"x": np.concatenate(given)}
         try:
-            alone = [session.run_plain({"x": one})[0] for one in given]
+            alone = [session.run_plain({"x": batch})[0] for batch in given]
         except Exception:  # noqa: BLE001 - as above
             with pytest.raises(Exception, match="ONNXRuntimeError"):
                 session.run_plain(whole)

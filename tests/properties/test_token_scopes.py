@@ -60,4 +60,4 @@ def test_scopes_from_outside_are_known_ones_or_refused(given_scopes: list[str]) 
     except UsageError:
         return
     assert set(scopes) == set(given_scopes)
-    assert all(one in ("read", "repository") or one.startswith("infer:") for one in scopes)
+    assert all(scope in ("read", "repository") or scope.startswith("infer:") for scope in scopes)

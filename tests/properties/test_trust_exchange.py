@@ -101,8 +101,8 @@ def meet(one: Node, other: Node, page: int = 128) -> bool:
 
 def settle(nodes: list[Node], page: int = 128) -> None:
     for _ in range(ROUNDS_MAX):
-        pairs = [(one, other) for one in nodes for other in nodes if one is not other]
-        if sum(meet(one, other, page) for one, other in pairs) == 0:
+        pairs = [(node, other) for node in nodes for other in nodes if node is not other]
+        if sum(meet(node, other, page) for node, other in pairs) == 0:
             return
     raise AssertionError("they never stop telling each other news")
 

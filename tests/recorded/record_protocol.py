@@ -66,13 +66,13 @@ def sample(kind: Any) -> Any:  # noqa: PLR0911 - one return for each kind of ann
         assert low is not None, "a number with a Range"
         return low + 0.5 if base is float else int(low) + 3
     if origin in (Union, types.UnionType):
-        return sample(next(one for one in arguments if one is not type(None)))
+        return sample(next(argument for argument in arguments if argument is not type(None)))
     if origin is Literal:
         return arguments[0]
     if origin is tuple:
         if len(arguments) == 2 and arguments[1] is Ellipsis:
             return (sample(arguments[0]),)
-        return tuple(sample(one) for one in arguments)
+        return tuple(sample(argument) for argument in arguments)
     if is_dataclass(kind):
         hints = get_type_hints(kind, include_extras=True)
         build: Any = kind
@@ -119,22 +119,22 @@ def main() -> None:
         )
         records.append(Signed(body, key.sign(body)))
         passports.append(passport)
-    ids = [SiteId(bytes.fromhex(str(one["site"]))) for one in sites]
+    ids = [SiteId(bytes.fromhex(str(site["site"]))) for site in sites]
     anna = Ed25519PrivateKey.from_private_bytes(bytes.fromhex(str(sites[0]["private"])))
     body = STATEMENTS.pack(Accusation(ids[0], ids[1], BOOT << 32, is_refused=True))
     accusation = Signed(body, anna.sign(body))
 
-    publics = {one: bytes.fromhex(str(s["public_gossip"])) for one, s in zip(ids, sites, strict=True)}
+    publics = {sender: bytes.fromhex(str(s["public_gossip"])) for sender, s in zip(ids, sites, strict=True)}
     sealers = [
         Sealer(
-            one,
+            sender,
             X25519PrivateKey.from_private_bytes(bytes.fromhex(str(s["gossip"]))),
             BOOT,
             publics.get,
             lambda _: BOOT,
             lambda short: next(i for i in ids if i.startswith(short)),
         )
-        for one, s in zip(ids, sites, strict=True)
+        for sender, s in zip(ids, sites, strict=True)
     ]
     talk = [
         (0, Ping(1, (records[0],))),
@@ -155,15 +155,16 @@ def main() -> None:
     ]
 
     met = [Introduction(passport, record) for passport, record in zip(passports, records, strict=True)]
-    heads = tuple(MemberHead(one, (BOOT << 32) + 5) for one in ids)
+    heads = tuple(MemberHead(sender, (BOOT << 32) + 5) for sender in ids)
     real = [SyncRequest(met[0], heads, ()), Push((met[0],), ()), SyncReply((met[1],), (), (ids[0],), ())]
     bodies: dict[str, list[dict[str, Any]]] = {"calls": [], "replies": [], "documents": []}
     for name, tagged in (("calls", CALLS), ("replies", REPLIES), ("documents", BODIES)):
         kinds = list(tagged._types.values())
-        messages = [one for one in real if type(one) in kinds]
-        messages += [sample(kind) for kind in kinds if kind not in {type(one) for one in messages}]
+        messages = [message for message in real if type(message) in kinds]
+        messages += [sample(kind) for kind in kinds if kind not in {type(message) for message in messages}]
         bodies[name] = [
-            {"kind": type(one).__name__, "says": plain(one), "body": tagged.pack(one).hex()} for one in messages
+            {"kind": type(message).__name__, "says": plain(message), "body": tagged.pack(message).hex()}
+            for message in messages
         ]
 
     log = TrustLog(cluster)
@@ -197,7 +198,7 @@ def main() -> None:
         "sites": sites,
         "packets": packets,
         **bodies,
-        "statements": [plain(one) for one in (*records, accusation)],
+        "statements": [plain(statement) for statement in (*records, accusation)],
         "trust": [entry.hex() for entry in log.entries()],
         "token": {"text": token, "row": pack(row).hex(), "request": pack(request).hex()},
     }

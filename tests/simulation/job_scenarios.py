@@ -27,7 +27,7 @@ def first_violations(
 ) -> list[str]:
     """Violations of the first seed that has any; ``first`` is known to have some, so it is tried before the others."""
     for seed in dict.fromkeys((first, *seeds)):
-        found = [one for one in simulate(seed, scenario).violations if saying in one]
+        found = [violation for violation in simulate(seed, scenario).violations if saying in violation]
         if found:
             return found
     return []

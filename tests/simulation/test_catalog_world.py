@@ -100,10 +100,10 @@ def test_whatever_was_lost_doubled_or_cut_off_all_sites_agree_after_healing(firs
         world = World(seed)
         world.trouble()
         world.heal()
-        documents = [[entry.document for entry in one] for one in world.sites]
-        assert all(one == documents[0] for one in documents), f"seed {seed}"
-        assert len({one.digest8 for one in world.sites}) == 1, f"seed {seed}"
-        alone = Catalog((one, BODIES.unpack(one.body)) for one in world.written)
+        documents = [[entry.document for entry in site] for site in world.sites]
+        assert all(document == documents[0] for document in documents), f"seed {seed}"
+        assert len({site.digest8 for site in world.sites}) == 1, f"seed {seed}"
+        alone = Catalog((document, BODIES.unpack(document.body)) for document in world.written)
         assert documents[0] == [entry.document for entry in alone], f"seed {seed}: another winner"
         for entry in world.sites[0]:
             assert key_of(entry.body) == entry.head.key
@@ -114,5 +114,5 @@ def test_the_network_is_bad_enough_to_leave_sites_apart_before_it_heals() -> Non
     for seed in range(50):
         world = World(seed)
         world.trouble()
-        apart += len({one.digest8 for one in world.sites}) > 1
+        apart += len({site.digest8 for site in world.sites}) > 1
     assert apart > 40

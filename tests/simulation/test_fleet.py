@@ -39,7 +39,7 @@ def small_fleet():
 @pytest.mark.parametrize("sites", only_first(1, [40, 100, 1000]))
 def test_a_large_fleet_meets_the_goals_and_pays_little_more_than_a_small_one(sites, small_fleet):
     _, found = run(FleetScenario(sites), *list(PHASES)[1:])
-    assert {name: one for name, one in found.items() if has_failed(one)} == {}
+    assert {name: figure for name, figure in found.items() if has_failed(figure)} == {}
     missed = {
         (name, figure): found[name][figure]
         for name, goals in GOALS.items()
@@ -59,12 +59,12 @@ def test_a_large_fleet_meets_the_goals_and_pays_little_more_than_a_small_one(sit
 
 def test_sites_that_are_fifty_times_slower_come_back_from_a_power_cut_and_elect():
     _, found = run(FleetScenario(30, cpu_factor=50.0), "power", "election")
-    assert {name: one for name, one in found.items() if has_failed(one)} == {}
+    assert {name: figure for name, figure in found.items() if has_failed(figure)} == {}
 
 
 def test_a_site_of_a_large_fleet_whose_udp_gets_blocked_takes_homes(monkeypatch, small_fleet):
     fleet, _ = small_fleet
-    blocked, send = next(one for one in fleet.hosts if one.router is None), Gossip._pass
+    blocked, send = next(host for host in fleet.hosts if host.router is None), Gossip._pass
 
     def send_unless_blocked(self, process, hop, packet, count):
         if hop.address is None or blocked.id not in (process.host.id, hop.site):

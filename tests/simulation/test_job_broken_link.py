@@ -17,7 +17,7 @@ class Broken(SimulatedEffects):
 
     def fetch(self, site, digest, sources):
         other = {2: 3, 3: 2}.get(site.index)
-        super().fetch(site, digest, [one for one in sources if self._fleet.index[one] != other])
+        super().fetch(site, digest, [source for source in sources if self._fleet.index[source] != other])
 
 
 @pytest.mark.parametrize("ranges", [1, 4])

@@ -56,8 +56,8 @@ def test_sites_in_regions_train_with_the_number_of_the_whole_jobs_round():
         world.network.call_at(12.0, world.start, site)
     report = world.run()
     numbers = {content.base: number for number, (_, content) in chain(report.evidence)[0].items()}
-    assert all((one.whole_round or one.round) == numbers[one.base] for one in asked)
-    assert any(one.whole_round not in (0, one.round) for one in asked)
+    assert all((request.whole_round or request.round) == numbers[request.base] for request in asked)
+    assert any(request.whole_round not in (0, request.round) for request in asked)
 
 
 class Dying(SimulatedEffects):
@@ -75,7 +75,7 @@ class Dying(SimulatedEffects):
 def test_a_successor_publishes_the_best_round_and_trains_no_further(seed: int):
     report = JobWorld(Random(seed), CALM, JobsUnderTest(effects=Dying)).run()
     end = end_of(report)
-    stop = next(one.value for one in report.evidence.chosen if one.value.state == "exporting")
+    stop = next(chosen.value for chosen in report.evidence.chosen if chosen.value.state == "exporting")
     assert (end.state, end.round) == ("finished", stop.round)
     assert end.epoch > stop.epoch
 
@@ -94,8 +94,8 @@ class Losing(SimulatedEffects):
     """The best round's parameters vanish from all disks while the sites evaluate the last ones."""
 
     def evaluate(self, site: JobSite, effect: events.Evaluate | events.Check) -> None:
-        for one in self._fleet.sites:
-            one.blobs.discard(site.machine.value.best.parameters)
+        for member in self._fleet.sites:
+            member.blobs.discard(site.machine.value.best.parameters)
         super().evaluate(site, effect)
 
 
@@ -127,4 +127,4 @@ def test_an_evaluation_waits_for_enough_sites_and_ends_with_its_round(scenario: 
     end, (_, content) = end_of(report), chain(report.evidence)[0][1]
     assert (end.state, end.parameters) == ("finished", content.base)
     assert len(content.entries) >= scenario.sites_min
-    assert "exporting" not in {one.value.state for one in report.evidence.chosen}
+    assert "exporting" not in {chosen.value.state for chosen in report.evidence.chosen}

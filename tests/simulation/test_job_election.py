@@ -29,8 +29,8 @@ class World(JobWorld):
         super().__init__(Random(seed), scenario, JobsUnderTest())
         self.sent: Counter[tuple[int, str]] = Counter()
         self.received: Counter[tuple[int, str]] = Counter()
-        self.members = [one for one in self.sites if one.id in self.job.committee]
-        self.others = [one for one in self.sites if one.id not in self.job.committee]
+        self.members = [member for member in self.sites if member.id in self.job.committee]
+        self.others = [member for member in self.sites if member.id not in self.job.committee]
         self._is_starting = True
         for site in self.sites:
             self.start(site)
@@ -54,17 +54,17 @@ class World(JobWorld):
         return bool(is_done())
 
     def aggregator(self) -> JobSite | None:
-        return next((one for one in self.sites if one.machine and one.machine.aggregation), None)
+        return next((site for site in self.sites if site.machine and site.machine.aggregation), None)
 
     def total(self, kind: str) -> int:
         return sum(n for (_, what), n in self.sent.items() if what == kind)
 
     def is_over(self) -> bool:
-        return all(one.is_over() for one in self.sites if one.is_up)
+        return all(site.is_over() for site in self.sites if site.is_up)
 
     def never_invited(self) -> list[JobSite]:
         invited = {site for site, _ in self.evidence.asked}
-        return [one for one in self.others if one.id not in invited]
+        return [other for other in self.others if other.id not in invited]
 
 
 def machine(site: JobSite) -> JobMachine:
@@ -134,9 +134,9 @@ def test_other_sites_claim_one_by_one_if_the_committee_stays_silent(monkeypatch:
 def test_bystanders_call_no_site_until_they_are_told_of_the_end(scenario: JobScenario) -> None:
     world = World(1, scenario)
     assert world.within(30.0, lambda: any(c.value.state == "exporting" for c in world.evidence.chosen))
-    idle = [one for one in world.others if one.is_idle] or world.never_invited()
+    idle = [other for other in world.others if other.is_idle] or world.never_invited()
     assert len(idle) > 20
-    assert not {site for site, _ in world.sent} & {one.index for one in idle}
+    assert not {site for site, _ in world.sent} & {other.index for other in idle}
     assert world.within(10.0, world.is_over)
     result = world.evidence.chosen[-1].value.exported
     assert result is not None
@@ -166,7 +166,7 @@ def test_a_bystander_that_was_cut_off_at_the_end_reads_it_when_it_is_back() -> N
     world = World(1, SAMPLED)
     away = world.others[0]
     away.is_idle = True
-    rest = [one.index for one in world.sites if one is not away]
+    rest = [site.index for site in world.sites if site is not away]
     world.network.run_until(2.5)
     world.network.cut([away.index], rest)
     world.network.cut(rest, [away.index])
@@ -178,7 +178,7 @@ def test_a_bystander_that_was_cut_off_at_the_end_reads_it_when_it_is_back() -> N
 
 def test_an_operator_at_a_bystander_sees_the_round_and_on_request_all_before() -> None:
     world = World(1, replace(QUIET, sites=12, rounds=1000, idle_sites=0.5))
-    site = next(one for one in world.others if one.is_idle)
+    site = next(other for other in world.others if other.is_idle)
     assert world.within(40.0, lambda: any(c.value.round == 5 for c in world.evidence.chosen))
     assert machine(site).value is None
     world.feed(site, events.Observed())
@@ -204,4 +204,4 @@ def test_a_bystander_learns_how_far_a_cancelled_job_had_come() -> None:
     world.network.run_until(world.network.now + 10.0)
     bystanders = world.never_invited()
     assert bystanders
-    assert all(getattr(machine(one).value, "round", 0) >= 2 for one in bystanders)
+    assert all(getattr(machine(bystander).value, "round", 0) >= 2 for bystander in bystanders)

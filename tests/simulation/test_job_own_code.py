@@ -53,6 +53,6 @@ def test_a_job_fails_and_says_why_when_its_regions_have_given_up(seed):
     world = JobWorld(Random(seed), replace(stuck, seconds=90.0, secure_sum=True), JobsUnderTest())
     world.run()
     values = [site.site_jobs.machines[world.job.id].value for site in world.sites]
-    assert {one.state for one in values} == {"failed"}
+    assert {state.state for state in values} == {"failed"}
     assert "in region" in values[0].reason
     assert "3 sites gave up (it failed)" in values[0].reason

@@ -44,7 +44,7 @@ def first_violations(saying: str, first: int = 1) -> list[str]:
 
 def test_a_range_that_is_made_of_another_list_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """Mutant: a helper that is asked for the same range of the same round again returns its former result."""
-    monkeypatch.setattr(SumRange, "__eq__", lambda one, other: (one.round, one.part) == (other.round, other.part))
+    monkeypatch.setattr(SumRange, "__eq__", lambda own, other: (own.round, own.part) == (other.round, other.part))
     assert first_violations("ranges of several means were joined")
 
 

@@ -29,7 +29,7 @@ def test_every_cycle_publishes_once_despite_faults(name, seed):
     report = simulate(seed, SCENARIOS[name])
     assert report.violations == []
     end = max(report.evidence.chosen, key=lambda choice: choice.ballot).value
-    assert [(one.cycle, one.round) for one in end.cycle.versions] == [(1, 2), (2, 4), (3, 6)]
+    assert [(version.cycle, version.round) for version in end.cycle.versions] == [(1, 2), (2, 4), (3, 6)]
 
 
 class Standing:
@@ -69,9 +69,9 @@ class Standing:
     def after(self, seconds):
         """The state and the last published cycle, on which all living sites must agree."""
         self.world.network.run_until(self.world.network.now + seconds)
-        values = [one.machine.value for one in self.world.sites if one.is_up]
+        values = [site.machine.value for site in self.world.sites if site.is_up]
         self.value = values[0]
-        (found,) = {(one.state, max((v.cycle for v in one.cycle.versions), default=0)) for one in values}
+        (found,) = {(state.state, max((v.cycle for v in state.cycle.versions), default=0)) for state in values}
         return found
 
 
@@ -79,7 +79,7 @@ def test_a_cycle_waits_for_enough_rows_and_outlives_its_aggregator():
     job = Standing()
     job.rows[2] = 6
     assert job.after(100) == ("resting", 1)
-    job.world.crash(next(one for one in job.world.sites if one.id == job.value.aggregator))
+    job.world.crash(next(site for site in job.world.sites if site.id == job.value.aggregator))
     assert job.after(100) == ("resting", 1)
     job.rows[2] = 8
     assert job.after(100) == ("resting", 2)
@@ -101,7 +101,7 @@ def test_many_cycles_are_checked_and_only_the_last_versions_are_kept():
     job = Standing()
     job.rows = dict.fromkeys(range(16), 10)
     assert job.after(600) == ("resting", 15)
-    assert [one.cycle for one in job.value.cycle.versions] == [12, 13, 14, 15]
+    assert [version.cycle for version in job.value.cycle.versions] == [12, 13, 14, 15]
 
 
 def test_the_job_ends_with_a_reason_once_too_few_sites_have_a_budget():
@@ -120,7 +120,7 @@ def test_a_resting_job_lets_another_job_make_the_same_first_parameters():
     job = Standing()
     job.rows[2] = 10
     assert job.after(200) == ("resting", 2)
-    first = next(one.value.parameters for one in job.world.evidence.chosen if one.value.parameters)
+    first = next(chosen.value.parameters for chosen in job.world.evidence.chosen if chosen.value.parameters)
     for site in job.world.sites:
         tries = [site.machine.step(BlobStored(first), job.world.network.now) for _ in range(2)]
         assert ForgetBlob(first) not in tries[1]

@@ -64,7 +64,7 @@ class World(JobWorld):
         super()._ask(site, effect)
 
     def first(self, round_: int, count: int = 4) -> set[bytes]:
-        able = [one.id for one in self.sites if not one.is_idle and not one.is_gone]
+        able = [site.id for site in self.sites if not site.is_idle and not site.is_gone]
         return set(sampling_order(self.job, round_, able)[:count])
 
 
@@ -74,7 +74,7 @@ def rounds_of(report: JobReport) -> dict[int, Contributions]:
 
 
 def sites_of(content: Contributions) -> set[bytes]:
-    return {one.site for one in content.entries}
+    return {entry.site for entry in content.entries}
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_a_site_without_the_data_is_asked_once_by_each_aggregator(scenario: JobS
     world = World(1, replace(scenario, idle_sites=0.5))
     report = world.run()
     assert report.violations == []
-    most = max(world.invitations[one.index] for one in world.sites if one.is_idle)
+    most = max(world.invitations[site.index] for site in world.sites if site.is_idle)
     assert 1 <= most <= report.epochs < scenario.rounds
 
 
@@ -157,7 +157,7 @@ def test_the_next_site_replaces_one_that_dies_while_it_trains() -> None:
 def late_data(*, restarts: bool) -> bool:
     """Whether a site is sampled that has declined, and then gets the data."""
     world = World(1, replace(SAMPLED, sites=8, rounds=12))
-    late = next(one for one in world.sites if one.id not in world.job.committee)
+    late = next(site for site in world.sites if site.id not in world.job.committee)
     late.is_idle = True
 
     def bind(_: JobSite) -> None:
@@ -170,7 +170,7 @@ def late_data(*, restarts: bool) -> bool:
             world.feed(late, events.LookAgain())
 
     world.at_round[6] = bind
-    return any(late.id in sites_of(one) for one in rounds_of(world.run()).values())
+    return any(late.id in sites_of(content) for content in rounds_of(world.run()).values())
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["approval", "restart"])
@@ -244,7 +244,7 @@ def test_means_of_groups_keep_every_rule_under_faults(scenario: JobScenario, mon
     for seed in range(1, 1 + portion(40, 10)):
         report = simulate(seed, scenario)
         assert report.violations == [], f"seed {seed}"
-        grouped += any(one.startswith(b"range") for one in report.evidence.blobs.values())
+        grouped += any(blob.startswith(b"range") for blob in report.evidence.blobs.values())
     assert grouped
 
 

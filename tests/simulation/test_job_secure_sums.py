@@ -104,7 +104,7 @@ def test_a_calm_job_has_all_its_sums_and_leaves_nothing_behind(ranges: int) -> N
     report = simulate(1, replace(CALM, ranges=ranges))
     assert report.violations == []
     assert report.evidence.leftovers == []
-    assert all(len(one.entries) >= 4 and one.pooled for one in rounds_of(report))
+    assert all(len(content.entries) >= 4 and content.pooled for content in rounds_of(report))
     assert last_value(report.evidence).final is not None
 
 
@@ -167,7 +167,7 @@ def test_a_successor_finishes_the_sum_and_no_site_trains_again(step: str) -> Non
     report = Stepwise(SEVEN, kill).run()
     assert report.violations == []
     first, _ = rounds_of(report)
-    counted = {one.site for one in first.entries}
+    counted = {entry.site for entry in first.entries}
     # Once the survivors are named, the dead aggregator's own update is in the sum for good.
     assert (lost[0].id in counted) == step.startswith("opening")
     assert len(counted | {lost[0].id}) == 7
@@ -178,12 +178,12 @@ def losing(step: str, sites: int, *, is_revoked: bool = False) -> JobReport:
     """Destroy so many sites outside the committee when the aggregator first takes that step."""
 
     def kill(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
-        if step_of(site, effect) == step and not any(one.is_gone for one in world.sites):
-            others = [one for one in world.sites if one.id not in (site.id, *world.job.committee)]
-            for one in others[:sites]:
-                world._destroy(one)
+        if step_of(site, effect) == step and not any(member.is_gone for member in world.sites):
+            others = [member for member in world.sites if member.id not in (site.id, *world.job.committee)]
+            for other in others[:sites]:
+                world._destroy(other)
                 if is_revoked:
-                    world._revoke(one.id)
+                    world._revoke(other.id)
 
     return Stepwise(replace(SEVEN, patience_s=300.0), kill).run()
 
@@ -191,7 +191,7 @@ def losing(step: str, sites: int, *, is_revoked: bool = False) -> JobReport:
 def test_a_sum_goes_on_without_dropouts_and_names_them() -> None:
     first, _ = rounds_of(losing("masking MaskWanted", 2))
     assert len(first.entries) == 5
-    assert ["dropped out of the secure aggregation" in one.reason for one in first.left_out] == [True] * 2
+    assert ["dropped out of the secure aggregation" in omission.reason for omission in first.left_out] == [True] * 2
 
 
 def test_a_cohort_that_loses_its_threshold_ends_in_an_empty_round() -> None:
@@ -212,27 +212,27 @@ def test_a_sum_with_survivors_is_never_replaced_by_another() -> None:
 
 # --- revocations and recoveries ------------------------------------------------------------------
 def outsiders(world: JobWorld) -> list[JobSite]:
-    return [one for one in world.sites if one.id not in world.job.committee]
+    return [site for site in world.sites if site.id not in world.job.committee]
 
 
 def lose(world: JobWorld, sites: list[JobSite]) -> None:
-    for one in sites:
-        world._destroy(one)
-        world._revoke(one.id)
+    for site in sites:
+        world._destroy(site)
+        world._revoke(site.id)
 
 
 def test_a_site_that_is_revoked_after_its_offer_is_not_in_the_cohort() -> None:
     def revoke(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
         acting = site.machine and site.machine.aggregation
         if acting and isinstance(effect, events.SendReply) and not world.revoked:
-            offered = (one.site for one in acting.entries.values() if one.state == "fetched")
+            offered = (entry.site for entry in acting.entries.values() if entry.state == "fetched")
             # It runs on, and the views do not show yet that it has gone.
-            world.revoked.update([one for one in offered if one not in world.job.committee][:1])
+            world.revoked.update([site_id for site_id in offered if site_id not in world.job.committee][:1])
 
     world = Stepwise(replace(SEVEN, rounds=1), revoke)
     (only,) = rounds_of(world.run())
     assert len(only.entries) == 6
-    assert {one.site for one in only.left_out} == world.revoked
+    assert {omission.site for omission in only.left_out} == world.revoked
 
 
 def test_a_cohort_with_the_key_of_a_revoked_site_does_not_wait_for_ever() -> None:
@@ -250,7 +250,7 @@ def standing_job_that_loses(sites: int, step: str, rounds: int) -> JobRecording:
 
     def revoke(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
         if step_of(site, effect, rounds) == step and not world.revoked:
-            lose(world, [one for one in outsiders(world) if one is not site][:sites])
+            lose(world, [outsider for outsider in outsiders(world) if outsider is not site][:sites])
 
     scenario = replace(SEVEN, rounds=1, repeat=Repeat(0, 0.0, 3), outer="momentum", patience_s=600.0)
     evidence = Stepwise(scenario, revoke).run().evidence
@@ -288,7 +288,7 @@ def test_a_dropout_that_is_back_stands_in_for_revoked_sites() -> None:
 
     report = Stepwise(SEVEN, replace_sites).run()
     assert report.violations == []
-    assert [len(one.entries) for one in rounds_of(report)] == [6, 5]
+    assert [len(content.entries) for content in rounds_of(report)] == [6, 5]
 
 
 def test_a_sum_fails_if_too_few_signatures_outlive_revocations(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -298,7 +298,7 @@ def test_a_sum_fails_if_too_few_signatures_outlive_revocations(monkeypatch: pyte
     def at_three_sites_first(self: SumMember, *arguments):
         if world.revoked:
             return release(self, *arguments)
-        if self._me not in {one.id for one in first}:
+        if self._me not in {site.id for site in first}:
             return Declined("not yet")
         world.network.call_at(world.network.now + 5.0, lose, world, first)
         return release(self, *arguments)
@@ -312,11 +312,11 @@ def test_a_sum_fails_if_too_few_signatures_outlive_revocations(monkeypatch: pyte
 def test_a_recovery_finishes_a_sum_that_may_have_been_opened() -> None:
     def lose_the_majority(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
         if step_of(site, effect) == "opening Unmask" and not world.revoked:
-            members = [world.sites[world.index[one]] for one in world.job.committee]
-            kept = next(one for one in members if one is not site)
-            lost = [one for one in members if one is not kept]
+            members = [world.sites[world.index[site_id]] for site_id in world.job.committee]
+            kept = next(member for member in members if member is not site)
+            lost = [member for member in members if member is not kept]
             lose(world, lost)
-            world.network.call_at(world.network.now + 3.0, world._recover, {one.index for one in lost})
+            world.network.call_at(world.network.now + 3.0, world._recover, {member.index for member in lost})
 
     report = Stepwise(SEVEN, lose_the_majority).run()
     assert last_value(report.evidence).recoveries == 1
@@ -333,14 +333,14 @@ def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job(
 ) -> None:
     def lose_the_majority(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
         if step_of(site, effect, later_rounds) == step and not world.revoked:
-            members = [world.sites[world.index[one]] for one in world.job.committee]
-            kept = next(one for one in members if one is not site)
-            lost = [one for one in members if one is not kept]
+            members = [world.sites[world.index[site_id]] for site_id in world.job.committee]
+            kept = next(member for member in members if member is not site)
+            lost = [member for member in members if member is not kept]
             lose(world, lost)
-            world.network.call_at(world.network.now + 3.0, world._recover, {one.index for one in lost})
+            world.network.call_at(world.network.now + 3.0, world._recover, {member.index for member in lost})
 
     def without_its_files(_: CommitteeChange, known: list[JobValue]) -> JobValue:
-        return max((one for one in known if one.sum is None), key=lambda one: one.progress)
+        return max((state for state in known if state.sum is None), key=lambda state: state.progress)
 
     monkeypatch.setattr(CommitteeChange, "_best", without_its_files)
     report = Stepwise(replace(SEVEN, rounds=3, repeat=repeat), lose_the_majority).run()
@@ -348,7 +348,7 @@ def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job(
     failed = last_value(report.evidence)
     assert (failed.state, failed.round, failed.recoveries) == ("failed", later_rounds, 1)
     assert "a second one could be subtracted" in failed.reason
-    bases = [one.base for one in report.evidence.opened_for]
+    bases = [cohort.base for cohort in report.evidence.opened_for]
     assert len(bases) == len(set(bases))
 
 
@@ -357,7 +357,7 @@ NINE = replace(SEVEN, sites=9, rounds=1, publish="")
 
 
 def sizes_of_opened_sums(report: JobReport) -> list[int]:
-    return [len(one) for sets in report.evidence.opened_for.values() for one in sets]
+    return [len(subset) for sets in report.evidence.opened_for.values() for subset in sets]
 
 
 @pytest.mark.parametrize(("cohort", "survivors"), [(3, 3), (5, 5), (6, 4), (7, 5)])
@@ -411,7 +411,7 @@ def test_an_honest_aggregator_gives_their_seats_back_to_sites_that_it_took_for_d
     monkeypatch.setattr(Seats, "line_up", without_the_first)
     report = simulate(1, replace(SAMPLED, rounds=3))
     assert report.violations == []
-    assert [len(one.entries) for one in rounds_of(report)] == [5, 5, 5]
+    assert [len(content.entries) for content in rounds_of(report)] == [5, 5, 5]
     assert last_value(report.evidence).final is not None
 
 
@@ -419,7 +419,7 @@ def test_an_honest_aggregator_waits_for_the_threshold_beyond_its_deadline(monkey
     monkeypatch.setattr(Aggregator, "_is_worth_waiting", lambda *_: False)
     report = simulate(1, replace(NINE, rounds=3, train_mean_s=5.0, patience_s=300.0))
     assert report.violations == []
-    assert [6 <= len(one.entries) < 9 for one in rounds_of(report)] == [True] * 3
+    assert [6 <= len(content.entries) < 9 for content in rounds_of(report)] == [True] * 3
 
 
 def test_sites_that_cannot_train_do_not_raise_the_threshold() -> None:
@@ -432,7 +432,7 @@ def test_sites_that_cannot_train_do_not_raise_the_threshold() -> None:
                 super()._perform(site, effect)
 
     report = Failing(replace(NINE, rounds=2), lambda *_: None).run()
-    assert [len(one.entries) for one in rounds_of(report)] == [3, 3]
+    assert [len(content.entries) for content in rounds_of(report)] == [3, 3]
 
 
 # --- lies ----------------------------------------------------------------------------------------
@@ -454,7 +454,7 @@ def test_a_lying_aggregator_opens_at_most_one_sum(lie: Lie) -> None:
         (SumMember, "_spent", lambda *_: None, "cohort", "masked for 2 cohorts"),
         (SumMember, "_bind", lambda *_: None, "restart", "2 sets of survivors"),
         (agreement, "signers", lambda _, cohort, *__: set(cohort.sites), "split", "2 sets of survivors"),
-        (SumCohort, "threshold", property(lambda one: len(one.keys) // 2 + 1), "split", "2 sets of survivors"),
+        (SumCohort, "threshold", property(lambda cohort: len(cohort.keys) // 2 + 1), "split", "2 sets of survivors"),
         (SumCohort, "survivors_min", property(lambda _: 1), "few", "only 2 survivors"),
         (SumContribution, "leave", lambda _: None, "backup", "2 sets of survivors"),
     ],
@@ -474,7 +474,7 @@ def test_a_site_without_a_safeguard_is_caught(
     # These guard against some of the same lies.
     monkeypatch.setattr(ParticipantCount, "survivors_min", lambda *_: 0)
     monkeypatch.setattr(SumMember, "_repeated", lambda *_: None)
-    assert any(saying in one for one in leaks(lie, 20))
+    assert any(saying in leak for leak in leaks(lie, 20))
 
 
 def test_a_signature_that_is_not_on_disk_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -485,7 +485,7 @@ def test_a_signature_that_is_not_on_disk_is_caught(monkeypatch: pytest.MonkeyPat
             save(self)
 
     monkeypatch.setattr(SumContribution, "_save", unless_signed)
-    assert any("2 sets of survivors" in one for one in leaks("restart", 20))
+    assert any("2 sets of survivors" in leak for leak in leaks("restart", 20))
 
 
 # --- mutants of the rounds -----------------------------------------------------------------------
@@ -512,7 +512,7 @@ def test_metrics_that_leave_beside_the_sum_are_caught(monkeypatch: pytest.Monkey
 
     def with_metrics(self: Participant, update, value, now) -> None:
         send = self._update_offer.offer
-        self._update_offer.offer = lambda one, at: send(replace(one, metrics=update.metrics), at)
+        self._update_offer.offer = lambda sent, at: send(replace(sent, metrics=update.metrics), at)
         offer(self, update, value, now)
         del self._update_offer.offer
 

@@ -143,7 +143,7 @@ def test_a_commit_that_does_not_check_its_epoch_is_caught(monkeypatch: pytest.Mo
 
 
 def test_a_best_round_that_is_only_the_newest_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(value_module, "_rank", lambda one, _: (one.round,))
+    monkeypatch.setattr(value_module, "_rank", lambda state, _: (state.round,))
     assert first_violations(saying="is called the best", first=2)
 
 
@@ -256,7 +256,7 @@ def test_a_job_that_lost_its_majority_does_not_go_on_by_itself(monkeypatch: pyte
     monkeypatch.setattr(CommitteeChange, "recover", lambda *_: None)
     report = simulate(1, replace(LOST, patience_s=60.0))
     assert report.epochs < 2**20
-    assert all("long after the last fault" in one for one in report.violations)
+    assert all("long after the last fault" in violation for violation in report.violations)
     assert report.violations
 
 
@@ -413,7 +413,7 @@ def test_a_site_that_forgets_its_tombstones_is_caught() -> None:
     """It votes in a register that it has given up, as if it had never held it."""
     seeds = (93, *range(1, 1001))  # first one that is known to show it
     found = (simulate(seed, BURIED, JobsUnderTest(tombstones=lambda _: {})) for seed in seeds)
-    assert any("went back" in one for report in found for one in report.violations)
+    assert any("went back" in violation for report in found for violation in report.violations)
 
 
 def test_a_job_that_is_buried_before_its_end_is_decided_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -487,7 +487,7 @@ def test_regions_that_were_cut_off_go_on_alone_and_are_counted_late_and_once() -
         rounds = contents(report.evidence).values()
         late += sum(bool(e.region and e.round) for content in rounds for e in content.entries)
         regions = report.evidence.regions.values()
-        alone += sum(not one.above for book in regions for one in contents(book).values())
+        alone += sum(not content.above for book in regions for content in contents(book).values())
     assert late > seeds / 3
     assert alone > seeds / 8
 

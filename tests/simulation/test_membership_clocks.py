@@ -47,7 +47,7 @@ class Known(set[SiteId]):
             super().add(site)
 
     def update(self, *groups: Iterable[SiteId]) -> None:
-        for site in (one for group in groups for one in group):
+        for site in (member for group in groups for member in group):
             self.add(site)
 
 

@@ -119,7 +119,7 @@ def dead_after_s(hubs, shops, seed, router):
     world.run(8.0)
     assert states(world, victim) == {"dead"}
     assert world.checks.false_deaths() == []
-    return max(one.at for one in world.checks.verdicts) - lost_at
+    return max(verdict.at for verdict in world.checks.verdicts) - lost_at
 
 
 @pytest.mark.parametrize("sites", [3, 10])
@@ -229,7 +229,7 @@ def test_a_restart_of_the_only_hub_kills_no_shop(stop):
         world.run(1.5)
         world.start(hub)
         world.run(15.0)
-        assert [one for one in world.checks.verdicts if one.subject != hub] == []
+        assert [verdict for verdict in world.checks.verdicts if verdict.subject != hub] == []
         assert world.has_converged()
 
 

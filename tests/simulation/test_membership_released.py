@@ -53,7 +53,7 @@ def counterpart(package: str, name: str) -> ModuleType:
 def translated(value: Any, package: str) -> Any:
     """The same value as an instance of the other package's classes."""
     if isinstance(value, tuple):
-        return tuple(translated(one, package) for one in value)
+        return tuple(translated(child, package) for child in value)
     if not is_dataclass(value) or type(value).__module__.startswith(package):
         return value
     source, _, name = type(value).__module__.partition(".")
@@ -63,8 +63,8 @@ def translated(value: Any, package: str) -> Any:
         if mine is not None and type(value) in mine._tags:
             return getattr(theirs, codec).unpack(mine.pack(value))
     kind = getattr(theirs, type(value).__name__)
-    shared = {one.name for one in fields(kind)} & {one.name for one in fields(value)}
-    return kind(**{one: translated(getattr(value, one), package) for one in shared})
+    shared = {field.name for field in fields(kind)} & {field.name for field in fields(value)}
+    return kind(**{key: translated(getattr(value, key), package) for key in shared})
 
 
 class ReleasedSite:
@@ -101,7 +101,7 @@ class ReleasedSite:
 
     def step(self, event: Any, now: float) -> list[Any]:
         effects = self._site.step(translated(event, "released"), now)
-        return [translated(one, "agent") for one in effects]
+        return [translated(effect, "agent") for effect in effects]
 
 
 class MixedWorld(World):
@@ -124,7 +124,7 @@ class MixedWorld(World):
         return self._by_host[where.host]
 
     def syncs(self) -> int:
-        return sum(isinstance(ask.message, SyncRequest) for one in self.nodes for ask in one.asked)
+        return sum(isinstance(ask.message, SyncRequest) for node in self.nodes for ask in node.asked)
 
 
 @pytest.mark.parametrize(("sites", "older"), [(4, 2), (24, 1), (24, 12), (24, 23)])

@@ -83,7 +83,7 @@ class MixedWorld(SealedWorld):
         if site.id not in self.newer:
             return super().pack(site, message)
         tag, plain = lengthened(GOSSIP, message)
-        rumors = next(one for one in plain if isinstance(one, list))
+        rumors = next(part for part in plain if isinstance(part, list))
         body: bytes = msgpack.packb([tag, plain])
         if len(body) < ROOM_BYTES:
             # A kind of statement that we do not know travels as a rumor among the known ones.
@@ -173,9 +173,9 @@ def test_a_cut_between_versions_heals() -> None:
     world, ids = mixed(4)
     older = [site for site in ids if site not in world.newer]
     newer = [site for site in ids if site in world.newer]
-    for one, other in ((older, newer), (newer, older)):
-        world.network.cut(one, other)
-        for site in one:
+    for side, other in ((older, newer), (newer, older)):
+        world.network.cut(side, other)
+        for site in side:
             world.checks.cut(site)
     world.run(20.0)
     world.network.heal()

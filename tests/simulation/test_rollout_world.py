@@ -174,4 +174,4 @@ class Impatient(SiteRollout):
 def test_a_wave_of_which_most_are_slow_is_not_enough_evidence() -> None:
     scenario = with_slow(calm("good"), 1, 2, 3, 4, until_s=100.0)
     assert RolloutWorld(0, scenario).run().broken == []
-    assert any("half of the wave" in one for one in RolloutWorld(0, scenario, Impatient).run().broken)
+    assert any("half of the wave" in violation for violation in RolloutWorld(0, scenario, Impatient).run().broken)

@@ -66,7 +66,7 @@ class Example:
 
 def examples() -> list[Example]:
     """The examples of all pages."""
-    return [one for page in PAGES for one in _examples_of(page)]
+    return [example for page in PAGES for example in _examples_of(page)]
 
 
 def commands(text: str) -> Iterator[list[str]]:

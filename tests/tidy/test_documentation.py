@@ -77,7 +77,9 @@ def test_every_baseline_names_a_page_as_its_source() -> None:
 def anchors(page: Path) -> set[str]:
     """The anchors that GitHub generates for the page's headings, and those that keep a former heading's links alive."""
     text = page.read_text()
-    generated = {re.sub(r"[^\w -]", "", one).lower().replace(" ", "-") for one in re.findall(r"(?m)^#+ (.*)", text)}
+    generated = {
+        re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in re.findall(r"(?m)^#+ (.*)", text)
+    }
     return generated | set(re.findall(r'<a id="([\w-]+)"></a>', text))
 
 
@@ -124,7 +126,7 @@ def test_the_changelog_and_the_names_of_packages_have_this_version() -> None:
     releases = re.findall(r"(?m)^## (?!Unreleased$)(.*)", (ROOT / "CHANGELOG.md").read_text())
     assert releases[0] == __version__
     # The page on upgrades makes up a version from 1 on.
-    named = {one for page in PAGES for one in re.findall(r"\batoll[a-z-]*[_:](0\.\d+\.\d+)", page.read_text())}
+    named = {version for page in PAGES for version in re.findall(r"\batoll[a-z-]*[_:](0\.\d+\.\d+)", page.read_text())}
     assert named == {__version__}
     chart = (ROOT / "packaging/kubernetes/chart/Chart.yaml").read_text()
     assert re.findall(r"(?m)^(?:version|appVersion): (.*)", chart) == [__version__] * 2
@@ -152,10 +154,10 @@ def test_paths_and_modules_that_pages_name_exist() -> None:
     for page in PAGES:
         text = page.read_text()
         named = re.findall(rf"(?<![\w./-])((?:{FOLDERS})/[\w./-]*\w)\b(?![{{*])", text)
-        named += [one.replace(".", "/") for one in re.findall(r"-m (agent[.\w]*)", text)]
+        named += [module.replace(".", "/") for module in re.findall(r"-m (agent[.\w]*)", text)]
         missing += [
-            f"{page.relative_to(ROOT)}: {one}"
-            for one in named
-            if not (ROOT / one).exists() and not (ROOT / f"{one}.py").exists()
+            f"{page.relative_to(ROOT)}: {name}"
+            for name in named
+            if not (ROOT / name).exists() and not (ROOT / f"{name}.py").exists()
         ]
     assert missing == []

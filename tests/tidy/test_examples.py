@@ -36,13 +36,15 @@ PARSER = build(is_asking=True)
 
 
 def of(language: str) -> pytest.MarkDecorator:
-    found = [one for one in EXAMPLES if one.language == language]
+    found = [example for example in EXAMPLES if example.language == language]
     assert found, language
     return pytest.mark.parametrize("example", found, ids=str)
 
 
 def test_every_example_is_of_a_language_that_is_tried() -> None:
-    strange = [str(one) for one in EXAMPLES if one.language not in {"sh", "python", "toml", "json", "http", *SHOWN}]
+    strange = [
+        str(example) for example in EXAMPLES if example.language not in {"sh", "python", "toml", "json", "http", *SHOWN}
+    ]
     assert strange == [], f"write ```sh, ```python, ```toml, ```json, or one of {SHOWN} for what nobody can run"
 
 
@@ -81,7 +83,7 @@ def reader_of(tables: dict[str, Any]) -> Callable[[str, str], object]:
         return read_cases
     if "schema" in tables:
         return parse_profile
-    if not all(isinstance(one, dict) for one in tables.values()):
+    if not all(isinstance(table, dict) for table in tables.values()):
         return read_job
     return parse if set(tables) <= SETTINGS else read_catalog
 
@@ -108,8 +110,8 @@ def test_requests_have_a_route(example: Example) -> None:
     method, path = example.text.split()[:2]
     if example.page == BETWEEN_SITES:
         return
-    patterns = [re.sub(r"\{\w+\}", "[^/]+", one) for one, known in PATHS.items() if method.lower() in known]
-    assert any(re.fullmatch(one, path.partition("?")[0]) for one in patterns), example.text
+    patterns = [re.sub(r"\{\w+\}", "[^/]+", template) for template, known in PATHS.items() if method.lower() in known]
+    assert any(re.fullmatch(pattern, path.partition("?")[0]) for pattern in patterns), example.text
 
 
 def test_the_page_of_the_job_file_has_every_key() -> None:

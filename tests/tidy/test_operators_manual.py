@@ -12,7 +12,9 @@ from tests.tidy.examples import commands, examples
 PACKAGE_TEST = ROOT / "tests/process/upgrades/test_package_process.py"
 PARSER = build(is_asking=True)
 TRANSCRIPTS = [
-    one for one in examples() if one.language == "text" and one.page.startswith(("docs/operate/", "docs/compliance/"))
+    example
+    for example in examples()
+    if example.language == "text" and example.page.startswith(("docs/operate/", "docs/compliance/"))
 ]
 """Blocks that show commands with a prompt or their output. No system test types them."""
 

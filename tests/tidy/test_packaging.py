@@ -53,12 +53,14 @@ def test_every_dependency_is_pinned() -> None:
     assert isinstance(dependencies, list)
     wanted = [
         *dependencies,
-        *(one for extra in extras.values() for one in extra),
+        *(requirement for extra in extras.values() for requirement in extra),
         "magika",
         "rapidocr-onnxruntime",
         "hatchling",
     ]
-    assert {name_of(one) for one in wanted} - pins().keys() == {table["name"]}, "dev includes the extra test"
+    assert {name_of(requirement) for requirement in wanted} - pins().keys() == {table["name"]}, (
+        "dev includes the extra test"
+    )
 
 
 def test_both_onnxruntimes_are_pinned_to_one_version() -> None:
@@ -68,7 +70,7 @@ def test_both_onnxruntimes_are_pinned_to_one_version() -> None:
 def test_the_control_process_needs_no_torch() -> None:
     dependencies = project()["dependencies"]
     assert isinstance(dependencies, list)
-    assert "torch" not in {name_of(one) for one in dependencies}
+    assert "torch" not in {name_of(dependency) for dependency in dependencies}
 
 
 @pytest.mark.parametrize("script", ["packaging/setup.sh", "packaging/unpack_debian.sh", ".ci/run"])
@@ -147,7 +149,7 @@ def test_the_unit_is_valid_and_little_exposed(tmp_path: Path, drop_in: str | Non
 def test_the_gpu_drop_in_makes_the_devices_of_both_drivers() -> None:
     """``nvidia-modprobe`` makes the devices of the UVM driver with ``-u``, and those of the GPUs only without."""
     drop_in = directives((ROOT / "systemd/gpu.conf").read_text())
-    calls = [one.split()[1:] for one in drop_in["ExecStartPre"] if "nvidia-modprobe" in one]
+    calls = [command.split()[1:] for command in drop_in["ExecStartPre"] if "nvidia-modprobe" in command]
     made = {("-u" in call, minor) for call in calls for minor in call if minor.isdigit()}
     assert made == {(False, "0"), (False, "255"), (True, "0")}
     assert drop_in["DeviceAllow"] == ["char-nvidia* rwm"]

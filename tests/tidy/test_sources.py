@@ -1,5 +1,6 @@
 """What holds for every source file; the tools in pyproject.toml judge the rest."""
 
+import ast
 import re
 from pathlib import Path
 
@@ -9,6 +10,8 @@ TESTS = sorted((ROOT / "tests").rglob("*.py"))
 UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|NotImplementedError)\b")
 INDEX = re.compile(r"(?:pypi|npmjs)\.(?:org|com)|--index-url|--extra-index-url|--registry", re.IGNORECASE)
 IMPORT = re.compile(r"^ *(?:import [\w.]+|from [\w.]+ import )", re.MULTILINE)
+MAY_BIND_ONE = re.compile(r"for [\w, ()*]*\bone\b[\w, ()*]* in\b|lambda [^:\n]*\bone\b")
+"""Prose matches too, so it only chooses the files that are worth parsing."""
 PUBLIC = ["agent/client/__init__.py"]
 """Users import from it, and no module of the agent does."""
 PREPARING = ["agent/workers/__init__.py"]
@@ -27,6 +30,24 @@ def test_nothing_is_left_unfinished() -> None:
         if UNFINISHED.search(line)
     ]
     assert found == []
+
+
+def test_loop_variables_name_the_thing() -> None:
+    """Write `for site in sites` and `lambda site:`; the name `one` tells the reader nothing."""
+    found = [f"{short(path)}:{line}" for path in AGENT for line in _lines_that_bind_one(path.read_text())]
+    assert found == []
+
+
+def _lines_that_bind_one(source: str) -> list[int]:
+    if not MAY_BIND_ONE.search(source):
+        return []
+    lines = []
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.For | ast.AsyncFor | ast.comprehension):
+            lines += [name.lineno for name in ast.walk(node.target) if isinstance(name, ast.Name) and name.id == "one"]
+        elif isinstance(node, ast.Lambda):
+            lines += [argument.lineno for argument in node.args.args if argument.arg == "one"]
+    return lines
 
 
 def test_packages_import_nothing() -> None:

@@ -229,6 +229,6 @@ def _reads(call: ast.Call) -> bool:
     if not isinstance(function, ast.Attribute):
         return False
     given = [*call.args, *(keyword.value for keyword in call.keywords)]
-    modes = [one.value for one in given if isinstance(one, ast.Constant)]
+    modes = [node.value for node in given if isinstance(node, ast.Constant)]
     is_reading = any(isinstance(mode, str) and "r" in mode for mode in modes)
     return function.attr in OPENING or (function.attr in {"open", "fdopen"} and is_reading)

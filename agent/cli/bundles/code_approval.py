@@ -48,7 +48,7 @@ def show_all(args: argparse.Namespace) -> int:
 def _approval(row: dict[str, Any]) -> str:
     state = "yes" if row["approved_at"] or row.get("approved_by") else "no"
     state = "revoked" if row.get("refused") else state
-    names = ", ".join(one["name"] for one in row.get("reviews", ()))
+    names = ", ".join(review["name"] for review in row.get("reviews", ()))
     return f"{state} (signed by {names})" if names else state
 
 
@@ -58,7 +58,9 @@ def _users(row: dict[str, Any]) -> list[tuple[str, str, str, str]]:
         (job["id"], job["dataset"], "preparing" if job.get("is_preparing") else job["state"], job["reason"])
         for job in row["jobs"]
     ]
-    models = [(f"{one['name']}:{one['version']}", "", one["state"], one["reason"]) for one in row.get("models", ())]
+    models = [
+        (f"{model['name']}:{model['version']}", "", model["state"], model["reason"]) for model in row.get("models", ())
+    ]
     users = [
         (name, dataset, "waiting" if _awaits_approval(row, state, reason) else state, reason)
         for name, dataset, state, reason in (*jobs, *models)
@@ -74,7 +76,7 @@ def _awaits_approval(row: dict[str, Any], state: str, reason: str) -> bool:
 def show(args: argparse.Namespace) -> int:
     """Print the source with line numbers, or write the files."""
     bundle = admin_client(args).get(f"/1/code/{args.digest}")
-    files = {one["path"]: base64.b64decode(one["content"]) for one in bundle["files"]}
+    files = {file["path"]: base64.b64decode(file["content"]) for file in bundle["files"]}
     if args.out is not None:
         _write(args.out, files)
     if args.json:
@@ -116,8 +118,8 @@ def _print(bundle: dict[str, Any], files: dict[str, bytes]) -> None:
         print(f"processes  up to {clean(processes)} at a site")
     for key in filter(bundle.get, ROWS):
         print(f"rows       {ROWS[key]} by {clean(bundle[key])}")
-    for one in bundle.get("wheels", ()):
-        print(f"wheel      {clean(one['file'])} ({size(one['bytes'])}, SHA-256 {one['sha256']})")
+    for wheel in bundle.get("wheels", ()):
+        print(f"wheel      {clean(wheel['file'])} ({size(wheel['bytes'])}, SHA-256 {wheel['sha256']})")
     for file in bundle.get("fitted", ()):
         print(f"model      {clean(file['path'])} (SHA-256 {file['sha256']})")
     _print_files(files, bundle["main"])
@@ -256,11 +258,11 @@ def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:
     print(f"code {short} is signed; it counts at the sites whose [review] reviewers have the key {key.hex()}")
     waiting = before["waiting"]
     for why, sites in (
-        ("have revoked it", [one for one in waiting if one["refused"]]),
-        ("name no reviewers", [one for one in waiting if not (one["refused"] or one["missing"])]),
+        ("have revoked it", [site for site in waiting if site["refused"]]),
+        ("name no reviewers", [site for site in waiting if not (site["refused"] or site["missing"])]),
     ):
         if sites:
-            names = abridged([clean(one["site"]) for one in sites], ROWS_MAX)
+            names = abridged([clean(site["site"]) for site in sites], ROWS_MAX)
             print(f"it does not count at these sites, whose operators {why}: {names}")
     print_unanswered(before, "it is not known whether it counts at")
     return 0

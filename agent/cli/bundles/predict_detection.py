@@ -24,7 +24,9 @@ def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | No
         UsageError: the job file wants a function that the main file lacks.
     """
     body = ast.parse(main.content).body
-    function = next((one for one in body if isinstance(one, ast.FunctionDef) and one.name == NAME), None)
+    function = next(
+        (statement for statement in body if isinstance(statement, ast.FunctionDef) and statement.name == NAME), None
+    )
     is_defined = function is not None or any(map(_binds_name, body))
     if wanted and not is_defined:
         raise UsageError(
@@ -44,18 +46,18 @@ def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | No
 
 def _binds_name(statement: ast.stmt) -> bool:
     if isinstance(statement, ast.ImportFrom):
-        return any((one.asname or one.name) == NAME for one in statement.names)
-    return isinstance(statement, ast.Assign) and any(_is_name(one, NAME) for one in statement.targets)
+        return any((alias.asname or alias.name) == NAME for alias in statement.names)
+    return isinstance(statement, ast.Assign) and any(_is_name(target, NAME) for target in statement.targets)
 
 
 def _doubt(function: ast.FunctionDef | None, files: Sequence[SourceFile]) -> str:
     """Return why ``predict`` may be a function for the code's own use; empty if nothing suggests that."""
     if function is None:
         return "the main file imports or assigns it"
-    arguments = [one.arg for one in function.args.args]
+    arguments = [argument.arg for argument in function.args.args]
     if arguments not in SIGNATURES:
         return "its arguments are not named (model, inputs)"
-    trees = (ast.parse(one.content) for one in files if one.path.endswith(".py"))
+    trees = (ast.parse(file.content) for file in files if file.path.endswith(".py"))
     if any(_is_name(node, NAME) for tree in trees for node in ast.walk(tree)):
         return "the code calls it"
     if any(_is_used_as_tensor(node, arguments[1]) for node in ast.walk(function)):
@@ -66,7 +68,7 @@ def _doubt(function: ast.FunctionDef | None, files: Sequence[SourceFile]) -> str
 def _is_used_as_tensor(node: ast.AST, name: str) -> bool:
     """Whether the node passes the variable to the model, or asks it for something that a table lacks."""
     if isinstance(node, ast.Call) and _is_name(node.func, "model"):
-        return any(_is_name(one, name) for one in node.args)
+        return any(_is_name(arg, name) for arg in node.args)
     of_tables = ("count", "dataset", "get", "is_training", "items", "keys", "values")
     return isinstance(node, ast.Attribute) and _is_name(node.value, name) and node.attr not in of_tables
 

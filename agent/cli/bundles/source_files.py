@@ -40,7 +40,7 @@ def read_sources(
         files = [_read(file, path, advice) for file in list_sources(path, besides) if file not in fitted]
     else:
         files = [_read(path, path.parent, advice)]
-    return tuple(sorted(files, key=lambda one: one.path))
+    return tuple(sorted(files, key=lambda file: file.path))
 
 
 def pack_sources(path: Path, bundle: CodeBundle) -> bytes:
@@ -51,7 +51,7 @@ def pack_sources(path: Path, bundle: CodeBundle) -> bytes:
     """
     packed = bundle.packed()
     if len(packed) > BUNDLE_BYTES_MAX:
-        largest = max(bundle.files, key=lambda one: len(one.content))
+        largest = max(bundle.files, key=lambda file: len(file.content))
         raise UsageError(
             f"the code takes {len(packed)} bytes",
             why=f"{BUNDLE_BYTES_MAX} are allowed, so that a person can read it; "
@@ -104,7 +104,7 @@ def main_file(path: Path, files: Sequence[SourceFile], names: Sequence[str], hol
     """
     if not path.is_dir():
         return path.name
-    sources = [one.path for one in files if one.path.endswith(".py") and "/" not in one.path]
+    sources = [file.path for file in files if file.path.endswith(".py") and "/" not in file.path]
     if found := next((name for name in names if name in sources), None):
         return found
     if len(sources) == 1:

@@ -67,7 +67,7 @@ class LockedWheels:
     @property
     def size(self) -> int:
         """Bytes of the file."""
-        return sum(one.size for one in self.lock)
+        return sum(wheel.size for wheel in self.lock)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,10 +114,10 @@ def locked_wheels(
         files = _files(needs, folder, Path(scratch), target or sites(), is_library=is_library)
         joined = Path(scratch, "wheels")
         with joined.open("wb") as out:
-            lock = tuple(_append(file, out) for file in sorted(files, key=lambda one: one.name))
+            lock = tuple(_append(file, out) for file in sorted(files, key=lambda path: path.name))
         found = LockedWheels(lock, joined)
         if len(lock) > WHEELS_MAX or found.size > WHEELS_BYTES_MAX:
-            largest = max(lock, key=lambda one: one.size)
+            largest = max(lock, key=lambda wheel: wheel.size)
             raise UsageError(
                 f"the packages take {len(lock)} files and {found.size >> 20} MiB",
                 why=f"{WHEELS_MAX} and {WHEELS_BYTES_MAX >> 20} are allowed; {largest.file} is the largest",
@@ -173,17 +173,17 @@ def _fixed(ours: Mapping[str, _Package]) -> Mapping[str, _Package]:
 
 def _installed() -> Iterator[tuple[str, _Package]]:
     """The packages of this Python, by name."""
-    for one in distributions():
+    for distribution in distributions():
         # Without the description, which is long; and each property of ``one`` would read the file again.
-        headers = (one.read_text("METADATA") or "").partition("\n\n")[0]
+        headers = (distribution.read_text("METADATA") or "").partition("\n\n")[0]
         metadata = HeaderParser().parsestr(headers)
         if metadata["Name"] and metadata["Version"]:
             yield (
                 canonicalize_name(metadata["Name"]),
                 _Package(metadata["Version"], metadata.get_all("Requires-Dist", ())),
             )
-        elif one.name:  # in an old format; a damaged one has none
-            yield canonicalize_name(one.name), _Package(one.version, one.requires or ())
+        elif distribution.name:  # in an old format; a damaged one has none
+            yield canonicalize_name(distribution.name), _Package(distribution.version, distribution.requires or ())
 
 
 def _fetched(
@@ -250,12 +250,12 @@ def _downloaded(wanted: set[tuple[str, Version]], scratch: Path, target: WheelTa
             known = _usable(folder, target)
     finally:
         rmtree(unfinished, ignore_errors=True)
-    for one in wanted:
-        os.utime(known[one])
+    for pin in wanted:
+        os.utime(known[pin])
     for old in folder.glob("*.whl"):
         if wall_s() - old.stat().st_mtime > CACHED_S:
             old.unlink(missing_ok=True)
-    return [known[one] for one in wanted]
+    return [known[pin] for pin in wanted]
 
 
 def _usable(folder: Path, target: WheelTarget) -> Mapping[tuple[str, Version], Path]:
@@ -267,7 +267,7 @@ def _dependencies(
     needs: Sequence[str], known: Mapping[str, _Package], ours: Mapping[str, _Package], target: WheelTarget
 ) -> _Found:
     """Follow the requirements of all packages, except those in ``ours``, which are only checked."""
-    found, left, seen = _Found(), [Requirement(one) for one in needs], set[str]()
+    found, left, seen = _Found(), [Requirement(need) for need in needs], set[str]()
     while left:
         wanted = left.pop()
         name = canonicalize_name(wanted.name)
@@ -314,8 +314,11 @@ def _resolved(
     constraints.write_text("\n".join(limits))
     options = ["--dry-run", "--report", str(report), "--constraint", str(constraints), *target.pip_options]
     _pip(["install", *options, *needs], scratch)
-    found = (one["metadata"] for one in json.loads(report.read_bytes())["install"])
-    return {canonicalize_name(one["name"]): _Package(one["version"], one.get("requires_dist", ())) for one in found}
+    found = (install["metadata"] for install in json.loads(report.read_bytes())["install"])
+    return {
+        canonicalize_name(metadata["name"]): _Package(metadata["version"], metadata.get("requires_dist", ()))
+        for metadata in found
+    }
 
 
 def _in_folder(needs: Sequence[str], folder: Path, ours: Mapping[str, _Package], target: WheelTarget) -> Sequence[Path]:
@@ -360,7 +363,7 @@ def _requirements_in(file: Path) -> Sequence[str]:
     metadata = "-".join(file.name.split("-")[:2]) + ".dist-info/METADATA"
     try:
         with ZipFile(file) as archive:
-            name = next(one for one in archive.namelist() if one.lower() == metadata.lower())
+            name = next(member for member in archive.namelist() if member.lower() == metadata.lower())
             headers = BytesHeaderParser().parsebytes(archive.read(name))
     except OSError as error:
         raise unreadable(file, error) from None
@@ -396,10 +399,10 @@ def _explained(errors: str, output: str, log: str) -> UsageError:
     missing = re.search(r"No matching distribution found for (.+)", errors)
     if missing is None:
         conflict = output.partition("The conflict is caused by:")[2].partition("\n\n")[0]
-        lines = [one.strip() for one in (conflict or errors).splitlines() if one.strip()]
+        lines = [line.strip() for line in (conflict or errors).splitlines() if line.strip()]
         return UsageError(
             "pip finds no packages that fit together",
-            why="\n".join(one for one in lines[:LINES_SHOWN] if not one.startswith("WARNING")),
+            why="\n".join(line for line in lines[:LINES_SHOWN] if not line.startswith("WARNING")),
             mend="change the versions in needs; those of PyTorch, numpy and ONNX are fixed, because sites use them",
         )
     wanted = missing[1].partition(" (from")[0].strip()

@@ -52,8 +52,8 @@ def verify(args: argparse.Namespace) -> int:
     else:
         has_entries = f"entries {found['first']} to {found['last']} of this site's audit log"
         print(has_entries if found["last"] else "this site's audit log has no entries yet")
-        for one in found["witnesses"]:
-            _print_witness(one["name"], one["sequence"], one["seen_at"])
+        for witness in found["witnesses"]:
+            _print_witness(witness["name"], witness["sequence"], witness["seen_at"])
         for text in found["alarms"]:
             print(f"alarm: {clean(text)}")
     return _conclude(found["findings"], len(found["witnesses"]), as_json=args.json)
@@ -68,14 +68,14 @@ def accept(args: argparse.Namespace) -> int:
     client = admin_client(args)
     wanted = args.site or client.get("/1/status")["name"]
     members = {
-        SiteId(bytes.fromhex(one["site"])): one
-        for one in client.get("/1/members")["members"]
-        if one["status"] != "left"
+        SiteId(bytes.fromhex(member["site"])): member
+        for member in client.get("/1/members")["members"]
+        if member["status"] != "left"
     }
-    site = next((site for site, one in members.items() if one["name"] == wanted), None)
+    site = next((site for site, member in members.items() if member["name"] == wanted), None)
     if site is None:
         raise NotFound(f"there is no site {wanted}", mend="atoll members lists all sites")
-    others = [one for one in members if one != site and members[one]["status"] == "alive"]
+    others = [site_id for site_id in members if site_id != site and members[site_id]["status"] == "alive"]
     accepted, silent = [], []
     for witness in choose(site, others, WITNESSES_ASKED):
         name = members[witness]["name"]
@@ -126,20 +126,20 @@ def _verify_file(args: argparse.Namespace) -> int:
                 "relayed": proven.relayed,
                 "witnesses": [
                     {
-                        "name": one.name,
-                        "jurisdiction": one.jurisdiction,
-                        "sequence": one.sequence,
-                        "seen_at": one.seen_ms / 1000,
+                        "name": witness.name,
+                        "jurisdiction": witness.jurisdiction,
+                        "sequence": witness.sequence,
+                        "seen_at": witness.seen_ms / 1000,
                     }
-                    for one in proven.witnesses
+                    for witness in proven.witnesses
                 ],
             }
         )
     else:
         print(f"entries {proven.first} to {proven.last} of the audit log of {clean(proven.name)}")
-        for one in proven.witnesses:
-            name = f"{one.name} ({one.jurisdiction})"
-            _print_witness(name, one.sequence, one.seen_ms / 1000)
+        for witness in proven.witnesses:
+            name = f"{witness.name} ({witness.jurisdiction})"
+            _print_witness(name, witness.sequence, witness.seen_ms / 1000)
         if _print_relayed(proven.relayed, proven.name):
             print()
     return _conclude(list(proven.findings), len(proven.witnesses), as_json=args.json)
@@ -200,7 +200,7 @@ def report(args: argparse.Namespace) -> int:
     elif args.csv:
         print(csv_text(columns, plain, "\r\n"), end="")
     else:
-        shown = [(*one[:5], size(one[5]), one[6], size(one[7]), one[8]) for one in plain]
+        shown = [(*row[:5], size(row[5]), row[6], size(row[7]), row[8]) for row in plain]
         what = f"Nothing with {args.jurisdiction} in its label" if args.jurisdiction else "Nothing"
         when = " in that time" if args.since or args.until else ""
         own = " of its own" if relayed else ""
@@ -239,7 +239,7 @@ def _ledgers(args: argparse.Namespace) -> list[dict[str, Any]]:
         is_before = args.since is not None and one["last_at"] < args.since.timestamp()
         return not is_before and (args.until is None or one["first_at"] <= args.until.timestamp())
 
-    return [one | {"accounts": [*filter(is_within, one["accounts"])]} for one in ledgers]
+    return [ledger | {"accounts": [*filter(is_within, ledger["accounts"])]} for ledger in ledgers]
 
 
 def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
@@ -247,13 +247,13 @@ def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
         return
     rows = [
         (
-            utc(one["at"], with_seconds=True),
-            one["digest"][:12],
-            "approved" if one["approved"] else "no longer approved",
-            one["reviewer"],
-            one["key"][:16],
+            utc(review["at"], with_seconds=True),
+            review["digest"][:12],
+            "approved" if review["approved"] else "no longer approved",
+            review["reviewer"],
+            review["key"][:16],
         )
-        for one in reviews
+        for review in reviews
     ]
     print("\nCode that reviewers have approved for this site:")
     print_table(("time", "code", "state", "reviewer", "public key"), rows, nothing="")
@@ -262,7 +262,10 @@ def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
 def _print_commands(commands: Sequence[dict[str, Any]]) -> None:
     if commands:
         print("\nWhat admins have ordered from other sites or in the web UI, and recoveries of jobs:")
-        rows = [(utc(one["at"], with_seconds=True), one["command"], one["by"], one["site"]) for one in commands]
+        rows = [
+            (utc(command["at"], with_seconds=True), command["command"], command["by"], command["site"])
+            for command in commands
+        ]
         print_table(("time", "command", "by", "from"), rows, nothing="")
 
 

@@ -50,7 +50,7 @@ def _drift(args: argparse.Namespace, found: Hardware) -> int:
     if args.json:
         print_json({"drift": found.summary()["drift"], "versions": dict(found.versions)})
         return 0
-    judged = {one.name: one for one in found.drift}
+    judged = {drift.name: drift for drift in found.drift}
     rows = [
         (name, version, judged[name].expected, judged[name].state) if name in judged else (name, version, None, None)
         for name, version in found.versions.items()
@@ -61,7 +61,7 @@ def _drift(args: argparse.Namespace, found: Hardware) -> int:
 
 def _fleet(args: argparse.Namespace) -> int:
     client = admin_client(args)
-    names = [str(one["name"]) for one in client.get("/1/members")["members"]]
+    names = [str(member["name"]) for member in client.get("/1/members")["members"]]
     found = client.ask_fleet(names, REPORT, NOTHING)
     sites = [read_report(name, answer.get("hardware")) for name, answer in found.answers.items()]
     notes = differences(sites)
@@ -69,20 +69,20 @@ def _fleet(args: argparse.Namespace) -> int:
     if args.json:
         rows = [
             {
-                "site": one.site,
-                "machine": one.machine,
-                "profile": one.profile,
-                "versions": dict(one.versions),
-                "differences": notes[one.site],
+                "site": site.site,
+                "machine": site.machine,
+                "profile": site.profile,
+                "versions": dict(site.versions),
+                "differences": notes[site.site],
             }
-            for one in sites
+            for site in sites
         ]
         print_json({"sites": rows, "silent": problems, "unanswered": found.list_unanswered()})
         return 0
-    columns = sorted({name for one in sites for name in one.versions})
+    columns = sorted({name for site in sites for name in site.versions})
     print_table(
         ("site", "machine", "profile", *(clean(name.replace("_", " ")) for name in columns)),
-        [(one.site, one.machine, one.profile, *(one.versions.get(name) for name in columns)) for one in sites],
+        [(site.site, site.machine, site.profile, *(site.versions.get(name) for name in columns)) for site in sites],
         nothing="No site responds.",
     )
     for name, texts in notes.items():

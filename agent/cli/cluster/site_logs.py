@@ -68,8 +68,8 @@ def _read_here(args: argparse.Namespace, since: float, error: AtollError) -> Log
 
 
 def _show(args: argparse.Namespace, records: list[dict[str, Any]]) -> None:
-    for one in records:
-        print(json.dumps(one) if args.json else line_of(one), flush=True)
+    for record in records:
+        print(json.dumps(record) if args.json else line_of(record), flush=True)
 
 
 def line_of(record: dict[str, Any]) -> str:

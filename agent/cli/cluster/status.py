@@ -138,7 +138,7 @@ def _worker(row: dict[str, Any]) -> str:
     """A model worker, its process, and what it runs on."""
     device = f"GPU {clean(row['device'])}" if row["device"] else ""
     loading = f"{clean(row['loading'])} being loaded" if row["loading"] else ""
-    more = [loading, device, *(clean(one) for one in row["providers"]), clean(row["sandbox"])]
+    more = [loading, device, *(clean(provider) for provider in row["providers"]), clean(row["sandbox"])]
     return (
         f"{clean(row['worker'])} {clean(row['state'])}  pid {clean(row['pid'])},"
         f" {size(row['rss_bytes'] or 0)}, {clean(row['restarts'])} restarts, {clean(row['models'])} models"

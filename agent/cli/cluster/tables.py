@@ -86,14 +86,14 @@ def _print_regions(answer: dict[str, Any]) -> None:
                 row["region"],
                 abridged(row["jurisdictions"], NAMES_MAX),
                 row["sites"],
-                *(row["states"].get(one, 0) for one in states),
+                *(row["states"].get(state, 0) for state in states),
             )
             for row in regions
         ],
         nothing="",
     )
-    sums = ((sum(row["states"].get(one, 0) for row in regions), one) for one in states)
-    print(f"{answer['total']} sites: {', '.join(f'{count} {one}' for count, one in sums if count)}")
+    sums = ((sum(row["states"].get(state, 0) for row in regions), state) for state in states)
+    print(f"{answer['total']} sites: {', '.join(f'{count} {state}' for count, state in sums if count)}")
     print("To list sites, add --region NAME, --status dead, --find TEXT, or --all.")
 
 

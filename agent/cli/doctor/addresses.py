@@ -31,8 +31,8 @@ def address_finding(settings: SiteSettings) -> Finding:
     evidence = f"{own.host}: {own.why}"
     if plan.configured:
         named = (
-            authority(one.host, one.port) + (f" ({resolved[one.host]})" if one.host in resolved else "")
-            for one in plan.configured
+            authority(address.host, address.port) + (f" ({resolved[address.host]})" if address.host in resolved else "")
+            for address in plan.configured
         )
         evidence = f"{', '.join(named)}, from the settings; this machine has {own.host}"
     if own.is_followed and own.host == LOOPBACK:
@@ -101,7 +101,7 @@ def proxy_finding(settings: SiteSettings) -> Finding:
         socket.create_connection((found.host, found.port), PROXY_S).close()
     except OSError as error:
         return problem(str(found.unreachable(error)), "correct [network] proxy")
-    places = [one for one in settings.seeds if found.is_for(one[0])][:PROXY_SEEDS_MAX]
+    places = [seed for seed in settings.seeds if found.is_for(seed[0])][:PROXY_SEEDS_MAX]
     if not places:
         return not_measured(f"{found} accepts connections; [discovery] has no seed to ask it for")
     troubles = []

@@ -60,10 +60,10 @@ def _start_ranks(attempt: Attempt, launcher: Launcher, settings: SiteSettings) -
     while not attempt.has_started():
         time.sleep(LOOK_S)
     states = attempt.states.values()
-    if all(one.version == __version__ for one in states):
+    if all(state.version == __version__ for state in states):
         attempt.tell(GO)
         until = monotonic_s() + START_S_MAX
-        while attempt.has_started() and (late := [one for one in states if not one.ready]):
+        while attempt.has_started() and (late := [state for state in states if not state.ready]):
             if monotonic_s() > until:
                 raise AttemptFailed(f"the ranks on {host_names(late)} have not connected in {START_S_MAX:g} s")
             time.sleep(LOOK_S)
@@ -71,14 +71,14 @@ def _start_ranks(attempt: Attempt, launcher: Launcher, settings: SiteSettings) -
 
 
 def _finding(states: Collection[RankState]) -> Finding:
-    problems, ready = unfit_hosts(states, __version__), [(one, one.ready) for one in states if one.ready]
-    if unconfined := [(one, its) for one, its in ready if not is_confined(its.sandbox)]:
-        hosts = host_names(one for one, _ in unconfined)
+    problems, ready = unfit_hosts(states, __version__), [(state, state.ready) for state in states if state.ready]
+    if unconfined := [(state, its) for state, its in ready if not is_confined(its.sandbox)]:
+        hosts = host_names(state for state, _ in unconfined)
         problems.append(f"the sandbox is incomplete on {hosts} ({unconfined[0][1].sandbox})")
     if problems:
         return problem("; ".join(problems), MANUAL)
     gpus = sum(its.device != "cpu" for _, its in ready)
     fallback = next(
-        (f"the GPU of {one.host} is not used: {its.passed_over}" for one, its in ready if its.passed_over), ""
+        (f"the GPU of {state.host} is not used: {its.passed_over}" for state, its in ready if its.passed_over), ""
     )
     return fine(f"{len(states)} ranks have started and connected on {host_names(states)}, {gpus} with a GPU", fallback)

@@ -60,7 +60,7 @@ def service_findings(settings: SiteSettings, *, is_running: bool) -> Iterator[Fi
         yield guarded("service", partial(not_measured, "systemctl does not respond"))
     if not why_fixed(Path(sys.prefix)):
         yield guarded("upgrades", partial(_upgrades, settings, DEFAULT_CONFIG))
-    if floors := [name for name, one in settings.datasets.items() if one.privacy != PrivacyFloor()]:
+    if floors := [name for name, dataset in settings.datasets.items() if dataset.privacy != PrivacyFloor()]:
         yield guarded("consent to upgrades", partial(_consent, settings, floors))
     if not is_running:
         yield guarded("last run", partial(_last_run, settings))
@@ -190,9 +190,10 @@ def lacks_launcher_drop_in(folder: Path) -> bool:
     if _unit() is None:
         return False
     paths, mode = (
-        _output("systemctl", "show", UNIT, "--value", f"--property={one}") for one in ("ReadWritePaths", "KillMode")
+        _output("systemctl", "show", UNIT, "--value", f"--property={property_name}")
+        for property_name in ("ReadWritePaths", "KillMode")
     )
-    return mode.strip() != "process" or not any(folder.is_relative_to(one.lstrip("-+")) for one in paths.split())
+    return mode.strip() != "process" or not any(folder.is_relative_to(path.lstrip("-+")) for path in paths.split())
 
 
 def _journal() -> str:

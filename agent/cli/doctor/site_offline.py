@@ -259,9 +259,9 @@ def _hardware(settings: SiteSettings) -> Finding:
     troubles = [
         *found.findings,
         *(
-            f"{one.name} {one.found} is {one.state}, expected {one.expected}"
-            for one in found.drift
-            if one.state in ("older", "blocked")
+            f"{drift.name} {drift.found} is {drift.state}, expected {drift.expected}"
+            for drift in found.drift
+            if drift.state in ("older", "blocked")
         ),
     ]
     return fine(f"{found.profile}: {found.why}; {found.cores} cores, {', '.join(found.providers)}", "; ".join(troubles))

@@ -86,8 +86,9 @@ def _from_agent(path: str) -> Part:
 
 def _doctor(args: argparse.Namespace, _: SiteSettings) -> str:
     return "".join(
-        f"{one.word:7}  {one.check}: {one.evidence}\n" + (f"         try: {one.mend}\n" if one.mend else "")
-        for one in doctor.shareable_checks(args)
+        f"{finding.word:7}  {finding.check}: {finding.evidence}\n"
+        + (f"         try: {finding.mend}\n" if finding.mend else "")
+        for finding in doctor.shareable_checks(args)
     )
 
 
@@ -97,13 +98,13 @@ def _log(_: argparse.Namespace, found: SiteSettings) -> str:
 
 
 def _versions(_: argparse.Namespace, __: SiteSettings) -> dict[str, Any]:
-    packages = (one.metadata for one in distributions())  # each access reads the file again
+    packages = (distribution.metadata for distribution in distributions())  # each access reads the file again
     return {
         "atoll": __version__,
         "python": platform.python_version(),
         "system": platform.freedesktop_os_release().get("PRETTY_NAME", ""),
         "kernel": platform.release(),
-        "packages": dict(sorted((one["Name"], one["Version"]) for one in packages)),
+        "packages": dict(sorted((package["Name"], package["Version"]) for package in packages)),
     }
 
 
@@ -173,9 +174,9 @@ def _redacted(value: Any, known: list[str]) -> Any:
         case str():
             return redacted(value, known)
         case dict():
-            return {redacted(key, known): _redacted(one, known) for key, one in value.items()}
+            return {redacted(key, known): _redacted(child, known) for key, child in value.items()}
         case list() | tuple():
-            return [_redacted(one, known) for one in value]
+            return [_redacted(child, known) for child in value]
         case _:
             return value
 

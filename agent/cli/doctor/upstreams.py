@@ -31,10 +31,10 @@ def upstream_finding(name: str, part: UpstreamPart) -> Finding:
             some = some[0].servers()
         servers += some
     with ThreadPoolExecutor(ASKED_AT_ONCE) as threads:
-        found = list(threads.map(lambda one: guarded("", partial(_server_finding, name, one)), servers))
-    evidence = "; ".join(dict.fromkeys(one.evidence for one in found))
-    mend = next((one.mend for one in found if one.mend), "")
-    return fine(evidence, mend) if any(one.ok for one in found) else problem(evidence, mend)
+        found = list(threads.map(lambda server: guarded("", partial(_server_finding, name, server)), servers))
+    evidence = "; ".join(dict.fromkeys(finding.evidence for finding in found))
+    mend = next((finding.mend for finding in found if finding.mend), "")
+    return fine(evidence, mend) if any(finding.ok for finding in found) else problem(evidence, mend)
 
 
 def _server_finding(name: str, server: ModelServer) -> Finding:

@@ -46,7 +46,7 @@ def with_settings(bundle: CodeBundle, folder: Path) -> CodeBundle:
         )
     if config.get("quantization_config"):
         raise UsageError(f"the model in {folder} is quantized", mend="use its original")
-    if any(one.path.partition("/")[0] == FOLDER for one in bundle.files):
+    if any(source.path.partition("/")[0] == FOLDER for source in bundle.files):
         raise UsageError(
             f"the code has a file or directory named {FOLDER}",
             why="the job's base appears beside the code under this name",
@@ -64,7 +64,7 @@ def with_settings(bundle: CodeBundle, folder: Path) -> CodeBundle:
     if config.pop("transformers_weights", None):  # the weights get the usual name
         files["config.json"] = json.dumps(config, indent=2).encode()
     added = (SourceFile(f"{FOLDER}/{name}", content) for name, content in files.items())
-    every = tuple(sorted((*bundle.files, *added), key=lambda one: one.path))
+    every = tuple(sorted((*bundle.files, *added), key=lambda source: source.path))
     return parse_bundle(pack_sources(folder, replace(bundle, files=every, has_base_folder=True)))
 
 
@@ -86,7 +86,7 @@ def pack_weights(folder: Path, out: BinaryIO) -> None:
             ),
         )
     # Wide types come first, as safetensors writes them: then each tensor is aligned.
-    parts = sorted(_parts(folder), key=lambda one: (-TYPE_BYTES[one.stored.dtype], one.name))
+    parts = sorted(_parts(folder), key=lambda tensor: (-TYPE_BYTES[tensor.stored.dtype], tensor.name))
     header: dict[str, object] = {"__metadata__": {"format": "pt"}}
     end = 0
     for part in parts:
@@ -116,7 +116,7 @@ def _parts(folder: Path) -> Iterator[_Part]:
                 tensors = parse_tensor_file(file.read(HEAD_BYTES_MAX)).tensors
         except Malformed as error:
             raise UsageError(f"{path} cannot be the base of a model", why=str(error)) from None
-        yield from (_Part(name, path, one) for name, one in tensors.items())
+        yield from (_Part(name, path, tensor) for name, tensor in tensors.items())
     for path in folder.iterdir():
         if VOCABULARY.fullmatch(path.name) and path.is_file():
             whole = StoredTensor("U8", (path.stat().st_size,), 0)

@@ -52,7 +52,7 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
                 kind = run_blocking(_build(spec, code, files, Path(scratch, "jobs")))
             except AttemptFailed as error:
                 why = str(error).removesuffix(LOGS)
-                if error.cause == "code" and not any(one in why for one in OF_MACHINE):
+                if error.cause == "code" and not any(attribute in why for attribute in OF_MACHINE):
                     raise UsageError(why) from None
             else:
                 return spec.publish_as or kind

@@ -43,7 +43,7 @@ def make_bundle(spec: JobSpec, job_file: Path) -> CodeBundle:
     bundle = spec.bundle(main_file(path, files, ("main.py",), "Model, train and evaluate"), files)
     pack_sources(path, bundle)  # refuses a bundle that is too large to be looked at
     compile_sources(bundle.files, "submit the job again")
-    main = next(one for one in bundle.files if one.path == bundle.main)
+    main = next(file for file in bundle.files if file.path == bundle.main)
     bundle = replace(bundle, has_predict=has_predict(main, bundle.files, spec.predict))
     _check(spec, bundle)
     if _check_train(spec, main):
@@ -86,8 +86,8 @@ def _check_train(spec: JobSpec, main: SourceFile) -> bool:
         Whether ``train`` gets the round's number.
     """
     given = spec.arguments
-    functions = (one for one in ast.parse(main.content).body if isinstance(one, ast.FunctionDef))
-    train = next((one.args for one in functions if one.name == "train"), None)
+    functions = (statement for statement in ast.parse(main.content).body if isinstance(statement, ast.FunctionDef))
+    train = next((function.args for function in functions if function.name == "train"), None)
     if train is None:
         return False
     if spec.correction == "scaffold":
@@ -97,11 +97,11 @@ def _check_train(spec: JobSpec, main: SourceFile) -> bool:
             "precision is for the default training, but the code defines its own train",
             mend="leave it out, and use torch.autocast in train",
         )
-    taken = [one.arg for one in (*train.posonlyargs, *train.args)][OWN_ARGUMENTS:]
+    taken = [parameter.arg for parameter in (*train.posonlyargs, *train.args)][OWN_ARGUMENTS:]
     needed = {*taken[: max(0, len(taken) - len(train.defaults))]}
-    for one, default in zip(train.kwonlyargs, train.kw_defaults, strict=True):
-        taken.append(one.arg)
-        needed |= set() if default else {one.arg}
+    for parameter, default in zip(train.kwonlyargs, train.kw_defaults, strict=True):
+        taken.append(parameter.arg)
+        needed |= set() if default else {parameter.arg}
     if ROUND in {*taken} - needed - {*given}:
         note(f"atoll: {ROUND_KEEPS_DEFAULT}")
     what = ""

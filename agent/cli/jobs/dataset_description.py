@@ -33,7 +33,7 @@ def describe(args: argparse.Namespace) -> int:
     types = {column: ",".join(names) for column, names in args.types or ()}
     ranges = {column: [*map(_end_of_range, ends)] for column, ends in args.ranges or ()}
     for column, ends in args.ranges or ():
-        if any(re.fullmatch(r"\d{4}-\d\d-\d\d", one) for one in ends):
+        if any(re.fullmatch(r"\d{4}-\d\d-\d\d", end) for end in ends):
             types.setdefault(column, "date")  # with noise, sites do not infer a column's kind
     named = [*dict.fromkeys((*args.columns, *classes, *types, *ranges))]
     columns = named if args.columns or (args.epsilon and named) else [ALL]
@@ -77,8 +77,8 @@ def ask_statistics(caller: Caller, asked: Mapping[str, Any]) -> Json:
 def notes(found: Json, named: Sequence[str] = ()) -> Iterator[str]:
     """Name the sites that are left out, by reason, and the ``named`` columns that no site has described."""
     reasons: dict[str, list[str]] = {}
-    for one in found["left_out"]:
-        reasons.setdefault(one["why"], []).append(one["site"])
+    for omission in found["left_out"]:
+        reasons.setdefault(omission["why"], []).append(omission["site"])
     for why, sites in reasons.items():
         yield f"left out: {abridged(sites, NAMES_SHOWN)}: {clean(why)}"
     if found.get("by_person") and not found.get("group_column"):
@@ -91,7 +91,7 @@ def notes(found: Json, named: Sequence[str] = ()) -> Iterator[str]:
 
 def absent_columns(found: Json, named: Sequence[str]) -> list[str]:
     """Return the ``named`` columns that are not described."""
-    return [one for one in dict.fromkeys(named) if one != ALL and column_name(one) not in found["columns"]]
+    return [name for name in dict.fromkeys(named) if name != ALL and column_name(name) not in found["columns"]]
 
 
 def _print(found: Json, *, is_detailed: bool) -> None:
@@ -101,12 +101,12 @@ def _print(found: Json, *, is_detailed: bool) -> None:
     print(f"{found['dataset']}: {found['rows']:,} {unit} at {where} ({abridged(sites, NAMES_SHOWN)})\n")
     print_table(
         ("column", "type", "missing", "mean", "deviation", "25 %", "median", "75 %", "histogram"),
-        (_row(name, one) for name, one in columns.items()),
+        (_row(name, summary) for name, summary in columns.items()),
         nothing="no columns",
         optional=("75 %", "25 %", "histogram"),
     )
-    for name, one in columns.items():
-        if lines := [*_remarks(one, len(sites)), *_cells(one, is_detailed=is_detailed)]:
+    for name, summary in columns.items():
+        if lines := [*_remarks(summary, len(sites)), *_cells(summary, is_detailed=is_detailed)]:
             print(f"\n{clean(name)}", *lines, sep="\n  ")
     print(f"\nValues based on fewer than {CELL_ROWS_MIN} {unit} are hidden (? in a histogram).")
     if epsilon := found.get("epsilon"):
@@ -115,11 +115,11 @@ def _print(found: Json, *, is_detailed: bool) -> None:
             print(f"It protects all rows of one {clean(column)}: only a random one of them is counted.")
         else:
             print("It protects single rows; --group-column protects all rows of a person.")
-        if any(one["kind"] == TEXT for one in columns.values()):
+        if any(summary["kind"] == TEXT for summary in columns.values()):
             print("With noise, a column counts as text unless it has --range COLUMN=LOW,HIGH.")
     if not is_detailed:
         print("--columns A,B shows the histograms and quantiles of these columns in full.")
-    if any(one["kind"] in (TEXT, CLASSES) and not one.get("classes") for one in columns.values()):
+    if any(summary["kind"] in (TEXT, CLASSES) and not summary.get("classes") for summary in columns.values()):
         print("Sites tell no texts; --classes COLUMN=A,B counts those that you list.")
     for label in found["labels"]:
         print(f"Keep these numbers within {clean(label)}: that is the label of a site's dataset.")
@@ -133,7 +133,7 @@ def _row(name: str, column: Json) -> list[str]:
     deviation = _value(column["deviation"])
     if kind == DATES and column["deviation"] is not None:
         deviation += " days"
-    quartiles = (_value(column["quantiles"][one], kind) for one in QUARTILES)
+    quartiles = (_value(column["quantiles"][quartile], kind) for quartile in QUARTILES)
     return [*row, _value(column["mean"], kind), deviation, *quartiles, _outline(column["histogram"])]
 
 
@@ -154,8 +154,8 @@ def _cells(column: Json, *, is_detailed: bool) -> Iterator[str]:
         cells = [*column["classes"].items(), ("(others)", column["others"])]
     elif is_detailed and "mean" in column:
         quantiles = column["quantiles"].items()
-        yield ", ".join(f"{100 * float(at):.0f} %: {_value(one, kind)}" for at, one in quantiles)
-        cells = [(_range(one, kind), one["rows"]) for one in column["histogram"]]
+        yield ", ".join(f"{100 * float(at):.0f} %: {_value(quantile, kind)}" for at, quantile in quantiles)
+        cells = [(_range(bucket, kind), bucket["rows"]) for bucket in column["histogram"]]
     width = max((len(clean(name)) for name, _ in cells), default=0)
     most = max((rows or 0 for _, rows in cells), default=0) or 1
     for name, rows in cells:
@@ -164,8 +164,8 @@ def _cells(column: Json, *, is_detailed: bool) -> Iterator[str]:
 
 
 def _outline(bars: Sequence[Json]) -> str:
-    levels, most = _levels(), max((one["rows"] or 0 for one in bars), default=0) or 1
-    return "".join("?" if one["rows"] is None else levels[-(-one["rows"] * (len(levels) - 1) // most)] for one in bars)
+    levels, most = _levels(), max((bar["rows"] or 0 for bar in bars), default=0) or 1
+    return "".join("?" if bar["rows"] is None else levels[-(-bar["rows"] * (len(levels) - 1) // most)] for bar in bars)
 
 
 def _levels() -> str:

@@ -98,7 +98,7 @@ def _log_run(mlflow: Any, uri: str, answer: Mapping[str, Any], job: Job | None) 
         "atoll.best_round": (answer.get("best") or {}).get("round"),
     }
     run = client.create_run(
-        experiment, times_ms[0], {key: str(one) for key, one in tags.items() if one}, answer["id"]
+        experiment, times_ms[0], {key: str(tag) for key, tag in tags.items() if tag}, answer["id"]
     ).info.run_id
     if job is not None:
         settings = [mlflow.entities.Param(key, str(getattr(job, key))) for key in SETTINGS]

@@ -60,24 +60,24 @@ def site_rows(answer: Mapping[str, Any], names: list[str]) -> tuple[list[tuple[o
     Sites evaluate what a round has made when they start the next one from it; the last parameters, when the job ends.
     """
     found: list[tuple[object, ...]] = [
-        (answer["round"], one["name"], None, *(number(one["metrics"].get(name)) for name in names), None)
-        for one in answer.get("final_sites", [])
-        if one["metrics"]
+        (answer["round"], site["name"], None, *(number(site["metrics"].get(name)) for name in names), None)
+        for site in answer.get("final_sites", [])
+        if site["metrics"]
     ]
     if found and answer.get("evaluate_only"):  # its round has the same numbers
         return found, False
     for row in reversed(answer["rounds_done"]):
-        evaluated = [one for one in row["counted"] if any(name in one for name in names)]
+        evaluated = [update for update in row["counted"] if any(name in update for name in names)]
         if found and len(found) + len(evaluated) > SITE_ROWS_MAX:
             return found, True
         found = [
             (
-                (one.get("round") or row["round"]) - 1,
-                one["name"],
-                one["samples"],
-                *(number(one.get(name)) for name in names),
-                number(one.get("train_s")),
+                (update.get("round") or row["round"]) - 1,
+                update["name"],
+                update["samples"],
+                *(number(update.get(name)) for name in names),
+                number(update.get("train_s")),
             )
-            for one in evaluated
+            for update in evaluated
         ] + found
     return found, False

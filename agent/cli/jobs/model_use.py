@@ -33,11 +33,11 @@ def model_use(names: ModelNames) -> str:
     if names.template:
         answer = "responses in the form of the served version"
     elif names.entries:
-        answer = f"{listed_columns([*dict.fromkeys(one.path[0] for one in names.entries)])} from predict"
+        answer = f"{listed_columns([*dict.fromkeys(entry.path[0] for entry in names.entries)])} from predict"
     elif (prediction := names.prediction) is not None:
-        values = listed_columns([one.column for one in prediction.values])
+        values = listed_columns([term.column for term in prediction.values])
         answer = f"the probabilities of {len(prediction.classes)} classes" if prediction.classes else values
-    text = f"applications send {listed_columns([one.name for one in names.columns])}, and get {answer}"
+    text = f"applications send {listed_columns([column.name for column in names.columns])}, and get {answer}"
     if names.code:
         function = "predict" if names.entries else "load"
         text += f"; for that, a site that serves the model must approve the code, because {function} runs there"

@@ -29,8 +29,8 @@ READ_S_MAX = 600.0
 
 def unnamed_packages(bundle: CodeBundle) -> Iterator[str]:
     """Describe each package that the source imports and the job does not name."""
-    named = {canonicalize_name(Requirement(one).name) for one in bundle.needs}
-    own = {one.path.split("/")[0].removesuffix(".py") for one in bundle.files}
+    named = {canonicalize_name(Requirement(need).name) for need in bundle.needs}
+    own = {file.path.split("/")[0].removesuffix(".py") for file in bundle.files}
     installed = packages_distributions()
     for module in sorted({*_imported(bundle)} - own - AT_EVERY_SITE - sys.stdlib_module_names):
         packages = installed.get(module, [])
@@ -46,7 +46,7 @@ def _imported(bundle: CodeBundle) -> Iterator[str]:
             continue
         for node in ast.walk(ast.parse(file.content)):
             if isinstance(node, ast.Import):
-                yield from (one.name.split(".")[0] for one in node.names)
+                yield from (name.name.split(".")[0] for name in node.names)
             elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 yield node.module.split(".")[0]
 
@@ -57,12 +57,12 @@ def _names_in_sets(bundle: CodeBundle, columns: Collection[str]) -> Iterator[str
         if not file.path.endswith(".py"):
             continue
         sets = (node for node in ast.walk(ast.parse(file.content)) if isinstance(node, ast.Set))
-        for one in (one for node in sets for one in node.elts if isinstance(one, ast.Constant)):
-            name = one.value
+        for constant in (element for node in sets for element in node.elts if isinstance(element, ast.Constant)):
+            name = constant.value
             if isinstance(name, str) and name != name.casefold() and name.casefold() in columns:
                 yield (
-                    f"{file.path}:{one.lineno}: the set does not match the column {name!r}, because the table's column"
-                    f" names are in lower case: write {name.casefold()!r}"
+                    f"{file.path}:{constant.lineno}: the set does not match the column {name!r}, because the table's"
+                    f" column names are in lower case: write {name.casefold()!r}"
                 )
 
 
@@ -78,7 +78,7 @@ def time_series_hint(summary: Mapping[str, Any], bundle: CodeBundle) -> str:
     """Say what code for time series needs, if this seems to be some; ``summary``: see ``read_columns``."""
     columns: list[str] = summary.get("sorted", [])
     known = words(bundle)
-    if bundle.time_column or not columns or not any(one in known for one in OF_SERIES):
+    if bundle.time_column or not columns or not any(method in known for method in OF_SERIES):
         return ""
     return (
         "if neighbouring rows belong together, name the column with their time in the job file, such as"
@@ -93,7 +93,7 @@ def column_problems(summary: Mapping[str, Any], bundle: CodeBundle) -> list[str]
     """
     columns: list[str] = summary.get("columns", [])
     found: Mapping[str, list[str]] = summary.get("classes", {})
-    named = [("classes", one.column) for one in bundle.classes]
+    named = [("classes", class_list.column) for class_list in bundle.classes]
     named += [("types", column) for column, _ in bundle.types]
     declared = {column.casefold() for _, column in named}
     wrong = [
@@ -101,7 +101,7 @@ def column_problems(summary: Mapping[str, Any], bundle: CodeBundle) -> list[str]
         for key, column in named
         if columns and column.casefold() not in columns
     ]
-    source = b"\n".join(one.content for one in bundle.files).decode(errors="replace").lower()
+    source = b"\n".join(file.content for file in bundle.files).decode(errors="replace").lower()
     missing = {
         name: values
         for name, values in found.items()
@@ -113,7 +113,7 @@ def column_problems(summary: Mapping[str, Any], bundle: CodeBundle) -> list[str]
 def _classes_to_add(bundle: CodeBundle, missing: Mapping[str, list[str]]) -> Iterator[str]:
     """Give the whole line for the job file, because a TOML table cannot be written in two places."""
     if missing:
-        known = {one.column: one.names for one in bundle.classes}
+        known = {class_list.column: class_list.names for class_list in bundle.classes}
         yield (
             f"a site that lacks a class of {', '.join(missing)} would number the others differently:"
             f" {'extend' if known else 'add'} {declaration({**known, **missing})}"

@@ -208,10 +208,10 @@ def _tables(answer: dict[str, Any]) -> Iterator[tuple[str, str]]:
     notes = [note] if (note := note_on(means_in(answer))) else []
     columns = _distinct([*others, *["note"] * len(notes)], _ROUND)
     yield ("metrics.csv", csv_text((*_ROUND, *columns), ((*_round(row, others), *notes) for row in rows)))
-    sites = [_site(row["round"], one, others) for row in rows for one in row["counted"]]
+    sites = [_site(row["round"], update, others) for row in rows for update in row["counted"]]
     sites += [  # no round starts from the last parameters; they have the number of the one that would
-        _site(answer["round"] + 1, {**one["metrics"], "name": one["name"]}, others)
-        for one in answer.get("final_sites", [])
+        _site(answer["round"] + 1, {**site["metrics"], "name": site["name"]}, others)
+        for site in answer.get("final_sites", [])
         if not answer.get("evaluate_only")  # its round has the same numbers
     ]
     yield "sites.csv", csv_text((*_SITE, *(f"{name}_before" for name in others)), sites)
@@ -234,7 +234,7 @@ def _distinct(names: Iterable[str], taken: Iterable[str] = ()) -> list[str]:
     first = len(found)
     for name in names:
         tries = (name, *(f"{name}_{number}" for number in range(2, len(found) + 3)))
-        found.append(next(one for one in tries if one not in found))
+        found.append(next(attempt for attempt in tries if attempt not in found))
     return found[first:]
 
 
@@ -245,7 +245,7 @@ def _round(row: dict[str, Any], others: list[str]) -> tuple[object, ...]:
         row["accuracy"],
         row.get("loss"),
         len(row["counted"]),
-        sum(one["samples"] for one in row["counted"]),
+        sum(update["samples"] for update in row["counted"]),
         row["epoch"],
         row["aggregator"],
         None if at is None else datetime.fromtimestamp(at, UTC).isoformat(timespec="seconds"),
@@ -322,7 +322,7 @@ def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: dict[str, Any
     try:
         _write(WrittenFiles(done.folder), archive.name, client.download(f"/1/jobs/{answer['id']}/result/folder"))
         unpack_folder(archive, target)
-        done.files += sorted(one for one in target.rglob("*") if one.is_file())
+        done.files += sorted(path for path in target.rglob("*") if path.is_file())
     except _Unwritable:
         raise
     except OSError as error:

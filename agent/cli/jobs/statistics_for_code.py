@@ -129,7 +129,7 @@ def _with_those_of_start(bundle: CodeBundle, spec: JobSpec, job_file: Path) -> C
 
 
 def _request(spec: JobSpec, bundle: CodeBundle) -> dict[str, Any]:
-    if any(one.path == FILE for one in bundle.files):
+    if any(file.path == FILE for file in bundle.files):
         raise UsageError(
             f"the code has a file {FILE}, and the job asks for statistics, which get that name",
             mend="rename the file, or remove statistics from the job file to use it as it is",
@@ -154,7 +154,7 @@ def _added(bundle: CodeBundle, spec: JobSpec, job_file: Path, found: Json) -> Co
             mend="correct statistics in the job file",
         )
     columns = found["columns"]
-    if hidden := [name for name, one in columns.items() if one.get("mean", 0) is None]:
+    if hidden := [name for name, column in columns.items() if column.get("mean", 0) is None]:
         _tell(
             f"the mean and deviation of {abridged(hidden, NAMES_SHOWN)} are None in {FILE}, because they would tell of"
             f" fewer than {CELL_ROWS_MIN} rows"
@@ -163,8 +163,8 @@ def _added(bundle: CodeBundle, spec: JobSpec, job_file: Path, found: Json) -> Co
     code = job_file.parent / spec.code
     # The job file may lie in the code's folder, and the kept copy with it.
     kept = _kept_path(spec, job_file).resolve()
-    files = [one for one in bundle.files if (code / one.path).resolve() != kept]
-    files = sorted([*files, SourceFile(FILE, content)], key=lambda one: one.path)
+    files = [file for file in bundle.files if (code / file.path).resolve() != kept]
+    files = sorted([*files, SourceFile(FILE, content)], key=lambda file: file.path)
     return parse_bundle(pack_sources(code, replace(bundle, files=tuple(files))))
 
 
@@ -182,7 +182,7 @@ def _read_kept(path: Path) -> Json:
         return {}
     try:
         kept: Json = json.loads(read_text(path, 2 * BUNDLE_BYTES_MAX))
-        is_whole = all(isinstance(one, dict) for one in kept["columns"].values())
+        is_whole = all(isinstance(column, dict) for column in kept["columns"].values())
         if is_whole and _extent(kept) and utc(kept["at"]):
             return kept
     except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
@@ -196,8 +196,8 @@ def _extent(found: Json) -> str:
 
 def _json(found: Mapping[str, Any]) -> str:
     """Format the statistics with one line per column, so that an operator who reviews the code can skip them."""
-    lines = (f"  {json.dumps(name)}: {json.dumps(one)}" for name, one in found["columns"].items())
-    head = json.dumps({key: one for key, one in found.items() if key != "columns"})
+    lines = (f"  {json.dumps(name)}: {json.dumps(column)}" for name, column in found["columns"].items())
+    head = json.dumps({key: part for key, part in found.items() if key != "columns"})
     return head[:-1] + ', "columns": {\n' + ",\n".join(lines) + "\n}}\n"
 
 

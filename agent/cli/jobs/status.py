@@ -164,7 +164,7 @@ def _print_missing(answer: dict[str, Any]) -> None:
     """Print what the open round waits for, and the sites that it lacks."""
     if (waiting_for := answer.get("waiting_for")) and waiting_for not in answer["reason"]:
         print(f"waiting for {clean(waiting_for)}")
-    if offline := [one["name"] for one in answer["participants"] if one["state"] == "offline"]:
+    if offline := [participant["name"] for participant in answer["participants"] if participant["state"] == "offline"]:
         print(f"OFFLINE: round {min(answer['round'] + 1, answer['rounds'])} lacks {clean(offline)}")
 
 
@@ -178,7 +178,7 @@ def _print_rounds(answer: dict[str, Any]) -> None:
                 row["round"],
                 row["epoch"],
                 row["aggregator"],
-                [f"{one['name']} ({one['samples']})" for one in row["counted"]],
+                [f"{update['name']} ({update['samples']})" for update in row["counted"]],
                 *(number(metrics_of(row).get(name)) for name in names),
                 _instant(row["committed_at"]),
                 row["parameters"][:12],
@@ -307,8 +307,8 @@ def _left_out(answer: dict[str, Any]) -> list[str]:
     rounds = answer.get("rounds_done", [])
     missed: dict[str, list[str]] = {}
     for row in rounds:
-        for one in row.get("left_out", []):
-            missed.setdefault(one["name"], []).append(one["reason"])
+        for update in row.get("left_out", []):
+            missed.setdefault(update["name"], []).append(update["reason"])
     outliers = Counter(name for row in rounds for name in row.get("outliers", []))
     return [
         f"NOT COUNTED: {clean(name)} was left out of {len(reasons)} of {len(rounds)} rounds"
@@ -323,8 +323,8 @@ def _left_out(answer: dict[str, Any]) -> list[str]:
 def _warnings(answer: dict[str, Any]) -> list[str]:
     """Each warning once, with the sites that it is about; agents of older versions report none."""
     names: dict[str, list[str]] = {}
-    for one in answer.get("warnings", []):
-        names.setdefault(one["text"], []).append(one["name"])
+    for warning in answer.get("warnings", []):
+        names.setdefault(warning["text"], []).append(warning["name"])
     return [f"WARNING: {clean(sites)}: {clean(text)}" for text, sites in names.items()]
 
 
@@ -439,9 +439,9 @@ def _by_site(sites: list[dict[str, Any]], change: dict[str, Any]) -> list[str]:
     if len(sites) <= 1:
         return []
     lines = [
-        f"    {clean(one['name'])}  {listed(one['metrics'], '  ') or 'no metrics'}"
-        + (f"  {one['samples']} samples" if "samples" in one else "")
-        for one in sites[:SITES_WATCHED]
+        f"    {clean(site['name'])}  {listed(site['metrics'], '  ') or 'no metrics'}"
+        + (f"  {site['samples']} samples" if "samples" in site else "")
+        for site in sites[:SITES_WATCHED]
     ]
     if max(len(sites), change["participants"] or 0) > SITES_WATCHED:
         lines.append(f"    ... atoll job show {clean(change['id'])} has all sites")

@@ -198,11 +198,11 @@ async def _train(
             print(sampled)
         if too_few := _too_few_sites(job, len(results.samples)):
             print(too_few)
-    async for one in trial.rounds():
-        results.rounds.append(one)
-        on_round(one.round, job.rounds, listed(dict([*measured(one.metrics).items()][:1])))
+    async for tried in trial.rounds():
+        results.rounds.append(tried)
+        on_round(tried.round, job.rounds, listed(dict([*measured(tried.metrics).items()][:1])))
         if not as_json:
-            _show_round(one, is_first=len(results.rounds) == 1)
+            _show_round(tried, is_first=len(results.rounds) == 1)
     if trial.means and not as_json:
         print(note_on([*trial.means]))
 
@@ -325,12 +325,12 @@ def _conclude(trial: JobTrial, job: Job, results: _Results, args: argparse.Names
                 "samples": results.samples,
                 "rounds": [
                     {
-                        "round": one.round,
-                        "metrics": measured(one.metrics),
-                        "took_s": one.took_s,
-                        "sites": [site + 1 for site in one.sites],
+                        "round": tried.round,
+                        "metrics": measured(tried.metrics),
+                        "took_s": tried.took_s,
+                        "sites": [site + 1 for site in tried.sites],
                     }
-                    for one in results.rounds
+                    for tried in results.rounds
                 ],
                 "best": None if best is None else best.round,
                 "problems": results.problems,

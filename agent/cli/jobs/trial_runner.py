@@ -120,8 +120,8 @@ class JobTrial:
 
     async def close(self) -> None:
         """End all processes."""
-        for one in {self._trainers, self._evaluators}:
-            await one.close()
+        for trainer in {self._trainers, self._evaluators}:
+            await trainer.close()
 
     async def samples(self) -> Sequence[int]:
         """Read the data and run the code at each site; how many samples each trains on.
@@ -132,7 +132,7 @@ class JobTrial:
         if self._code is not None and self._has_base_folder and not self.kind:
             built = self._trainers.build(self._jobs[0], self._code, self._data[0])
             self.kind = (await self._at(0, built)).kind
-            self._jobs = [replace(one, publish_as=self.kind) for one in self._jobs]
+            self._jobs = [replace(job, publish_as=self.kind) for job in self._jobs]
         return await self._everywhere(lambda job, data: self._trainers.warm(job, data, self._code))
 
     async def report(self) -> DataReport | None:
@@ -193,7 +193,7 @@ class JobTrial:
         """The sites that train in a round, from 0."""
         sites = {SiteId(b"%d" % number): number for number in range(len(self._jobs))}
         order = sampling_order(self._job, round_, sites)
-        return sorted(sites[one] for one in order[: self._job.sites_per_round or None])
+        return sorted(sites[site] for site in order[: self._job.sites_per_round or None])
 
     async def _round(self, number: int, start: Aggregated, *, is_noiseless: bool = False) -> Aggregated:
         base, code, trainers = start.parameters, self._code, self._trainers
@@ -207,7 +207,7 @@ class JobTrial:
         self.update_bytes = updates[0].update.stat().st_size
         for site in self.cohort(number):
             trainers.gate.carry_rounding_error(self._jobs[site], number)
-        weighted = [WeightedUpdate(one.update, one.samples) for one in updates]
+        weighted = [WeightedUpdate(update.update, update.samples) for update in updates]
         averaging = trainers.aggregation.aggregate(self._jobs[0], number, weighted, base, start.carried)
         return await self._at(0, averaging)
 
@@ -216,9 +216,9 @@ class JobTrial:
             lambda job, data: self._evaluators.evaluate(_evaluating(job), data, parameters, self._code)
         )
         pooled = metrics_from(pooled_counts(CountsPool(), dict(enumerate(found))))
-        metrics = combine_metrics(((0, dict(one.metrics), False) for one in found), pooled).metrics
+        metrics = combine_metrics(((0, dict(reply.metrics), False) for reply in found), pooled).metrics
         self.means |= {name: None for name in measured(metrics) if name not in dict(pooled)}
-        self._is_personal = any(one.is_personal for one in found)
+        self._is_personal = any(reply.is_personal for reply in found)
         return metrics
 
     async def export(self, fallback: str = "") -> Exported:
@@ -279,7 +279,7 @@ class JobTrial:
     def printed(self, site: int) -> str:
         """What the code has printed at a site, warnings and tracebacks included."""
         logs = sorted(self._folder.glob(f"*/{self._jobs[site].id}/work.log"))
-        text = "".join(one.read_text(errors="replace") for one in logs)
+        text = "".join(log.read_text(errors="replace") for log in logs)
         return re.sub(rf"{re.escape(str(self._folder))}/[^/]+/[^/]+/[^/]+/code[^/]*/| {{9,}}(?=\n)", "", text)
 
     async def _everywhere(

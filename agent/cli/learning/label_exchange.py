@@ -45,16 +45,16 @@ def export_samples(args: argparse.Namespace) -> int:
         return _export_labelled(args, client, path)
     samples: dict[str, Any] = {}
     while some := client.get(path, skip=str(skip))["samples"]:
-        samples, skip = samples | {one["id"]: one for one in some}, skip + len(some)
-    tasks = [{"data": {**one["cells"], "sample": name}} for name, one in samples.items() if not one["file"]]
+        samples, skip = samples | {sample["id"]: sample for sample in some}, skip + len(some)
+    tasks = [{"data": {**sample["cells"], "sample": name}} for name, sample in samples.items() if not sample["file"]]
     count = len(tasks)
     try:
         args.folder.mkdir(0o700, parents=True)
         if tasks:
             (args.folder / TASKS).write_text(json.dumps(tasks, indent=1))
-        for name, one in () if tasks else samples.items():
+        for name, sample in () if tasks else samples.items():
             with suppress(NotFound):  # it has given way to a newer one
-                (args.folder / one["file"]).write_bytes(b"".join(client.download(f"{path}/pictures/{name}")))
+                (args.folder / sample["file"]).write_bytes(b"".join(client.download(f"{path}/pictures/{name}")))
                 count += 1
     except OSError as error:
         raise unwritable(args.folder, error, "name a new directory") from None
@@ -261,8 +261,8 @@ def _text(file: Path) -> str:
     try:
         with ZipFile(file) as archive:
             # With other methods, which CVAT does not use, ``zipfile`` takes as much memory as the file asks for.
-            entries = (one for one in archive.infolist() if one.compress_type in (ZIP_STORED, ZIP_DEFLATED))
-            (entry,) = (one for one in entries if Path(one.filename).name == CVAT_FILE)
+            entries = (info for info in archive.infolist() if info.compress_type in (ZIP_STORED, ZIP_DEFLATED))
+            (entry,) = (info for info in entries if Path(info.filename).name == CVAT_FILE)
             with archive.open(entry) as content:
                 return decode_text(content.read(FILE_BYTES_MAX), file)
     except ZIP_ERRORS:

@@ -54,9 +54,9 @@ def forget(args: argparse.Namespace) -> int:
     """Delete the samples that meet all given conditions."""
     given = {key: getattr(args, key) for key in CONDITIONS} | {"is_trial": args.dry_run}
     body = {
-        key: one.timestamp() if isinstance(one, datetime) else one
-        for key, one in given.items()
-        if one not in (None, False)
+        key: option.timestamp() if isinstance(option, datetime) else option
+        for key, option in given.items()
+        if option not in (None, False)
     }
     if args.fleet:
         from agent.cli.learning.fleet_erasure import order_erasure  # noqa: PLC0415 - cryptography

@@ -170,7 +170,7 @@ def _figure(number: float | None) -> str:
 
 
 def _concerns(row: Json, model: str | None) -> bool:
-    return not model or model in (row["model"], *(one.partition(":")[0] for one in row["serving"]))
+    return not model or model in (row["model"], *(version.partition(":")[0] for version in row["serving"]))
 
 
 def _cells(row: Json) -> tuple[object, ...]:

@@ -51,7 +51,7 @@ def collect(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"removed": removed})
     elif removed:
-        print(f"deleted {len(removed)} blobs: {', '.join(one[:DIGEST_CHARS_SHOWN] for one in removed)}")
+        print(f"deleted {len(removed)} blobs: {', '.join(digest[:DIGEST_CHARS_SHOWN] for digest in removed)}")
     else:
         print("nothing to delete: every blob here is needed")
     return 0

@@ -43,10 +43,10 @@ def is_code(path: Path) -> bool:
     """
     if not path.is_dir():
         return path.suffix == ".py"
-    sources = [one for one in path.glob("[!.]*.py") if one.is_file()]
+    sources = [file for file in path.glob("[!.]*.py") if file.is_file()]
     if not any(path.glob("[!.]*.onnx")):
         return bool(sources)
-    return any(re.search(rb"^def answer\b", one.read_bytes(), re.MULTILINE) for one in sources)
+    return any(re.search(rb"^def answer\b", source.read_bytes(), re.MULTILINE) for source in sources)
 
 
 def read_fitted(path: Path) -> dict[str, bytes]:

@@ -188,8 +188,10 @@ def _unsuitable(graph: Path, task: str, config: dict[str, Any]) -> str:
         except ValueError:  # the site's trial says what is wrong with it
             return ""
     shapes = {
-        one.name: [size.dim_value if size.HasField("dim_value") else None for size in one.type.tensor_type.shape.dim]
-        for one in outputs
+        output.name: [
+            size.dim_value if size.HasField("dim_value") else None for size in output.type.tensor_type.shape.dim
+        ]
+        for output in outputs
     }
     rank = 3 if task == EMBED else 2
     name = next((name for name, shape in shapes.items() if len(shape) == rank), "")

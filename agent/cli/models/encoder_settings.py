@@ -72,10 +72,10 @@ def read_modules(path: Path) -> list[Module]:
         UsageError: the list is damaged, or names code from elsewhere.
     """
     found = []
-    for one in read_json(path / "modules.json", list):
-        if not isinstance(one, dict) or not {"type", "path"} <= one.keys():
+    for entry in read_json(path / "modules.json", list):
+        if not isinstance(entry, dict) or not {"type", "path"} <= entry.keys():
             raise _refusal(path, "an entry of its modules.json has no type or no path")
-        kind, folder = str(one["type"]), Path(str(one["path"]))
+        kind, folder = str(entry["type"]), Path(str(entry["path"]))
         if folder.is_absolute() or ".." in folder.parts:
             raise _refusal(path, f"its module {kind} is outside the directory")
         if not kind.startswith("sentence_transformers."):
@@ -116,7 +116,7 @@ def encoder_settings(path: Path, task: str, modules: Sequence[Module]) -> dict[s
             raise _refusal(path, f"it has a module {modules[1].kind} after its encoder")
         return found | _scores(path, config, given) | ({"query_prompt": prompt} if prompt else {})
     pooling, is_prompt_pooled = _pooling(path, modules[1:]) if modules else (["mean"], True)
-    steps = [_step(path, one) for one in modules[2:] if one.kind != "Dropout"]
+    steps = [_step(path, module) for module in modules[2:] if module.kind != "Dropout"]
     is_normalized = steps[-1:] == [{}]
     sizes = config.get("matryoshka_dimensions") or []
     newer = {
@@ -146,8 +146,8 @@ def _check_plain(path: Path, given: Mapping[str, Any]) -> None:
     Raises:
         UsageError: its other files ask for more, so it is incomplete.
     """
-    poolings = [Module("Pooling", one) for one in path.glob("*_Pooling")]
-    is_mean = all(_pooling(path, [one])[0] == ["mean"] for one in poolings)
+    poolings = [Module("Pooling", folder) for folder in path.glob("*_Pooling")]
+    is_mean = all(_pooling(path, [pooling])[0] == ["mean"] for pooling in poolings)
     has_more = any(path.glob("*_Dense")) or given.get("default_prompt_name") or given.get("truncate_dim")
     if has_more or not is_mean:
         raise _missing(path / "modules.json", "the directory is one of sentence-transformers")
@@ -187,7 +187,7 @@ def _context(root: Path, config: Mapping[str, Any], transformer: Mapping[str, An
         return int(found)
     of_tokenizer = read_json(root / "tokenizer_config.json").get("model_max_length")
     # Tokenizers without a limit have 10**30.
-    if not (limits := [one for one in (of_tokenizer, positions) if one and one < 1 << 32]):
+    if not (limits := [length for length in (of_tokenizer, positions) if length and length < 1 << 32]):
         raise UsageError(
             f"{root} does not say how long texts may be",
             mend='write {"max_seq_length": 512} into its sentence_bert_config.json',
@@ -208,7 +208,7 @@ def _pooling(path: Path, modules: Sequence[Module]) -> tuple[list[str], bool]:
     modes = given.get("pooling_mode") or [mode for key, mode in _POOLING.items() if given.get(key)]
     modes = [modes] if isinstance(modes, str) else modes
     others = [name for name in given if name.startswith("pooling_mode_") and name not in _POOLING]
-    if unknown := [*(one for one in modes if one not in _POOLING.values()), *filter(given.get, others)]:
+    if unknown := [*(mode for mode in modes if mode not in _POOLING.values()), *filter(given.get, others)]:
         raise _refusal(path, f"its pooling is {unknown[0]}")
     return modes or ["mean"], given.get("include_prompt", True)
 

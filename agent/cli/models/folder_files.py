@@ -84,7 +84,7 @@ def _names(file: BinaryIO) -> list[str] | None:
         return None
     try:
         header = json.loads(file.read(length))
-        ends = {name: one["data_offsets"][1] for name, one in header.items() if name != "__metadata__"}
+        ends = {name: tensor["data_offsets"][1] for name, tensor in header.items() if name != "__metadata__"}
         is_whole = 8 + length + max(ends.values(), default=0) <= file.seek(0, os.SEEK_END)
     except (ValueError, LookupError, TypeError, AttributeError):
         return None

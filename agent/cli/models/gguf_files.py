@@ -98,7 +98,7 @@ def _in_folder(folder: Path, projector: Path | None) -> tuple[Path, Path | None]
 
 
 def _names(paths: list[Path]) -> str:
-    return abridged([clean(one.name) for one in paths], NAMES_SHOWN)
+    return abridged([clean(path.name) for path in paths], NAMES_SHOWN)
 
 
 def _parts(path: Path, stack: ExitStack) -> list[ModelFile]:
@@ -117,16 +117,16 @@ def _parts(path: Path, stack: ExitStack) -> list[ModelFile]:
             mend=f"name the parts NAME-00001-of-{count:05}.gguf and so on",
         )
     paths = [path.with_name(f"{named[1]}-{n:05}-of-{count:05}.gguf") for n in range(1, count + 1)]
-    if missing := [one for one in paths if not one.exists()]:
+    if missing := [part_path for part_path in paths if not part_path.exists()]:
         raise UsageError(
             f"the model has {count} parts, and not all are there",
             why=f"{path.parent} lacks {_names(missing)}",
             mend="download all parts into one directory",
         )
-    opened = [_open(one, stack) for one in paths]
-    total = sum(len(one.tensors) for _, one in opened)
-    for place, (file, one) in enumerate(opened, 1):
-        if (one.part, one.parts, one.number("split.tensors.count")) != (place, count, total):
+    opened = [_open(part_path, stack) for part_path in paths]
+    total = sum(len(part_header.tensors) for _, part_header in opened)
+    for place, (file, part_header) in enumerate(opened, 1):
+        if (part_header.part, part_header.parts, part_header.number("split.tensors.count")) != (place, count, total):
             raise UsageError(
                 f"the parts of {path} do not belong together",
                 why=f"{file.name} is not part {place} of {count} of a model with their {total} tensors",

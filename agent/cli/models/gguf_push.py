@@ -126,19 +126,19 @@ def _note_gaps(options: PushOptions, sites: Sites, this_site: str) -> None:
 def _sites(client: AdminClient, options: PushOptions) -> Sites:
     placed = client.get("/1/publishing", model=options.name)
     version, deployment = draft_documents(client, options, GGUF)
-    bodies = [base64.b64encode(BODIES.pack(one)).decode() for one in (version.as_kind(GGUF), deployment)]
+    bodies = [base64.b64encode(BODIES.pack(body)).decode() for body in (version.as_kind(GGUF), deployment)]
     (plan,) = client.post("/1/publishing/plan", {"bodies": bodies})["plans"]
     present = present_deployment(placed)
     numbers = filter(None, (options.version, present and present.version))
-    known = (find_body(client, ModelVersion, "model", f"{options.name}:{one}") for one in numbers)
-    former = next((one.kind for one in known if one is not None), None)
+    known = (find_body(client, ModelVersion, "model", f"{options.name}:{number}") for number in numbers)
+    former = next((body.kind for body in known if body is not None), None)
     if "lacking" not in plan:  # an older agent
         return Sites((), tuple(plan["expected"]), False, former)
     return Sites(tuple(plan["expected"]), tuple(plan["lacking"]), placed["has_llama_server"], former)
 
 
 def _names(sites: tuple[str, ...]) -> str:
-    return abridged([clean(one) for one in sites], NAMES_SHOWN_MAX)
+    return abridged([clean(site) for site in sites], NAMES_SHOWN_MAX)
 
 
 def _note(text: str) -> None:

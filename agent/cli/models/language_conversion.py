@@ -147,7 +147,7 @@ def converted(
 
 
 def _weights_bytes(built: Path) -> int:
-    return sum(one.stat().st_size for one in built.glob("model.onnx.data"))
+    return sum(file.stat().st_size for file in built.glob("model.onnx.data"))
 
 
 def _convert(path: Path, folder: Path, precision: str) -> bool:

@@ -114,7 +114,7 @@ def _in_cache(path: Path) -> Path:
     if not path.is_symlink():
         return path
     target = Path(os.path.normpath(path.parent.absolute() / path.readlink()))
-    blobs = (one.parent / "blobs" for one in path.absolute().parents if one.name == "snapshots")
+    blobs = (parent.parent / "blobs" for parent in path.absolute().parents if parent.name == "snapshots")
     is_cached = target.parent in blobs and _HASH.fullmatch(target.name)
     return target if is_cached else path
 

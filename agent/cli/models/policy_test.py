@@ -26,13 +26,13 @@ def test(args: argparse.Namespace) -> int:
     outcomes = [outcome(name, case, file.groups, policies) for name, case in file.case.items()]
     if not outcomes:
         raise UsageError(f"{args.cases} has no cases", mend='write [case."NAME"] with site and expect')
-    wrong = [one for one in outcomes if not one.is_as_expected]
+    wrong = [result for result in outcomes if not result.is_as_expected]
     if args.json:
-        print_json({"cases": [asdict(one) for one in outcomes], "wrong": len(wrong)})
+        print_json({"cases": [asdict(result) for result in outcomes], "wrong": len(wrong)})
         return 1 if wrong else 0
     print_table(
         ("case", "expected", "result", "rule"),
-        [(one.name, one.expected, one.answer, one.rule) for one in wrong],
+        [(result.name, result.expected, result.answer, result.rule) for result in wrong],
         nothing=f"All {len(outcomes)} cases are as expected.",
     )
     if wrong:

@@ -292,7 +292,7 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             "is_code": version.is_code,
             "is_language": version.is_language,
             "upstream": version.upstream,
-            "more_files": [one.hex() for one in version.more_files],
+            "more_files": [digest.hex() for digest in version.more_files],
         }
         found = client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
         if reason := found.get("not_tried"):

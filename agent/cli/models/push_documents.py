@@ -263,7 +263,7 @@ def _select_sites(
 def blobs_in(row: Mapping[str, Any]) -> tuple[Digest, ...]:
     """``ModelVersion.blobs`` of a row of ``/1/models``; older agents do not send ``weights``."""
     given = row["digest"], row.get("weights", ""), *row.get("more_files", ())
-    return tuple(Digest(bytes.fromhex(one)) for one in given if one)
+    return tuple(Digest(bytes.fromhex(digest)) for digest in given if digest)
 
 
 def _next_version(rows: Sequence[Mapping[str, Any]], blobs: Sequence[Digest]) -> str:

@@ -93,7 +93,7 @@ class Readiness:
         parts = [f"{place['name']} {place['state']}" for place in self.places]
         parts += [f"{name} not yet" for name in self.missing]
         if len(parts) > ROWS_MAX:
-            parts.sort(key=lambda one: one.endswith(" ready"))
+            parts.sort(key=lambda part: part.endswith(" ready"))
         return abridged(parts, ROWS_MAX) or "nowhere yet"
 
 
@@ -293,13 +293,13 @@ def _readiness(
     """Return how far the sites are that the push is for; what others have done with the model does not count."""
     wanted = {*expected}
     # A push for all sites is not for one whose operator has unloaded the model, unless there is no other.
-    unloaded = {one["name"] for one in places if one["state"] == "unloaded"} - {*deployment.sites}
+    unloaded = {place["name"] for place in places if place["state"] == "unloaded"} - {*deployment.sites}
     wanted = wanted - unloaded or wanted
     needs = deployment.accelerator, deployment.memory_bytes_min, deployment.power_free_w_min
     # Only the sites know which of them meet these needs.
     is_open = deployment.replicas or version.kind.needs_upstream or any(needs)
-    missing = () if is_open else tuple(sorted(wanted - {one["name"] for one in places}))
-    own = tuple(one for one in places if one["name"] in wanted)
+    missing = () if is_open else tuple(sorted(wanted - {place["name"] for place in places}))
+    own = tuple(place for place in places if place["name"] in wanted)
     return Readiness(own, missing, deployment.replicas, version.kind.needs_sandbox)
 
 

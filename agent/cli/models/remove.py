@@ -76,7 +76,7 @@ def _former(client: AdminClient, present: Deployment, rows: list[dict[str, Any]]
     """Former deployments of versions that are still there, the newest first, and those that never passed last."""
     known = {row["version"] for row in rows} - {gone}
     versions = find_bodies(client, ModelVersion, "model")
-    retired = {one.version for one in versions if one.name == present.model and one.is_retired}
+    retired = {version.version for version in versions if version.name == present.model and version.is_retired}
     history = client.get("/1/documents/history", kind="deployment", name=present.model)["history"]
     bodies = [unpack_body(row["body"]) for row in history[1:]]
     unproven = find_unproven([present, *bodies])

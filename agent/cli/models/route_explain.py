@@ -27,9 +27,9 @@ def explain(args: argparse.Namespace) -> int:
     print(f"goes to: {_destination(answer)}")
     if answer.get("prompt_tokens") is not None:
         known = [
-            f"; {clean(one['name'])} has read {one['known_tokens']} of them before"
-            for one in answer["candidates"]
-            if one["known_tokens"]
+            f"; {clean(candidate['name'])} has read {candidate['known_tokens']} of them before"
+            for candidate in answer["candidates"]
+            if candidate["known_tokens"]
         ]
         print(
             f"for a response of {answer['answer_tokens']} tokens to a prompt of"

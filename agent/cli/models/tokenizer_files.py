@@ -65,8 +65,8 @@ def _read(folder: Path, reason: str = "") -> TokenizerFiles:
     config = read_json(folder / "tokenizer_config.json")
     if "added_tokens_decoder" not in config:
         config |= read_json(folder / "special_tokens_map.json")
-    texts = {name: one.get("content") if isinstance(one, dict) else one for name, one in config.items()}
-    special = {name: one for name, one in texts.items() if name.endswith("_token") and isinstance(one, str)}
+    texts = {name: token.get("content") if isinstance(token, dict) else token for name, token in config.items()}
+    special = {name: text for name, text in texts.items() if name.endswith("_token") and isinstance(text, str)}
     return TokenizerFiles(tokenizer, special, _templates(folder, config.get("chat_template")))
 
 
@@ -75,8 +75,8 @@ def _templates(folder: Path, given: Any) -> Mapping[str, str]:
         "default": folder / "chat_template.jinja",
         "tool_use": folder / "additional_chat_templates" / "tool_use.jinja",
     }
-    if found := {name: one.read_text("utf-8") for name, one in files.items() if one.is_file()}:
+    if found := {name: file.read_text("utf-8") for name, file in files.items() if file.is_file()}:
         return found
     if isinstance(given, list):
-        return {one["name"]: one["template"] for one in given}
+        return {entry["name"]: entry["template"] for entry in given}
     return given if isinstance(given, dict) else {"default": given or ""}

@@ -64,7 +64,7 @@ def cells(text: str) -> tuple[str, ...]:
     import csv  # noqa: PLC0415 - for one verb
 
     try:
-        found = [one.strip() for one in next(csv.reader([text], skipinitialspace=True))]
+        found = [name.strip() for name in next(csv.reader([text], skipinitialspace=True))]
     except csv.Error:
         found = []
     if not found or not all(found):
@@ -152,9 +152,9 @@ def watts(text: str) -> float:
 def tiers(text: str) -> tuple[str, ...]:
     """Tiers separated by commas."""
     found = tuple(dict.fromkeys(part.strip() for part in text.split(",")))
-    for one in found:
-        if one not in TIERS:
-            raise argparse.ArgumentTypeError(f"{one!r} is not a tier: {', '.join(TIERS)}")
+    for tier in found:
+        if tier not in TIERS:
+            raise argparse.ArgumentTypeError(f"{tier!r} is not a tier: {', '.join(TIERS)}")
     return found
 
 

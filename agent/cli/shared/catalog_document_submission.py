@@ -141,7 +141,7 @@ def submit_packed(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequen
     """
     results: list[dict[str, Any]] = []
     first = 0
-    for step in requests_of([(one,) for one in bodies]):
+    for step in requests_of([(body,) for body in bodies]):
         try:
             results += _submit_step(client, signer, step, is_first=first == 0)
         except AtollError as error:

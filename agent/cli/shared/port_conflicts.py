@@ -51,14 +51,14 @@ def troubles(settings: SiteSettings, *, is_privileged: bool = False) -> list[str
     """
     found = []
     with ExitStack() as stack:
-        for one in listened(settings):
+        for listener in listened(settings):
             try:
-                stack.enter_context(_bound(one))
+                stack.enter_context(_bound(listener))
             except PermissionError as error:
                 if not is_privileged:
-                    found.append(f"{one.purpose} {one.host}:{one.port}: {error.strerror} ({NEEDED})")
+                    found.append(f"{listener.purpose} {listener.host}:{listener.port}: {error.strerror} ({NEEDED})")
             except OSError as error:
-                found.append(f"{one.purpose} {one.host}:{one.port}: {error.strerror or error}")
+                found.append(f"{listener.purpose} {listener.host}:{listener.port}: {error.strerror or error}")
     return found
 
 

@@ -8,10 +8,10 @@ from agent.cli.shared.output import clean, print_table, print_unanswered, utc
 
 def print_ledgers(ledgers: Sequence[Json]) -> None:
     """Print this site's ledgers, without those that have nothing to say."""
-    for one in ledgers:
-        if not (one["accounts"] or one["epsilon_total"] or one["unknown_jobs"]):
+    for ledger in ledgers:
+        if not (ledger["accounts"] or ledger["epsilon_total"] or ledger["unknown_jobs"]):
             continue
-        print("", *budget_lines(one), sep="\n")
+        print("", *budget_lines(ledger), sep="\n")
         rows = [
             (
                 row["name"],
@@ -22,7 +22,7 @@ def print_ledgers(ledgers: Sequence[Json]) -> None:
                 _epsilon_with_unit(row),
                 utc(row["last_at"]),
             )
-            for row in one["accounts"]
+            for row in ledger["accounts"]
         ]
         columns = ("job", "protection", "updates", "evaluations", "statistics", "epsilon", "last")
         print_table(columns, rows, nothing="Its ledger has no release to show.")
@@ -54,10 +54,10 @@ def budget_lines(ledger: Json) -> Iterator[str]:
             "so the ledger may lack releases"
         )
         yield from _predecessor_lines(ledger, name)
-        for one in ledger["unknown_jobs"]:
+        for job in ledger["unknown_jobs"]:
             yield (
-                f"  it may lack some of {clean(one['job'])}: {clean(one['protection'])}; "
-                f"up to {one['epsilon']:.2f} here"
+                f"  it may lack some of {clean(job['job'])}: {clean(job['protection'])}; "
+                f"up to {job['epsilon']:.2f} here"
             )
         yield (
             f"  with these jobs it has spent at most epsilon {ledger['spent_max']:.2f}; "
@@ -81,13 +81,13 @@ def print_accounts_of_job(privacy: Json | None) -> None:
         return
     rows = [
         (
-            one["name"],
-            one["updates"],
-            one["evaluations"],
-            _epsilon_with_unit(one) if privacy["epsilon"] else "no noise",
-            *_budget(one),
+            site["name"],
+            site["updates"],
+            site["evaluations"],
+            _epsilon_with_unit(site) if privacy["epsilon"] else "no noise",
+            *_budget(site),
         )
-        for one in privacy["sites"]
+        for site in privacy["sites"]
     ]
     columns = ("sent by", "updates", "evaluations", "epsilon", "dataset's budget", "room for")
     print_table(columns, rows, nothing="No site with the dataset has reported its ledger.")

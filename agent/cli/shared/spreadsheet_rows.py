@@ -63,7 +63,9 @@ def _require_columns(path: Path, columns: Mapping[str, int], needed: Mapping[str
 def _columns(cells: Sequence[str], accepted: Mapping[str, Sequence[str]]) -> dict[str, int]:
     """Where each known column is, if these cells are the headings."""
     headings = [heading(plain_cell(cell)) for cell in cells]
-    places = {column: [headings.index(one) for one in names if one in headings] for column, names in accepted.items()}
+    places = {
+        column: [headings.index(name) for name in names if name in headings] for column, names in accepted.items()
+    }
     return {column: found[0] for column, found in places.items() if found}
 
 

@@ -49,7 +49,7 @@ def explained(error: Exception) -> AtollError:
 
 def _defect(error: Exception) -> AtollError:
     frame = traceback.extract_tb(error.__traceback__)[-1:]
-    place = "".join(f" at {Path(one.filename).name}:{one.lineno}" for one in frame)
+    place = "".join(f" at {Path(call.filename).name}:{call.lineno}" for call in frame)
     return AtollError(
         "the command failed because of a defect in Atoll",
         why=f"{type(error).__name__}{place}: {error}",
@@ -74,7 +74,7 @@ def _missing(error: ImportError) -> AtollError:
 
 
 def _refused_by_system(error: OSError) -> AtollError:
-    paths = [str(one) for one in (error.filename, error.filename2) if isinstance(one, (str, bytes))]
+    paths = [str(path) for path in (error.filename, error.filename2) if isinstance(path, (str, bytes))]
     why = error.strerror or str(error) or type(error).__name__
     what = f"{' and '.join(paths)} cannot be used"
     if not paths:

@@ -37,8 +37,8 @@ def print_progress(
         )
         print("  --json lists every site")
         names = set(late)
-        sites = [one for one in sites if one[1]["stage"] in _TROUBLED or one[1]["name"] in names]
-        sites.sort(key=lambda one: (one[1]["stage"] not in _TROUBLED, one[1]["stage"] == "refuses"))
+        sites = [entry for entry in sites if entry[1]["stage"] in _TROUBLED or entry[1]["name"] in names]
+        sites.sort(key=lambda entry: (entry[1]["stage"] not in _TROUBLED, entry[1]["stage"] == "refuses"))
         if not sites:
             return
     print_table(
@@ -75,5 +75,5 @@ def print_window_hint(rollout: Mapping[str, Any], command: str) -> None:
 
 
 def _stages(wave: Sequence[Mapping[str, Any]]) -> str:
-    counts = Counter("away" if one["presence"] == "away" else one["stage"] for one in wave)
+    counts = Counter("away" if site["presence"] == "away" else site["stage"] for site in wave)
     return ", ".join(f"{count} {stage}" for stage, count in counts.most_common())

@@ -79,7 +79,7 @@ def back_up(args: argparse.Namespace) -> int:
     print(f"{about['name']} ({short(keys.site)}) is in {args.file}: {size(written)}, read back and verified")
     kept = {"admin.key": "an admin key", "operator/root.key": "the cluster's root key"}
     more = [text for name, text in kept.items() if name in names]
-    print(f"contains   settings, keys, database and audit log{''.join(f', {one}' for one in more)}")
+    print(f"contains   settings, keys, database and audit log{''.join(f', {secret}' for secret in more)}")
     if samples:
         print(f"contains   the samples of {', '.join(samples)}; `atoll dataset forget` cannot reach this copy")
     for row in omitted:
@@ -227,7 +227,7 @@ def _database(client: AdminClient, found: SiteSettings) -> Iterator[list[tuple[P
         before = _fingerprints(path)
         _check_stopped_database(path, before)
         with ExitStack() as stack:
-            yield [(one, stack.enter_context(one.open("rb"))) for one in before]
+            yield [(file, stack.enter_context(file.open("rb"))) for file in before]
         if _fingerprints(path) != before:
             raise Busy(
                 "the database has changed during the backup", why="the agent was started", mend="run the command again"
@@ -274,6 +274,6 @@ def _check_database(copy: Path, original: Path) -> None:
 
 def _fingerprints(path: Path) -> dict[Path, tuple[int, int, int]]:
     """The database and its log, each with what changes when it is written."""
-    there = (one for one in (path, path.with_name(f"{path.name}-wal")) if one.exists())
-    found = {one: one.stat() for one in there}
-    return {one: (stat.st_ino, stat.st_size, stat.st_mtime_ns) for one, stat in found.items()}
+    there = (file for file in (path, path.with_name(f"{path.name}-wal")) if file.exists())
+    found = {file: file.stat() for file in there}
+    return {file: (stat.st_ino, stat.st_size, stat.st_mtime_ns) for file, stat in found.items()}

@@ -56,7 +56,10 @@ def enrol(
             again_s, text = AGAIN_S, str(error)
         else:
             if (credentials := reply.credentials) is not None:
-                public = (one.public_key().public_bytes_raw() for one in (keys.site_private, keys.gossip_private))
+                public = (
+                    private_key.public_key().public_bytes_raw()
+                    for private_key in (keys.site_private, keys.gossip_private)
+                )
                 check_credentials(key.root, next(public), next(public), credentials, wall())
                 seeds = kept_seeds(route, (*reply.issuers, *key.seeds))
                 return IssuedCredentials(credentials, seeds, route.proxy)
@@ -96,7 +99,7 @@ class _Asking:
         try:
             reply, route = first_answer(known, self._timeout_s, self._ways, self._ask_at)
         except (Refused, Unreachable):
-            if not (named := [one for one in self._places if one not in known]):
+            if not (named := [place for place in self._places if place not in known]):
                 raise
             ways = replace(self._ways, seeds=(), browse=tuple)
             reply, route = first_answer(named, self._timeout_s, ways, self._ask_at)

@@ -27,7 +27,7 @@ def environment_proxy(environment: Mapping[str, str]) -> Proxy | None:
     Raises:
         UsageError: it names no HTTP proxy. The value is not repeated, as it may hold a password.
     """
-    name = next((one for one in VARIABLES if environment.get(one, "").strip()), None)
+    name = next((variable for variable in VARIABLES if environment.get(variable, "").strip()), None)
     if name is None:
         return None
     scheme, _, rest = environment[name].strip().rpartition("://")
@@ -40,7 +40,7 @@ def environment_proxy(environment: Mapping[str, str]) -> Proxy | None:
         raise UsageError(f"${name} has a user or password that cannot be sent")
     listed = (environment.get("no_proxy") or environment.get("NO_PROXY", "")).replace(",", " ")
     # Entries with a port or in a browser's notation are about other programs.
-    exempt = tuple(one for one in listed.split() if proxy_exception(one) is None)
+    exempt = tuple(entry for entry in listed.split() if proxy_exception(entry) is None)
     parts = urlsplit(url)
     port = parts.port or HTTP_PORT
     return Proxy(parts.hostname or "", port, user, password, exempt[:NO_PROXY_MAX])

@@ -227,7 +227,9 @@ def announced(token: Token | PrivateEnrolmentKey, settings: SiteSettings) -> tup
     except OSError:
         return ()
     addresses = (
-        (one.host, one.mesh_port) for one, site in found if not isinstance(token, Token) or site == token.issuer
+        (endpoint.host, endpoint.mesh_port)
+        for endpoint, site in found
+        if not isinstance(token, Token) or site == token.issuer
     )
     return tuple(dict.fromkeys(addresses))[:CANDIDATES_MAX]
 

@@ -166,24 +166,24 @@ def kept_seeds(worked: Route, others: Iterable[Place]) -> tuple[str, ...]:
 
     If a public address worked, private addresses are dropped: in this network they may belong to other machines.
     """
-    kept = (one for one in others if is_private(worked.host) or not is_private(one[0]))
+    kept = (place for place in others if is_private(worked.host) or not is_private(place[0]))
     places = dict.fromkeys(((worked.host, worked.port), *kept))
-    return tuple(authority(*one) for one in places)[:SEEDS_KEPT_MAX]
+    return tuple(authority(*place) for place in places)[:SEEDS_KEPT_MAX]
 
 
 def _failure(seeds: Sequence[Place], failures: Mapping[Route, AtollError], notes: list[str]) -> AtollError:
     """Return one error for all attempts, with the remedy of the attempt that came closest to success."""
     why = "\n".join([*(f"{route}: {_told(error)}" for route, error in failures.items()), *notes])
-    is_asked = any(isinstance(one, OutcomeUnknown) for one in failures.values())
+    is_asked = any(isinstance(failure, OutcomeUnknown) for failure in failures.values())
     answered = {
         route: error
         for route, error in failures.items()
         if isinstance(error, Refused | Malformed) and not route.is_hint
     }
     if answered and not is_asked:
-        route = min(answered, key=lambda one: answered[one].what != INTERCEPTED)
+        route = min(answered, key=lambda tried: answered[tried].what != INTERCEPTED)
         best = answered[route]
-        others = (f"{one}: {_told(error)}" for one, error in failures.items() if one != route)
+        others = (f"{failed}: {_told(error)}" for failed, error in failures.items() if failed != route)
         return Refused(best.what, why="\n".join([f"{route}: {best.why}", *others]), mend=best.mend)
     mends = ["check that the issuer runs (`atoll status` there) and that its mesh port is open to this machine"]
     if seeds and all(is_private(host) for host, _ in seeds):

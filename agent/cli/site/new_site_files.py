@@ -108,7 +108,7 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
         raise ConfigError(
             "the site could not listen at its ports", why="\n".join(troubles), mend=f"{port_conflicts.MEND} of {config}"
         )
-    return [f"{one}: set another in [listen] of {config}" for one in troubles]
+    return [f"{trouble}: set another in [listen] of {config}" for trouble in troubles]
 
 
 def require_stopped(settings: SiteSettings) -> None:
@@ -135,8 +135,8 @@ def all_or_nothing(*paths: Path) -> Iterator[None]:
 
 def missing(*paths: Path) -> list[Path]:
     """The topmost of the folders and files that must be made for ``paths``."""
-    tops = (next((one for one in reversed(path.parents) if not one.exists()), path) for path in paths)
-    return sorted({one for one in tops if not one.exists()})
+    tops = (next((parent for parent in reversed(path.parents) if not parent.exists()), path) for path in paths)
+    return sorted({top for top in tops if not top.exists()})
 
 
 def remove(paths: Sequence[Path]) -> None:
@@ -239,7 +239,7 @@ def start_or_advise(args: argparse.Namespace, notes: Sequence[str]) -> None:
 
 def _make_parents(path: Path) -> None:
     """The folders above ``path``, open to all: the service's user must get through, whatever root's umask."""
-    missing = [one for one in path.parents if not one.exists()]
+    missing = [parent for parent in path.parents if not parent.exists()]
     for folder in reversed(missing):
         folder.mkdir(exist_ok=True)
         folder.chmod(0o755)

@@ -75,7 +75,7 @@ def _wait_until_back(args: argparse.Namespace, former: int) -> dict[str, Any]:
             continue
         if report.get("boot_epoch") == former:
             continue
-        is_loading = any(one["state"] == "loading" for one in report["models"])
+        is_loading = any(model["state"] == "loading" for model in report["models"])
         if report["state"] != "starting" and (not is_loading or report["uptime_s"] > LOADING_S_MAX):
             return report
         why = "it is starting"

@@ -64,19 +64,19 @@ def try_stream(args: argparse.Namespace) -> int:
 
 
 def _stream(file: Path, name: str | None) -> Stream:
-    streams = [one for one in read(read_text(file, FILE_BYTES_MAX), str(file)).values() if isinstance(one, Stream)]
-    if len(chosen := [one for one in streams if name in (None, one.name)]) == 1:
+    streams = [body for body in read(read_text(file, FILE_BYTES_MAX), str(file)).values() if isinstance(body, Stream)]
+    if len(chosen := [stream for stream in streams if name in (None, stream.name)]) == 1:
         return chosen[0]
     if not streams:
         raise UsageError(f"{file} has no stream", mend="add [stream.NAME] with a source and a model")
     raise UsageError(
-        f"the streams of {file} are {', '.join(one.name for one in streams)}", mend="choose one with --stream"
+        f"the streams of {file} are {', '.join(stream.name for stream in streams)}", mend="choose one with --stream"
     )
 
 
 def _source(settings: SiteSettings, stream: Stream, name: str | None) -> tuple[str | None, SourcePart]:
     """Return the source that the video stands for; one without lines and zones if the stream has none here."""
-    names = [one for one in settings.sources if (one == name if name else fnmatchcase(one, stream.source))]
+    names = [source for source in settings.sources if (source == name if name else fnmatchcase(source, stream.source))]
     if len(names) > 1 or (name and not names):
         raise UsageError(
             "several sources match the stream" if names else f"this site has no source {name}",

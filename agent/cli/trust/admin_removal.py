@@ -77,8 +77,8 @@ def import_entries(args: argparse.Namespace) -> int:
     """Give signed entries from a file to the cluster; first take over the documents of the admins that they remove."""
     client, entries = admin_client(args), read_entries(args.file)
     log = from_agent(client).log
-    actions = (read_entry(one)[1] for one in entries)
-    going = {one.admin for one in actions if isinstance(one, RemoveAdmin)} & log.admins().keys()
+    actions = (read_entry(entry)[1] for entry in entries)
+    going = {action.admin for action in actions if isinstance(action, RemoveAdmin)} & log.admins().keys()
     steps: list[Step] = []
     takeover, signer = None, None
     if going and _fits(log, entries):
@@ -87,7 +87,7 @@ def import_entries(args: argparse.Namespace) -> int:
             steps = _planned(args, takeover)
             _carry_out(client, takeover, signer, steps)
             _warn(takeover.warnings(steps))
-        elif lost := abridged([one.name for one in takeover.signed()], NAMES_SHOWN_MAX):
+        elif lost := abridged([version.name for version in takeover.signed()], NAMES_SHOWN_MAX):
             text = (
                 f"no other admin's key is at hand to take over {lost}. They end at each site's next start, unless you"
                 " give --admin-key FILE now, or run `atoll admin adopt` before then"
@@ -116,7 +116,7 @@ def adopt(args: argparse.Namespace) -> int:
         rows += [row for row in catalog if row["author"] == log.cluster.hex()]
     takeover = _takeover(client, log, {bytes.fromhex(row["author"]) for row in rows})
     bodies = [unpack_body(row["body"]) for row in rows]
-    takeover.submitters += [one for one in bodies if isinstance(one, Submitter)]
+    takeover.submitters += [body for body in bodies if isinstance(body, Submitter)]
     publishers = [holder.publisher for holder in takeover.holders]
     publishers += [body for body in bodies if isinstance(body, Publisher)]
     claims = [*PublisherDocuments(client).of_kind(KeyClaim), *(body for body in bodies if isinstance(body, KeyClaim))]
@@ -205,7 +205,7 @@ def _carry_out(client: AdminClient, takeover: Takeover, signer: Ed25519PrivateKe
 
 
 def _out_of_reach(known: VerifiedTrustLog) -> list[str]:
-    away = [str(one["name"]) for one in known.sites if one.get("is_away")]
+    away = [str(site["name"]) for site in known.sites if site.get("is_away")]
     if not away:
         return []
     text = (

@@ -159,7 +159,7 @@ def set_group(args: argparse.Namespace) -> int:
 
 def _losing_members(client: AdminClient, group: str, members: Sequence[str]) -> list[str]:
     """A warning if the group loses members while documents name it."""
-    present = (one.members for one in from_agent(client).log.groups if one.name == group)
+    present = (known.members for known in from_agent(client).log.groups if known.name == group)
     if not (lost := sorted(set(next(present, ())) - set(members))):
         return []
     rows = client.get("/1/documents")["documents"]

@@ -157,13 +157,13 @@ def list_all(args: argparse.Namespace) -> int:
 
 def warn_of_issuers(cluster: dict[str, Any]) -> None:
     """Name the issuers that do not answer: they may admit machines that nobody here knows of."""
-    for one in cluster["issuers"]:
-        if one["problem"]:
-            print(f"warning: the issuer {clean(one['problem'])}", file=sys.stderr)
+    for issuer in cluster["issuers"]:
+        if issuer["problem"]:
+            print(f"warning: the issuer {clean(issuer['problem'])}", file=sys.stderr)
 
 
 def _state(cluster: dict[str, Any], name: str) -> str | None:
-    return next((one["state"] for one in cluster["keys"] if one["name"] == name), None)
+    return next((key["state"] for key in cluster["keys"] if key["name"] == name), None)
 
 
 def _known(client: AdminClient, name: str) -> EnrolmentKey:

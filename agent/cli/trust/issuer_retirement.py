@@ -79,10 +79,10 @@ def _publish(args: argparse.Namespace, client: AdminClient, issuer: Json, *, is_
 
 def _successors(enrolment: Json, name: str) -> list[str]:
     """Return the names of the issuers that take over; raises ``Refused`` if there is none."""
-    others = [one for one in enrolment["issuers"] if one["name"] != name]
-    if found := [one["name"] for one in others if not one["problem"] and not one.get("is_hidden")]:
+    others = [issuer for issuer in enrolment["issuers"] if issuer["name"] != name]
+    if found := [other["name"] for other in others if not other["problem"] and not other.get("is_hidden")]:
         return found
-    reasons = [one["problem"] or f"other sites cannot call {one['name']}" for one in others]
+    reasons = [other["problem"] or f"other sites cannot call {other['name']}" for other in others]
     raise Refused(
         f"no issuer can take over from {name}",
         why="; ".join(reasons) or "it is the only working issuer",
@@ -105,20 +105,20 @@ def _move_sites(args: argparse.Namespace, client: AdminClient, issuer: Json) -> 
     A site that knows only a member's old certificate would drop that member when the issuer is removed.
     """
     until = monotonic_s() + args.timeout
-    running = {one["name"]: one for one in client.get("/1/trust")["sites"] if not one.get("is_away")}
-    own = [name for name, one in running.items() if one["issuer"] == issuer["id"]]
+    running = {site["name"]: site for site in client.get("/1/trust")["sites"] if not site.get("is_away")}
+    own = [name for name, site in running.items() if site["issuer"] == issuer["id"]]
     if own and not args.json:
         print(f"waiting for the new certificates of running sites: {len(own)}", file=sys.stderr)
     waiting = _repeat(client, own, partial(_renew, args, issuer), until)
     moved = set(own) - waiting.keys()
     waiting = waiting or _repeat(client, list(running), partial(_sync, args, issuer), until)
-    left = [one for one in client.get("/1/trust")["sites"] if one["issuer"] == issuer["id"]]
-    away = [one for one in left if one.get("is_away")]
-    late = (one["name"] for one in left if not one.get("is_away") and one["name"] not in running)
+    left = [site for site in client.get("/1/trust")["sites"] if site["issuer"] == issuer["id"]]
+    away = [site for site in left if site.get("is_away")]
+    late = (site["name"] for site in left if not site.get("is_away") and site["name"] not in running)
     waiting |= dict.fromkeys(late, "it has started meanwhile, and has not renewed yet")
     return {
-        "moved": sorted(moved - {one["name"] for one in away}),
-        "off": [one["name"] for one in away if one["id"] != issuer["site"]],
+        "moved": sorted(moved - {site["name"] for site in away}),
+        "off": [site["name"] for site in away if site["id"] != issuer["site"]],
         "waiting": waiting,
     }
 
@@ -139,7 +139,7 @@ def _repeat(client: AdminClient, sites: list[str], attempt: Callable[[str], str]
             time.sleep(pause_s)  # also at first, for the retirement to reach the sites
             pause_s = min(1.5 * pause_s, PAUSE_S_MAX)
             reasons = dict(zip(waiting, pool.map(in_time, waiting), strict=True))
-            running = {one["name"] for one in client.get("/1/trust")["sites"] if not one.get("is_away")}
+            running = {site["name"] for site in client.get("/1/trust")["sites"] if not site.get("is_away")}
             waiting = {site: why for site, why in reasons.items() if why and site in running}
     return waiting
 

@@ -22,13 +22,13 @@ def create_token(args: argparse.Namespace) -> int:
         _take_former_claims(args)
     if vars(args)["from"] is not None:
         return _create_many(args)
-    if missing := [f"--{one}" for one in ("name", *PLACE) if vars(args)[one] is None]:
+    if missing := [f"--{option}" for option in ("name", *PLACE) if vars(args)[option] is None]:
         what = f"the following arguments are required: {', '.join(missing)}"
         report(UsageError(what, mend="give them, or a table with --from FILE"), as_json=args.json)
         return WRONG_USAGE
     client = admin_client(args)
     living = [row["site"][:8] for row in _living(client) if row["name"] == args.name]
-    site = {one: vars(args)[one] for one in ("name", *PLACE, "roles")}
+    site = {option: vars(args)[option] for option in ("name", *PLACE, "roles")}
     if args.recover:
         site["is_for_recovery"] = True
     answer = client.post("/1/tokens", site | _times(args))
@@ -82,13 +82,13 @@ def _create_many(args: argparse.Namespace) -> int:
     from agent.cli.trust.site_table import read_sites  # noqa: PLC0415 - the list of countries
 
     client = admin_client(args)
-    defaults = {one: vars(args)[one] or "" for one in PLACE} | {"roles": " ".join(args.roles)}
+    defaults = {option: vars(args)[option] or "" for option in PLACE} | {"roles": " ".join(args.roles)}
     sites = read_sites(vars(args)["from"], defaults, client.get("/1/enrolment")["zones"])
-    answer = client.post("/1/tokens/many", {"sites": [one | _times(args) for one in sites]})
-    rows = [one | {"token": token} for one, token in zip(sites, answer["tokens"], strict=True)]
+    answer = client.post("/1/tokens/many", {"sites": [site | _times(args) for site in sites]})
+    rows = [site | {"token": token} for site, token in zip(sites, answer["tokens"], strict=True)]
     if warning := answer.get("warning"):
         print(f"warning: {clean(warning)}", file=sys.stderr)
-    if living := sorted({row["name"] for row in _living(client)} & {one["name"] for one in sites}):
+    if living := sorted({row["name"] for row in _living(client)} & {site["name"] for site in sites}):
         print(
             f"note: a site that joins with the token for {abridged(living, NAMED_MAX)} permanently"
             " replaces the one that is alive now",
@@ -98,7 +98,7 @@ def _create_many(args: argparse.Namespace) -> int:
         print_json({"tokens": rows})
         return 0
     columns = ("name", *PLACE, "roles", "token")
-    cells = ([(row | {"roles": " ".join(row["roles"])})[one] for one in columns] for row in rows)
+    cells = ([(row | {"roles": " ".join(row["roles"])})[column] for column in columns] for row in rows)
     print(csv_text(columns, cells), end="")
     return 0
 

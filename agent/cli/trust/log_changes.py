@@ -105,7 +105,7 @@ def remove_issuer(args: argparse.Namespace) -> int:
     known = load_log(args, client)
     row = find_issuer(known, args.issuer)
     issuer, name = bytes.fromhex(row["id"]), clean(row["name"]) if row["name"] else row["id"][:8]
-    locked = [one for one in known.sites if one["issuer"] == row["id"]]
+    locked = [site for site in known.sites if site["issuer"] == row["id"]]
     if not args.yes:
         _require_consent(known, name, locked)
     root = open_root(args)
@@ -113,7 +113,7 @@ def remove_issuer(args: argparse.Namespace) -> int:
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_entry(now_known.log, RemoveIssuer(issuer), root.private_key, wall())
 
-    fields = {"issuer": row["id"], "name": row["name"], "locked_out": [one["name"] for one in locked]}
+    fields = {"issuer": row["id"], "name": row["name"], "locked_out": [site["name"] for site in locked]}
 
     text = f"issuer {name} is removed: its key, and every certificate it signed, is refused"
     if locked:
@@ -170,22 +170,22 @@ def export(args: argparse.Namespace) -> int:
 def _lost_with_branches(fork: Fork, kept: Branch) -> list[str]:
     """A warning for each admin and issuer that only a dropped branch has added."""
     staying = {read_entry(data)[1] for data in kept.entries}
-    dropped = {read_entry(data)[1] for one in fork.branches for data in one.entries} - staying
+    dropped = {read_entry(data)[1] for branch in fork.branches for data in branch.entries} - staying
     found = [
         (
-            f"admin {short(id_of(one.key))} was added on another branch; to keep its resources, add it again: "
-            f"atoll admin add {one.key.hex()}"
+            f"admin {short(id_of(action.key))} was added on another branch; to keep its resources, add it again: "
+            f"atoll admin add {action.key.hex()}"
         )
-        for one in dropped
-        if isinstance(one, AddAdmin)
+        for action in dropped
+        if isinstance(action, AddAdmin)
     ]
     found += [
         (
-            f"the issuer at site {short(one.site)} was added on another branch, and admits and renews no more; "
+            f"the issuer at site {short(action.site)} was added on another branch, and admits and renews no more; "
             "add it again: atoll issuer add"
         )
-        for one in dropped
-        if isinstance(one, AddIssuer)
+        for action in dropped
+        if isinstance(action, AddIssuer)
     ]
     return sorted(found)
 
@@ -239,9 +239,9 @@ def find_issuer(known: VerifiedTrustLog, text: str) -> dict[str, str]:
 def _require_consent(known: VerifiedTrustLog, name: str, locked: Sequence[Mapping[str, object]]) -> None:
     troubles = []
     if locked:
-        names = abridged([str(one["name"]) for one in locked], NAMES_SHOWN_MAX)
+        names = abridged([str(site["name"]) for site in locked], NAMES_SHOWN_MAX)
         troubles.append(f"{name} signed the certificates of these sites, so they are locked out: {names}")
-    if away := [str(one["name"]) for one in locked if one.get("is_away")]:
+    if away := [str(site["name"]) for site in locked if site.get("is_away")]:
         troubles.append(
             f"{abridged(away, NAMES_SHOWN_MAX)} cannot be reached, and cannot renew elsewhere before coming back"
         )

@@ -20,16 +20,16 @@ def add(args: argparse.Namespace) -> int:
     wanted = reviewer(args.name, public_key(args.key).public_bytes_raw())
     signer, client = load_signer(args), admin_client(args)
     known = _known(client)
-    if any(one.is_active and one.owner == args.name and one.key != wanted.key for one in known):
+    if any(other.is_active and other.owner == args.name and other.key != wanted.key for other in known):
         raise UsageError(
             f"{args.name} reviews code with another key already",
             mend=f"remove that key first: atoll reviewer remove {args.name}; or choose another name",
         )
-    for one in known:
-        if one.is_active and one.key == wanted.key and one.owner != args.name:
+    for other in known:
+        if other.is_active and other.key == wanted.key and other.owner != args.name:
             raise UsageError(
-                f"this is the key of {one.owner}",
-                mend=f"give the key of {args.name}; to change the name, first run atoll reviewer remove {one.owner}",
+                f"this is the key of {other.owner}",
+                mend=f"give the key of {args.name}; to change the name, first run atoll reviewer remove {other.owner}",
             )
     submit_bodies(client, signer, [wanted])  # also again: the admin who added it may be gone
     if args.json:
@@ -44,18 +44,22 @@ def add(args: argparse.Namespace) -> int:
 def remove(args: argparse.Namespace) -> int:
     """Let a key sign no more; its signatures count nowhere, unless they are kept."""
     signer, client = load_signer(args), admin_client(args)
-    found = [one for one in _known(client) if one.owner == args.name]
+    found = [reviewer for reviewer in _known(client) if reviewer.owner == args.name]
     if not found:
         raise NotFound(f"nobody called {args.name} reviews code", mend="see atoll reviewer list")
-    reviews = [one for one in find_bodies(client, Review, "review") if one.is_approved]
-    counting = {one: tuple(r.code for r in reviews if r.key == one.key) if one.is_active else one.kept for one in found}
+    reviews = [review for review in find_bodies(client, Review, "review") if review.is_approved]
+    counting = {
+        reviewer: tuple(r.code for r in reviews if r.key == reviewer.key) if reviewer.is_active else reviewer.kept
+        for reviewer in found
+    }
     digests = sorted({code.hex() for codes in counting.values() for code in codes})
     if digests and not args.keep_signatures:
         warn_first(args, _users(client, args.name, digests))
     wanted = (
-        replace(one, is_active=False, kept=codes if args.keep_signatures else ()) for one, codes in counting.items()
+        replace(reviewer, is_active=False, kept=codes if args.keep_signatures else ())
+        for reviewer, codes in counting.items()
     )
-    submit_bodies(client, signer, [one for one in wanted if one not in found])
+    submit_bodies(client, signer, [reviewer for reviewer in wanted if reviewer not in found])
     if args.json:
         print_json({"name": args.name, "code": digests, "is_kept": args.keep_signatures})
     elif args.keep_signatures:
@@ -70,8 +74,8 @@ def _users(client: AdminClient, name: str, digests: Collection[str]) -> list[str
     users = []
     for row in client.get("/1/code")["code"]:
         if row["digest"] in digests:
-            users += [f"model {one['name']}:{one['version']}" for one in row["models"]]
-            users += [f"job {one['id']}" for one in row["jobs"]]
+            users += [f"model {model['name']}:{model['version']}" for model in row["models"]]
+            users += [f"job {job['id']}" for job in row["jobs"]]
     text = (
         f"{name} has signed the code of {abridged(users, NAMES_SHOWN_MAX)}, which stops where it needs that signature."
         " Unless the key was stolen, use --keep-signatures"
@@ -81,13 +85,13 @@ def _users(client: AdminClient, name: str, digests: Collection[str]) -> list[str
 
 def list_all(args: argparse.Namespace) -> int:
     """Print who may sign code."""
-    known = sorted(_known(admin_client(args)), key=lambda one: one.owner)
+    known = sorted(_known(admin_client(args)), key=lambda reviewer: reviewer.owner)
     if args.json:
-        print_json({"reviewers": [_row(one) for one in known]})
+        print_json({"reviewers": [_row(reviewer) for reviewer in known]})
         return 0
     print_table(
         ("name", "public key", "state"),
-        [(one.owner, one.key.hex(), "may sign" if one.is_active else "removed") for one in known],
+        [(reviewer.owner, reviewer.key.hex(), "may sign" if reviewer.is_active else "removed") for reviewer in known],
         nothing="Only admins sign code; `atoll reviewer add NAME PUBLIC` allows others to.",
     )
     return 0

@@ -41,7 +41,7 @@ def _order(args: argparse.Namespace, wanted: Json, *, may_delete: bool) -> int:
     client = admin_client(args)
     urgency = {"now": True} if args.now else {}  # an older agent refuses the key
     plan = client.post("/1/moves/plan", {"site": args.site, "force": args.force, **urgency, **wanted})
-    orders = [cast("SiteMove", unpack_body(one)) for one in plan.pop("bodies")]
+    orders = [cast("SiteMove", unpack_body(body)) for body in plan.pop("bodies")]
     _tell(args, f"{_place(plan['before'])} -> {_place(plan['after'])}", plan)
     state, last = ("planned", "nothing was changed") if orders else ("unchanged", "there is nothing to change")
     if orders and not args.dry_run:
@@ -89,7 +89,7 @@ def _wait(client: AdminClient, site: str, order: SiteMove, timeout_s: float) -> 
         try:
             if find_body(client, SiteMove, MOVE, order.name) != order:
                 break
-            former = [one["before"]["name"] for one in client.get("/1/moves")["moves"] if one["site"] == site]
+            former = [move["before"]["name"] for move in client.get("/1/moves")["moves"] if move["site"] == site]
             path = f"/1/sites/{former[0] if former else order.site_name}"
             told = client.post(f"{path}/{SITE_MOVE.name}")
             reasons = told["waits_for"] or ["it has not restarted yet"]
@@ -103,7 +103,7 @@ def _wait(client: AdminClient, site: str, order: SiteMove, timeout_s: float) -> 
 
 
 def _is_serving(report: Json) -> bool:
-    is_loading = any(one["state"] == "loading" for one in report["models"])
+    is_loading = any(model["state"] == "loading" for model in report["models"])
     return bool(report["state"] != "starting" and (not is_loading or report["uptime_s"] > LOADING_S_MAX))
 
 

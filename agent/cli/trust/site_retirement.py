@@ -225,7 +225,7 @@ def _wait_for_usage(args: argparse.Namespace, name: str) -> list[str]:
 def _remove_issuer(client: AdminClient, issuer: Json, root: RootKey) -> None:
     def sign(known: VerifiedTrustLog) -> bytes:
         if late := [
-            one["name"] for one in known.sites if one["issuer"] == issuer["id"] and one["id"] != issuer["site"]
+            site["name"] for site in known.sites if site["issuer"] == issuer["id"] and site["id"] != issuer["site"]
         ]:
             raise Refused(
                 f"{abridged(late, NAMES_SHOWN_MAX)} turned up with certificates of that issuer", mend="run this again"

@@ -50,17 +50,19 @@ def read_sites(path: Path, defaults: Cells, zones: Collection[str]) -> list[dict
         for column in ("region", "tier", "jurisdiction"):
             if not given[column]:
                 raise UsageError(f"the {column} is missing", mend=f"fill it in, or give --{column}")
-        name, region, tier = (_as_name(given[one]) for one in ("name", "region", "tier"))
+        name, region, tier = (_as_name(given[field]) for field in ("name", "region", "tier"))
         place = given["jurisdiction"]
         is_zone = place.casefold() in map(str.casefold, zones)
         jurisdiction = parse_jurisdiction(place if is_zone else named(place) or place, zones)
         roles = [*dict.fromkeys(re.findall(r"[^\s,;|]+", given["roles"].lower()))]
-        if dotted := [one for one in (name, region, *roles) if one.endswith(".")]:
+        if dotted := [text for text in (name, region, *roles) if text.endswith(".")]:
             raise UsageError(f"{dotted[0][:80]!r} ends with a period", mend="remove it")
         check_place(name, region, tier, jurisdiction, tuple(roles))
         return {"name": name, "region": region, "tier": tier, "jurisdiction": jurisdiction, "roles": roles}
 
-    return _read(path, ["name", *(one for one, value in defaults.items() if not value and one != "roles")], site)
+    return _read(
+        path, ["name", *(column for column, value in defaults.items() if not value and column != "roles")], site
+    )
 
 
 def read_serials(path: Path) -> dict[str, str]:

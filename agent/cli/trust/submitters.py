@@ -23,7 +23,7 @@ def add(args: argparse.Namespace) -> int:
     """Let a key submit jobs, at every site."""
     public = public_key(args.key)
     signer, client = load_signer(args), admin_client(args)
-    known = {one.name: one for one in _known(client)}.get(args.name)
+    known = {submitter.name: submitter for submitter in _known(client)}.get(args.name)
     if known is not None and known.is_active and known.key != public.public_bytes_raw():
         raise UsageError(
             f"{args.name} submits jobs with another key already",
@@ -48,7 +48,7 @@ def add(args: argparse.Namespace) -> int:
 def remove(args: argparse.Namespace) -> int:
     """Let a key submit no more; its jobs go on, in the name of the admin who removes it."""
     signer, client = load_signer(args), admin_client(args)
-    known = {one.name: one for one in _known(client)}.get(args.name)
+    known = {submitter.name: submitter for submitter in _known(client)}.get(args.name)
     if known is None:
         raise NotFound(f"nobody called {args.name} submits jobs", mend="see atoll submitter list")
     takeover = Takeover(client, from_agent(client).log.signers() if args.review else {}, [author_of(known)])
@@ -65,8 +65,8 @@ def remove(args: argparse.Namespace) -> int:
 def list_all(args: argparse.Namespace) -> int:
     """Print who may submit jobs."""
     rows = [
-        {"name": one.name, "key": author_of(one).hex(), "is_active": one.is_active}
-        for one in _known(admin_client(args))
+        {"name": submitter.name, "key": author_of(submitter).hex(), "is_active": submitter.is_active}
+        for submitter in _known(admin_client(args))
     ]
     if args.json:
         print_json({"submitters": rows})
@@ -82,7 +82,7 @@ def list_all(args: argparse.Namespace) -> int:
 def is_submitter(client: AdminClient, author: bytes) -> bool:
     """Whether a key may submit jobs without being an admin's."""
     try:
-        return any(one.is_active and author_of(one) == author for one in _known(client))
+        return any(submitter.is_active and author_of(submitter) == author for submitter in _known(client))
     except (UsageError, RemoteFault):
         return False  # an agent of an older version, which is about to be restarted
 

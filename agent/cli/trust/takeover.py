@@ -81,7 +81,7 @@ class Takeover:
     def checked(self, rows: Iterable[Json]) -> list[Version]:
         """Return the documents with valid signatures, so that a compromised site cannot get forged documents signed."""
         found, now_ms = [], int(wall_s() * 1000)
-        submitters = [replace(one, is_active=True) for one in self.submitters]
+        submitters = [replace(submitter, is_active=True) for submitter in self.submitters]
         holders = [replace(holder, publisher=replace(holder.publisher, is_active=True)) for holder in self.holders]
         for row in rows:
             document = Document(
@@ -130,7 +130,7 @@ class Takeover:
     def plan(self, versions: Iterable[Version]) -> list[Step]:
         """Decide which version of each document stays."""
         if (kept := self._kept) is None:
-            return [Step(one, one) for one in versions]
+            return [Step(version, version) for version in versions]
         steps = [self._plan_reviewed(version, kept, ()) for version in versions]
         models = (step.present.body for step in steps if step.kept is None)
         dropped = {(body.name, body.version) for body in models if isinstance(body, ModelVersion)}
@@ -155,12 +155,14 @@ class Takeover:
         except AtollError:
             return [version]  # an orphan, or a kind that this agent keeps no history of
         earlier = [
-            one
-            for one in self.checked(rows)
-            if one.document.stamp < version.document.stamp
-            and key_of(one.body) == key
+            other
+            for other in self.checked(rows)
+            if other.document.stamp < version.document.stamp
+            and key_of(other.body) == key
             and not (
-                isinstance(one.body, ModelVersion) and isinstance(body, ModelVersion) and one.body.blobs != body.blobs
+                isinstance(other.body, ModelVersion)
+                and isinstance(body, ModelVersion)
+                and other.body.blobs != body.blobs
             )
         ]
         return [version, *earlier]
@@ -185,14 +187,14 @@ class Takeover:
             elif is_withdrawn(ended := withdrawn(present.body)):
                 documents.append(sign_packed(signer, stamp, BODIES.pack(ended)))
         first = 0
-        for request in requests_of((one.body,) for one in documents):
+        for request in requests_of((document.body,) for document in documents):
             submit_signed(self._client, documents[first : first + len(request)])
             first += len(request)
 
     def finish(self, args: argparse.Namespace, signer: Ed25519PrivateKey, done: Sequence[Step]) -> list[Step]:
         """After the removal, take over what the key has signed since the listing."""
         seen = {step.present.document for step in done}
-        steps = self.plan(one for one in self.signed() if one.document not in seen)
+        steps = self.plan(version for version in self.signed() if version.document not in seen)
         print_steps(args, steps)
         self.carry_out(signer, steps)
         return steps
@@ -201,15 +203,15 @@ class Takeover:
         """What the admin may have to do next."""
         staying = [step.kept for step in steps if step.kept is not None]
         secrets = [
-            one.name
-            for one in staying
-            if isinstance(one.body, Scope | EntryToken | EnrolmentKey) and one.body.is_active
+            version.name
+            for version in staying
+            if isinstance(version.body, Scope | EntryToken | EnrolmentKey) and version.body.is_active
         ]
         retired = {key_of(step.present.body).name for step in steps if step.kept is None}
         deployed = [
             name
-            for one in (find_bodies(self._client, Deployment, "deployment") if retired else ())
-            if one.is_active and (name := f"{one.model}:{one.version}") in retired
+            for deployment in (find_bodies(self._client, Deployment, "deployment") if retired else ())
+            if deployment.is_active and (name := f"{deployment.model}:{deployment.version}") in retired
         ]
         texts = (
             (
@@ -235,21 +237,21 @@ def _packed_body(version: Version) -> bytes:
 def with_kept_reviews(client: AdminClient, steps: Iterable[Step], owner: str) -> list[Reviewer]:
     """The document that lets an admin's kept reviews count after the removal; none if there are none that count now."""
     bodies = (step.kept.body for step in steps if step.kept is not None)
-    reviews = [one for one in bodies if isinstance(one, Review) and one.is_approved]
+    reviews = [body for body in bodies if isinstance(body, Review) and body.is_approved]
     if not reviews:
         return []
     key = reviews[0].key
-    known = (one for one in find_bodies(client, Reviewer, "reviewer") if one.key == key)
+    known = (reviewer for reviewer in find_bodies(client, Reviewer, "reviewer") if reviewer.key == key)
     present = next(known, Reviewer("reviewer", id_of(key).hex(), key, owner))
-    kept = tuple(one.code for one in reviews)
+    kept = tuple(review.code for review in reviews)
     return [replace(present, is_active=False, kept=kept)] if present.is_active else []
 
 
 def print_steps(args: argparse.Namespace, steps: Iterable[Step]) -> None:
     """Print a line for each action and kind; nothing with ``--json``."""
     named = sorted((step.action, *step.present.name.split(" ", 1)) for step in steps)
-    for (action, kind), group in groupby(() if args.json else named, key=lambda one: one[:2]):
-        names = [one[2] for one in group]
+    for (action, kind), group in groupby(() if args.json else named, key=lambda row: row[:2]):
+        names = [row[2] for row in group]
         shown_max = len(names) if getattr(args, "dry_run", False) else NAMES_SHOWN_MAX
         print(f"{action:<11} {kind:<10} {abridged(names, shown_max)}", flush=True)
 

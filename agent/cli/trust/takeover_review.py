@@ -52,10 +52,11 @@ class Version(NamedTuple):
 def write_review(path: Path, histories: Iterable[Sequence[Version]], authors: set[bytes]) -> None:
     """Write a line for each version by one of ``authors``; a history has its newest version first."""
     lines = [
-        f"keep {one.id}  {one.name}  {utc(one.document.stamp.wall_ms / 1000)}  {_changes(one, before)}\n"
+        f"keep {version.id}  {version.name}  {utc(version.document.stamp.wall_ms / 1000)}"
+        f"  {_changes(version, before)}\n"
         for history in histories
-        for one, before in zip(history, [*history[1:], None], strict=True)
-        if one.document.author in authors
+        for version, before in zip(history, [*history[1:], None], strict=True)
+        if version.document.author in authors
     ]
     try:
         path.write_text(f"{_title(authors)}\n" + _HEADING + "".join(lines), encoding="utf-8")
@@ -85,7 +86,7 @@ def read_review(path: Path, authors: set[bytes]) -> set[str]:
 
 
 def _title(authors: set[bytes]) -> str:
-    return f"# Signed by {', '.join(sorted(one.hex()[:16] for one in authors))}."
+    return f"# Signed by {', '.join(sorted(author.hex()[:16] for author in authors))}."
 
 
 def _changes(version: Version, before: Version | None) -> str:

@@ -108,13 +108,13 @@ def _waiting(args: argparse.Namespace) -> list[Row]:
     """Return the machines that wait at any issuer that answers, each as listed by the issuer that heard it last."""
     cluster = admin_client(args).get("/1/enrolment")
     warn_of_issuers(cluster)
-    if not (issuers := [one["name"] for one in cluster["issuers"] if not one["problem"]]):
+    if not (issuers := [issuer["name"] for issuer in cluster["issuers"] if not issuer["problem"]]):
         raise Unreachable("no issuer responds", mend="atoll trust lists them")
     rows = [
         row | {"issuer": name} for name in issuers for row in SiteAsker(args, name).ask(WAITING, NOTHING)["machines"]
     ]
-    latest = {row["machine"]: row for row in sorted(rows, key=lambda one: one["heard"])}
-    return sorted(latest.values(), key=lambda one: one["since"])
+    latest = {row["machine"]: row for row in sorted(rows, key=lambda row: row["heard"])}
+    return sorted(latest.values(), key=lambda row: row["since"])
 
 
 def _matching(rows: list[Row], text: str) -> list[Row]:
@@ -131,7 +131,7 @@ def _matching(rows: list[Row], text: str) -> list[Row]:
 def _with_colons(text: str) -> str:
     """Spell a MAC address in lower case as Linux does; other text stays as it is."""
     groups = re.split(r"[-:.\s\u2010-\u2015]", text)
-    digits = "".join(one.zfill(2) for one in groups if one)  # macOS leaves out leading zeros
+    digits = "".join(group.zfill(2) for group in groups if group)  # macOS leaves out leading zeros
     return bytes.fromhex(digits).hex(":") if re.fullmatch("[0-9a-f]{12}", digits) else text
 
 

@@ -53,7 +53,7 @@ class DebianPackage:
         if not {"control", "data"} <= parts.keys():
             raise self._not_a_package("a part is missing")
         with self._reporting_damage(), self._opened(parts["control"]) as control:
-            texts = [one for one in control if one.name.removeprefix("./") == "control"]
+            texts = [member for member in control if member.name.removeprefix("./") == "control"]
             content = control.extractfile(texts[0]) if texts else None
             text = content.read(PIECE_BYTES).decode(errors="replace") if content is not None else ""
         found = _ARCHITECTURE.search(text)

@@ -73,7 +73,7 @@ def publish(args: argparse.Namespace) -> int:
             client.upload("/1/blobs", archive, one.bytes)
         versions.add(version)
         builds.append(one)
-    if len(versions) > 1 or len({one.machine for one in builds}) < len(builds):
+    if len(versions) > 1 or len({build.machine for build in builds}) < len(builds):
         raise UsageError(
             "the packages do not belong together",
             why="they must have the same version, and each be for a different type of machine",
@@ -91,10 +91,10 @@ def publish(args: argparse.Namespace) -> int:
     release = Release(RELEASE, "atoll", version, tuple(builds), sites, terms, source)
     submit_bodies(client, signer, [release])
     if args.json:
-        print_json({"version": version, "sites": list(sites), "builds": [_shown(one) for one in builds]})
+        print_json({"version": version, "sites": list(sites), "builds": [_shown(build) for build in builds]})
         return 0
     where = abridged(sites, ROWS_MAX) or "all sites"
-    total = size(sum(one.bytes for one in builds))
+    total = size(sum(build.bytes for build in builds))
     print(f"Atoll {version} ({total}) is signed for {where}; sites send each other what has changed")
     print("next       atoll upgrade status shows the progress")
     return 0

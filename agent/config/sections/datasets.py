@@ -165,7 +165,9 @@ class DatasetPart:
 
     def collection_terms(self, name: str) -> CollectionTerms:
         """Return what the learning worker may keep for the data set ``name``."""
-        return CollectionTerms(name, self.collect, *(getattr(self, one.name) for one in fields(CollectionTerms)[2:]))
+        return CollectionTerms(
+            name, self.collect, *(getattr(self, field.name) for field in fields(CollectionTerms)[2:])
+        )
 
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""

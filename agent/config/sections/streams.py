@@ -34,7 +34,7 @@ SINK_SCHEMES = ("mqtt", "mqtts", "http", "https")
 
 
 def _address_problem(text: str, schemes: tuple[str, ...], otherwise: str = "") -> str | None:
-    wrong = f"must be {otherwise}an address that begins with {', '.join(f'{one}://' for one in schemes)}"
+    wrong = f"must be {otherwise}an address that begins with {', '.join(f'{scheme}://' for scheme in schemes)}"
     if "@" in text:  # not only in the host part, which a password with / or # would end
         return "has an @; give a login as user and password_file, or in url_file, and write any other @ as %40"
     try:
@@ -80,7 +80,7 @@ class _Shapes:
                 return f"has a name that {problem}"
             if not isinstance(points, list) or not all(map(_is_point, points)):
                 return f"has a wrong point in {name!r}; write [[x, y], ...] in shares of the image, from 0 to 1"
-            if len({tuple(one) for one in points}) < self.points_min or len(points) > self.points_max:
+            if len({tuple(point) for point in points}) < self.points_min or len(points) > self.points_max:
                 return f"has the wrong number of points in {name!r}; {self.form}"
         return None
 

@@ -51,7 +51,9 @@ def by_region(rows: Iterable[Json], state_of: Callable[[Json], str]) -> list[Jso
             "region": region,
             "sites": len(sites),
             "states": Counter(map(state_of, sites)),
-            "jurisdictions": [one for one, _ in Counter([row["jurisdiction"] for row in sites]).most_common()],
+            "jurisdictions": [
+                jurisdiction for jurisdiction, _ in Counter([row["jurisdiction"] for row in sites]).most_common()
+            ],
         }
         for region, sites in sorted(regions.items())
     ]
@@ -66,8 +68,8 @@ def by_attention(rollout: Json) -> list[str]:
     """The names of a rollout's sites: failed ones first, then late ones and those on trial."""
     late, order = set(rollout["late"]), {"failed": 0, "alone": 0, "refuses": 1, "trying": 2}
     sites = [site for wave in rollout["waves"] for site in wave]
-    sites.sort(key=lambda one: 1 if one["name"] in late else order.get(one["stage"], 3))
-    return [one["name"] for one in sites]
+    sites.sort(key=lambda site: 1 if site["name"] in late else order.get(site["stage"], 3))
+    return [site["name"] for site in sites]
 
 
 def shortened(rollout: Json, names: Iterable[str]) -> Json:
@@ -76,6 +78,6 @@ def shortened(rollout: Json, names: Iterable[str]) -> Json:
     return rollout | {
         "counts": in_short(rollout["waves"]),
         "late_count": len(rollout["late"]),
-        "late": [one for one in rollout["late"] if one in kept],
-        "waves": [[one for one in wave if one["name"] in kept] for wave in rollout["waves"]],
+        "late": [name for name in rollout["late"] if name in kept],
+        "waves": [[site for site in wave if site["name"] in kept] for wave in rollout["waves"]],
     }

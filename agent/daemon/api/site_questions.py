@@ -68,7 +68,7 @@ def routes(operations: SiteQuestionOperations) -> list[web.RouteDef]:
         arguments = _arguments(body.get("arguments", {}))
         if not isinstance(given := body.get("proofs", {}), dict):
             raise UsageError("proofs: expected an object with a proof for each name")
-        proofs = {name: _proof(one) for name, one in given.items()}
+        proofs = {name: _proof(proof) for name, proof in given.items()}
         return await stream_answers(
             request, body.get("sites"), lambda name: operations.relay(name, question, arguments, proofs.get(name))
         )
@@ -104,7 +104,7 @@ async def stream_answers(
     if (
         not isinstance(sites, list)
         or len(sites) > SITES_MAX
-        or not all(isinstance(one, str) and (one == "-" or NAME.fullmatch(one)) for one in sites)
+        or not all(isinstance(name, str) and (name == "-" or NAME.fullmatch(name)) for name in sites)
     ):
         raise UsageError(f"sites: expected a list of at most {SITES_MAX:,} names of sites")
 

@@ -73,9 +73,9 @@ def _relay_place(site: Site, decision: Decision) -> str:
     The relay is nearly always a home of one of the two sites, so the other members are rarely searched.
     """
     planner = site.planner
-    ends = (planner.record(one) for one in (decision.receiver, site.me))
-    sites = chain(*(one.homes for one in ends if one is not None), planner.members)
-    return next((planner.jurisdiction(one) for one in sites if planner.name(one) == decision.relay), "")
+    ends = (planner.record(site_id) for site_id in (decision.receiver, site.me))
+    sites = chain(*(record.homes for record in ends if record is not None), planner.members)
+    return next((planner.jurisdiction(site_id) for site_id in sites if planner.name(site_id) == decision.relay), "")
 
 
 def _identify(site: Site, digest: Digest, receiver: Receiver | None) -> tuple[str, str]:
@@ -107,7 +107,7 @@ class AdminEgressAudit:
         """See ``AuditOperations.verify``."""
         await self._witnessing.tell_now()
         receipts = await self._witnessing.receipts_now()
-        heads = [Head(one.testimony.head.sequence, one.testimony.head.hash) for one in receipts.values()]
+        heads = [Head(receipt.testimony.head.sequence, receipt.testimony.head.hash) for receipt in receipts.values()]
         verified = await self._audit.verified(heads)
         first, last = verified.entries
         return {
@@ -116,7 +116,7 @@ class AdminEgressAudit:
             "first": first,
             "last": last,
             "alarms": self._witnessing.reasons(),
-            "witnesses": [self._receipt_json(one) for one in receipts.values()],
+            "witnesses": [self._receipt_json(receipt) for receipt in receipts.values()],
         }
 
     async def report(self, period: Period, jurisdiction: str) -> Json:
@@ -136,19 +136,19 @@ class AdminEgressAudit:
         return {
             "rows": [
                 {
-                    "kind": one.kind,
-                    "label": list(one.label),
-                    "receiver": one.receiver.hex(),
-                    "name": one.name or short(one.receiver),
-                    "jurisdiction": one.jurisdiction,
-                    "entries": one.total.entries,
-                    "bytes": one.total.bytes,
-                    "answered": one.total.answered,
-                    "bytes_back": one.total.bytes_back,
-                    "is_within": one.is_within,
+                    "kind": line.kind,
+                    "label": list(line.label),
+                    "receiver": line.receiver.hex(),
+                    "name": line.name or short(line.receiver),
+                    "jurisdiction": line.jurisdiction,
+                    "entries": line.total.entries,
+                    "bytes": line.total.bytes,
+                    "answered": line.total.answered,
+                    "bytes_back": line.total.bytes_back,
+                    "is_within": line.is_within,
                 }
-                for one in lines
-                if one.receiver not in own_ids or one.kind != "statistics"  # its own part of a total has not left
+                for line in lines
+                if line.receiver not in own_ids or line.kind != "statistics"  # its own part of a total has not left
             ],
             "sent": report.sent.rows(self._site.me),
             "relayed": report.relayed.rows(claims.name, claims.jurisdiction),

@@ -47,7 +47,7 @@ class AuditWitnessing:
         """Not for callers: use ``open``."""
         self._site, self._audit, self._store, self._mesh = site, audit, store, mesh
         self._signer, self._witness = signer, witness
-        self._receipts = {one.witness: one for one in receipts}
+        self._receipts = {receipt.witness: receipt for receipt in receipts}
         self.objections: dict[SiteId, str] = {}
         """Objections of witnesses to this site's log."""
 
@@ -62,7 +62,7 @@ class AuditWitnessing:
             return known, [row["receipt"] for row in database[RECEIPTS].rows]
 
         known, own = await store.read(read)
-        receipts = [unpack(Receipt, one) for one in own]
+        receipts = [unpack(Receipt, packed) for packed in own]
         witness = Witness(site.me, signer, known)
         return cls(site, audit, store, mesh, signer, witness, receipts)
 
@@ -132,7 +132,7 @@ class AuditWitnessing:
 
     def _chosen(self) -> list[SiteId]:
         """The witnesses, and former ones that object: only they can withdraw that."""
-        alive = [site for site, one in self._site.swim.members().items() if one.state == "alive"]
+        alive = [site for site, member in self._site.swim.members().items() if member.state == "alive"]
         chosen = choose(self._site.me, alive)
         return chosen + [site for site in alive if site in self.objections and site not in chosen]
 
@@ -154,12 +154,12 @@ class AuditWitnessing:
         """Store them in one commit, which writes as much for one receipt as for three."""
         try:
             await self._store.commit(
-                [Put(RECEIPTS, {"witness": one.witness, "receipt": pack(one)}) for one in receipts]
+                [Put(RECEIPTS, {"witness": receipt.witness, "receipt": pack(receipt)}) for receipt in receipts]
             )
         except AtollError as error:
             _log.info("the witnesses' receipts are not kept: %s", error)
         else:
-            self._receipts |= {one.witness: one for one in receipts}
+            self._receipts |= {receipt.witness: receipt for receipt in receipts}
 
     async def _call(self, site: SiteId, message: Call) -> Reply:
         endpoint = self._site.swim.members()[site].record.endpoint
@@ -200,7 +200,7 @@ class AuditWitnessing:
     async def receipts_now(self) -> dict[SiteId, Receipt]:
         """Return the latest receipt of each witness, from the database and from the members that answer now."""
         members = self._site.swim.members()
-        alive = [site for site, one in members.items() if one.state == "alive"]
+        alive = [site for site, member in members.items() if member.state == "alive"]
         asked = choose(self._site.me, alive, ASKED_MAX)
         replies = await asyncio.gather(
             *(self._call(site, ReceiptWanted(self._site.me)) for site in asked), return_exceptions=True

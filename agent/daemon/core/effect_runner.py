@@ -423,7 +423,7 @@ class EffectRunner:
         mean = await self._trainers.aggregation.aggregate(
             effect.job,
             effect.round,
-            [await self._weighted(one) for one in effect.updates],
+            [await self._weighted(update) for update in effect.updates],
             await self._verified(effect.base),
             await self._path(effect.carried),
         )
@@ -434,7 +434,7 @@ class EffectRunner:
         path = await self._trainers.aggregation.aggregate_range(
             effect.job,
             effect.round,
-            [await self._weighted(one) for one in effect.updates],
+            [await self._weighted(update) for update in effect.updates],
             await self._verified(effect.base),
             effect.part,
         )
@@ -444,7 +444,7 @@ class EffectRunner:
         mean = await self._trainers.aggregation.join(
             effect.job,
             effect.round,
-            [await self._verified(one) for one in effect.ranges],
+            [await self._verified(digest) for digest in effect.ranges],
             await self._verified(effect.base),
             await self._path(effect.carried),
         )

@@ -101,4 +101,4 @@ def for_each(code: str, severity: Severity, sentences: Iterable[str], remedy: st
 def in_order(findings: Iterable[Finding], codes: Sequence[str]) -> list[Finding]:
     """Sort by ``codes``; findings with other codes follow in the order in which they came."""
     places = {code: place for place, code in enumerate(codes)}
-    return sorted(findings, key=lambda one: places.get(one.code, len(places)))
+    return sorted(findings, key=lambda finding: places.get(finding.code, len(places)))

@@ -46,7 +46,7 @@ def require_free(
         (listen.mesh_port, socket.SOCK_STREAM, "members", "mesh_port"),
         (listen.data_port, socket.SOCK_STREAM, "members' data", "data_port"),
     )
-    wanted = [(host, *one) for one in mesh for host in mesh_hosts]
+    wanted = [(host, *listener) for listener in mesh for host in mesh_hosts]
     for port, purpose, name in (
         (listen.http_port, "applications", "http"),
         (listen.grpc_port, "gRPC", "grpc"),

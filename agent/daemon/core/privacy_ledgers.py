@@ -139,7 +139,7 @@ class PrivacyLedgers:
     async def load(self) -> None:
         """Read the accounts."""
         # What bars a site from voting is also a past that it does not know.
-        marks = [await read_meta(self._store, one) for one in (LOSS_KEY, VOTING_BARRED_KEY)]
+        marks = [await read_meta(self._store, key) for key in (LOSS_KEY, VOTING_BARRED_KEY)]
         for rest, value in await self._rows(ACCOUNT_KEY):
             try:
                 account = unpack(Account, value)
@@ -148,7 +148,7 @@ class PrivacyLedgers:
                 marks.append(rest)
             else:
                 self._accounts[rest.partition(" ")[0]][account.name] = account
-        self._stored_loss = " ".join(str(one) for one in marks if one)
+        self._stored_loss = " ".join(str(mark) for mark in marks if mark)
         self._confirmed = dict(await self._rows(CONFIRMED_KEY))
         self._closed_s = {name: float(at) for name, at in await self._rows(CLOSED_KEY)}
         self._sources = dict(await self._rows(SOURCE_KEY))
@@ -380,7 +380,7 @@ class PrivacyLedgers:
 
     def unconfirmed(self) -> list[str]:
         """The data sets with a budget that release nothing until the operator confirms their ledgers."""
-        budgeted = (name for name, one in self._datasets.items() if one.privacy.epsilon_total)
+        budgeted = (name for name, dataset in self._datasets.items() if dataset.privacy.epsilon_total)
         return [name for name in budgeted if self.ledger(name).is_in_doubt]
 
     def _is_open(self, account: str) -> bool:
@@ -499,7 +499,9 @@ class PrivacyLedgers:
         await self._look_for_predecessor(request.dataset)
         noise = noise_for(request.epsilon, self.ledger(request.dataset).floor.delta)
         noisy = await asyncio.to_thread(noisy_sums, sums, request, noise, self._rng)
-        await self._charge(request.dataset, lambda one: [one.charge_statistics(gaussian(noise), request.group_column)])
+        await self._charge(
+            request.dataset, lambda ledger: [ledger.charge_statistics(gaussian(noise), request.group_column)]
+        )
         return noisy
 
     async def confirm(self, dataset: str, spent: float, *, is_for_person: bool = False) -> None:
@@ -508,7 +510,7 @@ class PrivacyLedgers:
 
         def confirmed(ledger: Ledger) -> list[Account]:
             known = self.cycles_with_epsilon(dataset) if is_in_doubt else []
-            return ledger.confirm(spent, [one for one in known if self._is_open(one.id)], is_for_person=is_for_person)
+            return ledger.confirm(spent, [job for job in known if self._is_open(job.id)], is_for_person=is_for_person)
 
         rows: list[Write] = [Put("meta", {"key": CONFIRMED_KEY + dataset, "value": loss})]
         rows.append(Delete("meta", (LOWER_BUDGET_KEY + dataset,)))
@@ -527,16 +529,16 @@ class PrivacyLedgers:
 
     def jobs_with_epsilon(self, dataset: str) -> list[Job]:
         """The catalog's jobs with an ``epsilon`` that name the data set, whether or not they have run here."""
-        jobs = (one.job for one in self._jobs.machines.values())
-        private = (one for one in jobs if one.dataset == dataset and one.privacy.epsilon)
-        return [one for one in private if self._jobs.is_whole(one.id)]
+        jobs = (machine.job for machine in self._jobs.machines.values())
+        private = (job for job in jobs if job.dataset == dataset and job.privacy.epsilon)
+        return [job for job in private if self._jobs.is_whole(job.id)]
 
     def cycles_with_epsilon(self, dataset: str) -> list[Job]:
         """As ``jobs_with_epsilon``, with each cycle of a standing job as a job under the name of its account."""
         found: list[Job] = []
-        for one in self.jobs_with_epsilon(dataset):
-            numbers = range(1, self._jobs.cycle_of(one) + 1) if one.repeat else ()
-            found += [replace(one, id=JobId(f"{one.id}{CYCLE}{number}")) for number in numbers] or [one]
+        for job in self.jobs_with_epsilon(dataset):
+            numbers = range(1, self._jobs.cycle_of(job) + 1) if job.repeat else ()
+            found += [replace(job, id=JobId(f"{job.id}{CYCLE}{number}")) for number in numbers] or [job]
         return found
 
     async def _note_exact(self, dataset: str, job: Job | None, **counts: int) -> None:
@@ -572,7 +574,7 @@ class PrivacyLedgers:
         """
         async with self._changing:
             ledger, start = self.ledger(dataset), f"{ACCOUNT_KEY}{dataset} "
-            changed = {one.name: one for one in decide(ledger)}
+            changed = {account.name: account for account in decide(ledger)}
             accounts, writes = ledger.accounts | changed, [*more]
             if (merged := replace(ledger, accounts=accounts).merged()) is not None:
                 gone, into = merged
@@ -580,7 +582,7 @@ class PrivacyLedgers:
                 changed.pop(gone, None)
                 accounts[into.name] = changed[into.name] = into
                 writes.append(Delete("meta", (start + gone,)))
-            writes += (Put("meta", {"key": start + name, "value": pack(one)}) for name, one in changed.items())
+            writes += (Put("meta", {"key": start + name, "value": pack(account)}) for name, account in changed.items())
             sources = {dataset: source} if notes_source and (source := self._source(dataset)) else {}
             writes += (Put("meta", {"key": SOURCE_KEY + name, "value": value}) for name, value in sources.items())
             await self._store.commit(writes)

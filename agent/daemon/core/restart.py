@@ -57,7 +57,7 @@ def start_again(config: Path | None, kept: Mapping[str, socket.socket]) -> NoRet
     _end_children()
     # Copied first, as a socket may have the number that another one is to get.
     above = FIRST_DESCRIPTOR + len(kept)
-    copies = [fcntl.fcntl(one, fcntl.F_DUPFD_CLOEXEC, above) for one in kept.values()]
+    copies = [fcntl.fcntl(sock, fcntl.F_DUPFD_CLOEXEC, above) for sock in kept.values()]
     for number, copy in enumerate(copies, FIRST_DESCRIPTOR):
         os.dup2(copy, number)
     passed = {"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": str(len(kept)), "LISTEN_FDNAMES": ":".join(kept)}

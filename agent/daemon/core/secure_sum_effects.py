@@ -51,7 +51,7 @@ class SecureSumEffects:
             trained.counts,
             update,
         )
-        timing = tuple(one for one in trained.metrics if one[0] == "train_s")
+        timing = tuple(metric for metric in trained.metrics if metric[0] == "train_s")
         return job.Trained(effect.round, effect.base, effect.base, trained.samples, timing, data=report, key=key)
 
     async def kept_metrics(self, effect: job.Evaluate, found: job.Evaluated) -> job.Evaluated:
@@ -103,13 +103,13 @@ class SecureSumEffects:
                 shares = await sums.open_shares(the_job, effect.cohort, effect.key, effect.survivors, tally)
                 return job.SharesOpened(effect.token, shares), ()
             case job.AddEnvelopes():
-                paths = [(site, await self._verified(one)) for site, one in effect.envelopes]
+                paths = [(site, await self._verified(envelope)) for site, envelope in effect.envelopes]
                 digest = await self._blobs.put_bytes(await sums.add_envelopes(effect.cohort, paths))
             case job.AddMasked():
-                parts = [await self._verified(one) for one in effect.parts]
+                parts = [await self._verified(part) for part in effect.parts]
                 digest = await self._put(await sums.add_words(the_job, effect.round, parts), files)
             case job.JoinMasked():
-                ranges = [await self._verified(one) for one in effect.ranges]
+                ranges = [await self._verified(blob) for blob in effect.ranges]
                 digest = await self._put(await sums.join(the_job, effect.round, ranges), files)
             case _:
                 assert_never(effect)
@@ -130,8 +130,8 @@ class SecureSumEffects:
     async def _unmask(self, effect: job.Unmask, files: ExitStack) -> tuple[job.Unmasked, list[Digest]]:
         base = None if effect.masked is None else Digest(effect.cohort.base)
         words, start, before = [
-            None if one is None else await self._verified(one)
-            for one in (effect.masked, base, effect.carried if base else None)
+            None if blob is None else await self._verified(blob)
+            for blob in (effect.masked, base, effect.carried if base else None)
         ]
         opened = await self._trainers.sums.unmask(
             effect.job,

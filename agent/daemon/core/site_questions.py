@@ -215,14 +215,15 @@ class SiteQuestions:
         site, members = self._site, self._site.swim.members()
         known = self._by_name.get(name, [])
         is_current = all(
-            one in members and (its := site.identities.get(one)) and its.claims.name == name for one in known
+            site_id in members and (its := site.identities.get(site_id)) and its.claims.name == name
+            for site_id in known
         )
         if self._named != len(members) or not known or not is_current:
             self._by_name, self._named = {}, len(members)
             for key in members:
                 if (identity := site.identities.get(key)) is not None:
                     self._by_name.setdefault(identity.claims.name, []).append(key)
-        found = [members[one] for one in self._by_name.get(name, ())]
+        found = [members[site_id] for site_id in self._by_name.get(name, ())]
         if found:
             return min(found, key=lambda member: member.state in LOST)
         if name in self._away():

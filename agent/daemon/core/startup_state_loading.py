@@ -131,7 +131,7 @@ async def mark_restored(
             await_witnesses(made_at if awaited is None else float(awaited)),
             *continued,
             *await _note_usage_epoch(store, epoch),
-            *(Delete("tokens", (one,)) for one in tokens),
+            *(Delete("tokens", (token,)) for token in tokens),
         ]
     )
 
@@ -271,7 +271,7 @@ def _jobs(rows: dict[str, list[Row]], blobs: BlobStore, held: frozenset[Digest])
     reports = {row["key"].removeprefix(DATA_KEY): row["value"] for row in rows["reports"]}
     sums = {row["key"].removeprefix(SUM_KEY): row["value"] for row in rows["sums"]}
     recovery = dict(_decoded(rows["recovery"], _recovery))
-    firsts = {one.id: one for one in _decoded(rows["terms"], lambda row: unpack(Job, row["value"]))}
+    firsts = {job.id: job for job in _decoded(rows["terms"], lambda row: unpack(Job, row["value"]))}
     rounds: defaultdict[str, dict[int, Digest]] = defaultdict(dict)
     for row in rows["rounds"]:
         if row["contributions"] in held:

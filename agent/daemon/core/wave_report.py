@@ -67,7 +67,7 @@ def wave_report(
     rows = [[row(peer) for peer in wave] for wave in planned]
     if outside := [*(row(peer) for peer in sites.values() if peer.stage is Stage.UNABLE), *others]:
         rows = rows or [[]]
-        rows[-1] += sorted(outside, key=lambda one: one["name"])
+        rows[-1] += sorted(outside, key=lambda site: site["name"])
     return {
         "is_stopped": any(peer.stage in (Stage.FAILED, Stage.STOPPED) for peer in sites.values()),
         "is_held": bool(find_held(sites.values())),

@@ -108,7 +108,7 @@ class CopiedState:
                 else:
                     return reply.state == "runs"
 
-        if not (tasks := [asyncio.create_task(probe(one)) for one in self._places()]):
+        if not (tasks := [asyncio.create_task(probe(place)) for place in self._places()]):
             return False
         done, others = await asyncio.wait(tasks, timeout=PROBE_S, return_when="FIRST_COMPLETED")
         for task in others:
@@ -148,7 +148,7 @@ class CopiedState:
             except AtollError as error:
                 failures.append(f"{authority(*place)}: {error}")
                 continue
-            places += [one for one in reply.issuers if one not in places][: 2 * PLACES_MAX - len(places)]
+            places += [address for address in reply.issuers if address not in places][: 2 * PLACES_MAX - len(places)]
             if reply.credentials is not None:
                 await self._keep(new, reply.credentials, (place, *reply.issuers))
                 return 0.0, ""
@@ -160,11 +160,11 @@ class CopiedState:
 
     async def _keep(self, new: JoinKeys, reply: JoinReply, seeds: Sequence[Place]) -> None:
         """Store the new identity and a new database; the certificate comes last."""
-        site, gossip = (one.public_key().public_bytes_raw() for one in (new.site_private, new.gossip_private))
+        site, gossip = (key.public_key().public_bytes_raw() for key in (new.site_private, new.gossip_private))
         identity, _ = check_credentials(self._keys.cluster, site, gossip, reply, wall())
         store = await Store.open(self._settings.enrolling_dir / self._settings.store_path.name)
         try:
-            text = " ".join(authority(*one) for one in dict.fromkeys(seeds))
+            text = " ".join(authority(*seed) for seed in dict.fromkeys(seeds))
             await store.commit((Put("meta", {"key": JOIN_SEEDS, "value": text}),))
         finally:
             await store.close()
@@ -191,9 +191,9 @@ class CopiedState:
 
     def _places(self) -> list[Place]:
         """Addresses of other sites, those of issuers first."""
-        issuers = {one.site for one in self._trust.holders().values()}
-        book = sorted(read_book(self._book, self._keys.root), key=lambda one: one[0].site not in issuers)
-        known = ((one.host, one.mesh_port) for _, record in book for one in callable_endpoints(record))
+        issuers = {holder.site for holder in self._trust.holders().values()}
+        book = sorted(read_book(self._book, self._keys.root), key=lambda entry: entry[0].site not in issuers)
+        known = ((endpoint.host, endpoint.mesh_port) for _, record in book for endpoint in callable_endpoints(record))
         return [*dict.fromkeys((*self._seeds[: PLACES_MAX // 2], *known))][:PLACES_MAX]
 
 
@@ -215,7 +215,7 @@ def take_new_identity(settings: SiteSettings) -> None:
         _move([identity / FILE_NAME], staged / identity.name)
         own = (settings.machine_file, settings.jobs_dir, settings.audit_journal)
         _move((*own, log, store, identity), former)
-    _move([staged / one.name for one in (log, store, identity)], state)
+    _move([staged / path.name for path in (log, store, identity)], state)
     shutil.rmtree(staged)
 
 

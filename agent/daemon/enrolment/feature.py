@@ -26,7 +26,7 @@ async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) ->
     async def enrol_if_copy() -> None:
         await core.effect_runner.has_left.wait()
         known = map(core.site.state_sync.introduction, core.site.swim.members())
-        await state.enrol([one for one in known if one is not None])
+        await state.enrol([introduction for introduction in known if introduction is not None])
         core.lifecycle.restart()
 
     if state.is_copy:

@@ -91,9 +91,9 @@ class EnrolmentIssuer:
         """Names of the known issuers."""
         site = self._site
         skipped = frozenset() if with_retired else retired_issuers(site)
-        holders = (SiteId(one.site) for key, one in site.trust.holders().items() if key not in skipped)
-        known = (site.identity if one == site.me else site.identities.get(one) for one in holders)
-        found = {one.site: one.claims.name for one in known if one is not None}
+        holders = (SiteId(holder.site) for key, holder in site.trust.holders().items() if key not in skipped)
+        known = (site.identity if site_id == site.me else site.identities.get(site_id) for site_id in holders)
+        found = {identity.site: identity.claims.name for identity in known if identity is not None}
         return found | ({site.me: site.identity.claims.name} if self._joining.is_issuer else {})
 
     def enrolment_keys(self) -> list[EnrolmentKey]:
@@ -112,21 +112,23 @@ class EnrolmentIssuer:
             if site == self._site.me:
                 lists.append((is_hidden(self._site.swim.record), self._joining.seeds))
             elif member := members.get(site):
-                own = tuple((one.host, one.port) for one in addresses_of(member.record))
+                own = tuple((address.host, address.port) for address in addresses_of(member.record))
                 lists.append((is_hidden(member.record), own))
-        ranked = sorted((is_closed, rank, one) for is_closed, own in lists for rank, one in enumerate(own))
-        return tuple(dict.fromkeys(one for *_, one in ranked))[:ADDRESSES_MAX]
+        ranked = sorted((is_closed, rank, address) for is_closed, own in lists for rank, address in enumerate(own))
+        return tuple(dict.fromkeys(address for *_, address in ranked))[:ADDRESSES_MAX]
 
     def running_sites(self) -> dict[tuple[str, int], str]:
         """Names of the running sites by address. Any of them tells a machine where the issuers are."""
         site = self._site
         known = [
-            (site.identities.get(one.site), one.record) for one in site.swim.members().values() if one.state not in LOST
+            (site.identities.get(member.site), member.record)
+            for member in site.swim.members().values()
+            if member.state not in LOST
         ]
         found = dict.fromkeys(self._joining.seeds, site.identity.claims.name)
         for identity, record in (*known, (site.identity, site.swim.record)):
             if identity is not None:
-                found |= {(one.host, one.port): identity.claims.name for one in addresses_of(record)}
+                found |= {(address.host, address.port): identity.claims.name for address in addresses_of(record)}
         return found
 
     # --- machines --------------------------------------------------------------------------------
@@ -159,7 +161,7 @@ class EnrolmentIssuer:
         self._waiting.remove(machine)
         claims = terms.claims(self._site.trust.cluster, admission.name, request.gossip_public_key)
         unseen = self._admissions.named(admission.name, wall_s()) if admission.replaces else []
-        credentials = self._joining.credentials(request, claims, [one.site for one in unseen])
+        credentials = self._joining.credentials(request, claims, [admitted.site for admitted in unseen])
         return pack(EnrolReply("admitted", issuers=self.addresses(), credentials=credentials))
 
     def _wait(self, machine: SiteId, request: EnrolRequest, terms: Terms, address: str) -> EnrolReply:
@@ -236,17 +238,20 @@ class EnrolmentIssuer:
         return wanted
 
     def _holders(self, wanted: Admission) -> set[SiteId]:
-        admitted = (one.site for one in self._admissions.named(wanted.name, wanted.at_s))
-        living = {one for one in admitted if not self._site.identities.is_gone(one)}
-        living = {one for one in living if not self._joining.has_other_name(one, wanted.name)}
+        admitted = (admission.site for admission in self._admissions.named(wanted.name, wanted.at_s))
+        living = {site for site in admitted if not self._site.identities.is_gone(site)}
+        living = {site for site in living if not self._joining.has_other_name(site, wanted.name)}
         return (living | self._joining.sites_named(wanted.name)) - {wanted.site}
 
     async def _record(self, admissions: list[Admission]) -> None:
         await self._store.commit(
-            [Put("meta", {"key": f"{ROWS}{one.key.hex()} {one.site.hex()}", "value": pack(one)}) for one in admissions]
+            [
+                Put("meta", {"key": f"{ROWS}{admission.key.hex()} {admission.site.hex()}", "value": pack(admission)})
+                for admission in admissions
+            ]
         )
-        for one in admissions:
-            self._admissions.add(one)
+        for admission in admissions:
+            self._admissions.add(admission)
 
     # --- other issuers ---------------------------------------------------------------------------
     async def keep_copying(self) -> None:
@@ -292,8 +297,8 @@ class EnrolmentIssuer:
         return {
             "run": self._run,
             "after": after + len(page),
-            "made": [pack(one).hex() for one in page],
-            "under_way": [pack(one).hex() for one in self._under_way],
+            "made": [pack(admission).hex() for admission in page],
+            "under_way": [pack(admission).hex() for admission in self._under_way],
         }
 
     async def _tell_counts(self, _: Mapping[str, Any], by: str) -> KeyUses:  # noqa: ARG002 - the same for all
@@ -322,19 +327,19 @@ class EnrolmentIssuer:
         rows = [
             {
                 "machine": site.hex(),
-                **asdict(one.request.machine.printable()),
-                "address": one.address,
-                "key": one.terms.title,
-                "names": one.terms.names,
-                "region": one.terms.place.region,
-                "tier": one.terms.place.tier,
-                "jurisdiction": one.terms.place.jurisdiction,
-                "since": one.since_s,
-                "heard": one.heard_s,
-                "is_rejected": one.is_rejected,
+                **asdict(machine.request.machine.printable()),
+                "address": machine.address,
+                "key": machine.terms.title,
+                "names": machine.terms.names,
+                "region": machine.terms.place.region,
+                "tier": machine.terms.place.tier,
+                "jurisdiction": machine.terms.place.jurisdiction,
+                "since": machine.since_s,
+                "heard": machine.heard_s,
+                "is_rejected": machine.is_rejected,
                 "issuer": self._site.identity.claims.name,
             }
-            for site, one in self._waiting.listed(wall_s()).items()
+            for site, machine in self._waiting.listed(wall_s()).items()
         ]
         return {"machines": rows}
 

@@ -51,7 +51,7 @@ def _row(
     key: EnrolmentKey, counts: list[dict[str, int]], running: dict[tuple[str, int], str], *, has_admin: bool
 ) -> Json:
     used = max((count[key.name] for count in counts if key.name in count), default=None)
-    reached_at = sorted({running[one] for one in key.addresses if one in running})
+    reached_at = sorted({running[address] for address in key.addresses if address in running})
     if not key.is_active:
         state = "revoked"
     elif not has_admin:

@@ -75,7 +75,7 @@ class AdminCommands:
         zones = self._zones()
         site = self._core.site
         # What is only signed again, or withdrawn, must not fail because the cluster has changed since.
-        orphans = {one.body for one, _ in site.removed_keys.orphans}
+        orphans = {orphan.body for orphan, _ in site.removed_keys.orphans}
         new = [
             (document, body)
             for document, body in zip(decoded, bodies, strict=True)

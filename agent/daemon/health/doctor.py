@@ -28,13 +28,13 @@ class AdminDoctor:
         """Run all checks. Keys of each: check, ok (bool), evidence, mend, result."""
         return [
             {
-                "check": one.name,
-                "ok": one.severity != "problem",
-                "evidence": one.evidence,
-                "mend": "" if one.severity == "ok" else one.remedy,
-                "result": one.result,
+                "check": finding.name,
+                "ok": finding.severity != "problem",
+                "evidence": finding.evidence,
+                "mend": "" if finding.severity == "ok" else finding.remedy,
+                "result": finding.result,
             }
-            for one in in_order(self._findings(Reader.DOCTOR), RELEASED_ORDER.split())
+            for finding in in_order(self._findings(Reader.DOCTOR), RELEASED_ORDER.split())
         ]
 
     def routes(self) -> list[web.RouteDef]:

@@ -81,21 +81,21 @@ def uses(site: Site, audit: AuditLog, tokens_here: int) -> list[LimitUsage]:
 
 def checks(found: list[LimitUsage]) -> list[Finding]:
     """One finding for each limit that is nearly reached, else one for all."""
-    near = [one for one in found if one.used >= ADVICE_SHARE * one.most]
+    near = [usage for usage in found if usage.used >= ADVICE_SHARE * usage.most]
     if not near:
-        top = max(found, key=lambda one: one.used / one.most)
+        top = max(found, key=lambda usage: usage.used / usage.most)
         evidence = f"none of {len(found)} limits is near; the nearest: {_use_text(top)}"
         return [Finding("limits", "ok", evidence)]
     return [
         Finding(
             "limits",
-            "advice" if one.is_rolling or one.used < PROBLEM_SHARE * one.most else "problem",
-            _use_text(one),
-            one.mend,
-            one.scope,
-            title=f"limit of {one.what}",
+            "advice" if usage.is_rolling or usage.used < PROBLEM_SHARE * usage.most else "problem",
+            _use_text(usage),
+            usage.mend,
+            usage.scope,
+            title=f"limit of {usage.what}",
         )
-        for one in near
+        for usage in near
     ]
 
 

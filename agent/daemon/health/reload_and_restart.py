@@ -89,20 +89,20 @@ class ReloadAndRestart:
 
 def is_needed_by_others(site: Site) -> bool:
     """Whether this site is the only server of a model, or the only home of another site."""
-    homes = (one.record.homes for one in site.swim.members().values() if one.state == "alive")
+    homes = (member.record.homes for member in site.swim.members().values() if member.state == "alive")
     return (site.me,) in homes or bool(served_only_here(site))
 
 
 def served_only_here(site: Site) -> list[str]:
     """Return the model versions that this site serves and no other available member does; none if it is alone."""
-    others = [one for one in site.swim.members().values() if one.state in ("alive", "suspect")]
+    others = [member for member in site.swim.members().values() if member.state in ("alive", "suspect")]
     if not others or site.is_draining:
         return []
-    able = [one for one in others if one.state == one.record.status == "alive"]
+    able = [member for member in others if member.state == member.record.status == "alive"]
     return [
         f"{item.version.name}:{item.version.version}"
         for key, item in site.site_models.items.items()
-        if item.stage == "ready" and not any(key in one.ready for one in able)
+        if item.stage == "ready" and not any(key in member.ready for member in able)
     ]
 
 

@@ -64,7 +64,7 @@ class AdminStatus:
         claims = site.identity.claims
         states = [member.state for member in site.swim.members().values()]
         state, why = self._state()
-        findings = [one for one in core.findings(Reader.STATUS) if state == "ready" or not one.needs_ready]
+        findings = [finding for finding in core.findings(Reader.STATUS) if state == "ready" or not finding.needs_ready]
         return {
             "site": site.me.hex(),
             "name": claims.name,
@@ -78,7 +78,9 @@ class AdminStatus:
             "needs_restart": core.reloading.needs_restart,
             "state": state,
             "reasons": [*why, *reasons_of(findings)],
-            "fleet_problems": {one.evidence: one.fleet_problem for one in findings if one.fleet_problem},
+            "fleet_problems": {
+                finding.evidence: finding.fleet_problem for finding in findings if finding.fleet_problem
+            },
             "members": {
                 **{name: states.count(name) for name in ("suspect", "left")},
                 "dead": states.count("dead") + len(core.away()),
@@ -150,5 +152,5 @@ class AdminStatus:
 
 def reasons_of(findings: Iterable[Finding]) -> list[str]:
     """What the status says of these findings. Each sentence stands once, even if two checks find it."""
-    found = in_order((one for one in findings if one.needs_attention), RELEASED_ORDER.split())
-    return [*dict.fromkeys(text for one in found for text in one.reasons or [one.evidence])]
+    found = in_order((finding for finding in findings if finding.needs_attention), RELEASED_ORDER.split())
+    return [*dict.fromkeys(text for finding in found for text in finding.reasons or [finding.evidence])]

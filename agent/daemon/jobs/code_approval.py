@@ -89,9 +89,13 @@ class AdminCode:
                 "approved_by": sorted(permission.reviewed.get(digest, {}).values()),
                 "refused": digest in permission.refused,
                 "reviews": [
-                    {"name": named.get(one.key) or owners[author], "key": author.hex(), "counts": one.key in named}
-                    for one in signed.get(digest, ())
-                    for author in (id_of(one.key),)
+                    {
+                        "name": named.get(review.key) or owners[author],
+                        "key": author.hex(),
+                        "counts": review.key in named,
+                    }
+                    for review in signed.get(digest, ())
+                    for author in (id_of(review.key),)
                 ],
                 "is_here": self.blobs.is_held(digest),
                 "jobs": self._jobs(users.jobs),
@@ -110,7 +114,7 @@ class AdminCode:
         for version in site.versions.all_versions().values():
             if version.kind.needs_approval and not version.is_retired:
                 found[version.manifest].models.append(version)
-        signed = (one.code for one in site.catalog.of_kind(Review) if one.is_approved)
+        signed = (review.code for review in site.catalog.of_kind(Review) if review.is_approved)
         for digest in (*site.code_permission.approved, *signed):
             found[digest]  # adds an empty one
         return found
@@ -118,10 +122,10 @@ class AdminCode:
     def _models(self, versions: list[ModelVersion]) -> list[Json]:
         """What this site does with each model version."""
         items, rows = self.driver.site.site_models.items, []
-        for one in versions:
-            item = items.get(model_key(one.name, one.version))
+        for version in versions:
+            item = items.get(model_key(version.name, version.version))
             state, reason = ("elsewhere", "") if item is None else (shown(item, self.driver.site), item.reason)
-            row = {"name": one.name, "version": one.version, "state": state, "reason": reason}
+            row = {"name": version.name, "version": version.version, "state": state, "reason": reason}
             rows.append(row)
         return rows
 
@@ -137,15 +141,15 @@ class AdminCode:
     def _author(self, users: _Users) -> str:
         """Who has signed the first of the jobs, or else of the models."""
         catalog = self.driver.site.catalog
-        keys = [Key("job", one.job.id) for one in users.jobs]
-        keys += [Key("model", f"{one.name}:{one.version}") for one in users.models]
+        keys = [Key("job", job.job.id) for job in users.jobs]
+        keys += [Key("model", f"{model.name}:{model.version}") for model in users.models]
         entry = catalog.get(keys[0]) if keys else None
         if entry is None:
             return ""
         author = entry.document.author
         if author in (admins := self.driver.site.trust.admin_names()):
             return admin_title(author, admins)
-        names = (one.name for one in catalog.of_kind(Submitter) if author_of(one) == author)
+        names = (submitter.name for submitter in catalog.of_kind(Submitter) if author_of(submitter) == author)
         return next(names, names_by_key(catalog).get(author, f"admin {author.hex()[:SHOWN_CHARS]}"))
 
     async def bundle(self, digest: str) -> Json:
@@ -168,7 +172,7 @@ class AdminCode:
             "digest": found.hex(),
             "main": bundle.main,
             "needs": list(bundle.needs),
-            "classes": {one.column: list(one.names) for one in bundle.classes},
+            "classes": {classes.column: list(classes.names) for classes in bundle.classes},
             "types": dict(bundle.types),
             "arguments": bundle.arguments,
             "share": list(bundle.share),
@@ -176,9 +180,11 @@ class AdminCode:
             "time_column": bundle.time_column,
             "group_column": bundle.group_column,
             "predict": bundle.has_predict,
-            "wheels": [{"file": one.file, "bytes": one.size, "sha256": one.sha256.hex()} for one in bundle.wheels],
+            "wheels": [
+                {"file": wheel.file, "bytes": wheel.size, "sha256": wheel.sha256.hex()} for wheel in bundle.wheels
+            ],
             "fitted": [{"path": file.path, "sha256": file.sha256.hex()} for file in bundle.fitted],
-            "files": [{"path": one.path, "content": base64.b64encode(one.content).decode()} for one in bundle.files],
+            "files": [{"path": file.path, "content": base64.b64encode(file.content).decode()} for file in bundle.files],
         }
 
     async def _fetch(self, digest: Digest) -> None:
@@ -186,13 +192,13 @@ class AdminCode:
         site, short = self.driver.site, digest.hex()[:SHOWN_CHARS]
         models = site.catalog.of_kind(ModelVersion)
         users: list[Job | ModelVersion] = [
-            *(one for one in site.catalog.of_kind(Job) if one.code == digest),
-            *(one for one in models if one.kind.needs_approval and one.manifest == digest),
+            *(job for job in site.catalog.of_kind(Job) if job.code == digest),
+            *(model for model in models if model.kind.needs_approval and model.manifest == digest),
         ]
         if not users:
             raise NotFound(f"no job or model has code {short}", mend="atoll code list shows all")
         here, groups = site.identity.claims.jurisdiction, site.identities.groups
-        user = next((one for one in users if is_within(here, one.residency, groups)), None)
+        user = next((body for body in users if is_within(here, body.residency, groups)), None)
         if user is None:
             raise Refused(
                 f"code {short} may not be at {this_site()}",
@@ -203,7 +209,7 @@ class AdminCode:
         holders = site.site_blobs.search.likely_holders(
             leads.of_job(user) if isinstance(user, Job) else leads.of_model(user)
         )
-        sources = [RemoteBlobs(self.mesh, one, members[one].record.endpoint) for one in holders]
+        sources = [RemoteBlobs(self.mesh, holder, members[holder].record.endpoint) for holder in holders]
         metered = {
             source.name for source, holder in zip(sources, holders, strict=True) if members[holder].record.is_metered
         }
@@ -260,7 +266,7 @@ class AdminCode:
         """The code whose digest begins like that; a whole digest may be approved before its job comes."""
         if len(digest) == 2 * ID_BYTES:
             return Digest(bytes.fromhex(digest))
-        found = [one for one in self._known() if one.hex().startswith(digest)]
+        found = [code for code in self._known() if code.hex().startswith(digest)]
         if not found:
             raise NotFound(f"no job or model has code {digest}", mend="atoll code list shows all")
         if len(found) > 1:

@@ -80,15 +80,15 @@ class AdminReviews:
         """
         site, permission = self._site, self._site.code_permission
         digests = [
-            Digest(one.job.code)
-            for one in site.site_jobs.machines.values()
-            if one.job.code and not one.is_over and site.lacks_approval(one.job)
+            Digest(machine.job.code)
+            for machine in site.site_jobs.machines.values()
+            if machine.job.code and not machine.is_over and site.lacks_approval(machine.job)
         ]
-        versions = (one.version for one in site.site_models.items.values())
-        digests += [one.manifest for one in versions if permission.model_lacks_approval(one)]
+        versions = (state.version for state in site.site_models.items.values())
+        digests += [version.manifest for version in versions if permission.model_lacks_approval(version)]
         named, signed, waiting = site.settings.reviewers, self._signatures(), {}
         for digest in [*dict.fromkeys(digests)][:DIGESTS_MAX]:
-            keys = named.keys() & {one.key for one in signed.get(digest, ())}
+            keys = named.keys() & {review.key for review in signed.get(digest, ())}
             waiting[digest.hex()] = {
                 "refused": digest in permission.refused,
                 "missing": max(0, site.settings.reviews_needed - len(keys)) if named else 0,
@@ -126,7 +126,7 @@ class AdminReviews:
         by_site = await self._waiting()
         rows = [row for row in self._code.code() if row["jobs"] or row["models"]]
         for row in rows:
-            row["waiting"] = sum(row["digest"] in one for one in by_site.answers.values())
+            row["waiting"] = sum(row["digest"] in answer for answer in by_site.answers.values())
             row["at"] = self._first_stamp_ms(row) / 1000
         rows.sort(key=lambda row: (not row["waiting"], -row["at"]))
         return {"code": rows[:LISTED_MAX], **self._coverage(by_site)}
@@ -139,7 +139,7 @@ class AdminReviews:
         """
         digest = self._code.find(given)
         by_site, text = await self._waiting(), digest.hex()
-        waiting = [{"site": name, **one[text]} for name, one in sorted(by_site.answers.items()) if text in one]
+        waiting = [{"site": name, **answer[text]} for name, answer in sorted(by_site.answers.items()) if text in answer]
         return {
             **self._code.row(digest),
             "waiting": waiting,
@@ -159,10 +159,10 @@ class AdminReviews:
         }
 
     def _first_stamp_ms(self, row: Json) -> int:
-        keys = [Key("job", one["id"]) for one in row["jobs"]]
-        keys += [Key("model", f"{one['name']}:{one['version']}") for one in row["models"]]
+        keys = [Key("job", job["id"]) for job in row["jobs"]]
+        keys += [Key("model", f"{model['name']}:{model['version']}") for model in row["models"]]
         entries = filter(None, map(self._site.catalog.get, keys))
-        return min((one.document.stamp.wall_ms for one in entries), default=0)
+        return min((entry.document.stamp.wall_ms for entry in entries), default=0)
 
     def _previous(self, digest: Digest) -> Json | None:
         """The latest earlier code of a job or model of the same name that is approved. Keys: digest, of, by [names].
@@ -172,39 +172,39 @@ class AdminReviews:
         """
         site, permission = self._site, self._site.code_permission
         uses = sorted(self._uses(), reverse=True)
-        own = [one for one in uses if one.code == digest]
-        first_ms, families = min((one.at_ms for one in own), default=0), {one.family for one in own}
+        own = [use for use in uses if use.code == digest]
+        first_ms, families = min((use.at_ms for use in own), default=0), {use.family for use in own}
         earlier = [
-            one
-            for one in uses
-            if one.family in families
-            and one.code != digest
-            and one.code not in permission.refused
-            and (one.at_ms < first_ms or one.is_signed_again)
+            use
+            for use in uses
+            if use.family in families
+            and use.code != digest
+            and use.code not in permission.refused
+            and (use.at_ms < first_ms or use.is_signed_again)
         ]
         signed, owners = self._signatures(), site.state_sync.review_keys().owners()
-        for one in earlier:
-            by = [*permission.reviewed.get(one.code, {}).values()]
+        for use in earlier:
+            by = [*permission.reviewed.get(use.code, {}).values()]
             if not site.settings.reviewers:
-                by = [owners[id_of(each.key)] for each in signed.get(one.code, ())]
+                by = [owners[id_of(each.key)] for each in signed.get(use.code, ())]
             if by:
-                return {"digest": one.code.hex(), "of": one.name, "by": sorted(by)}
-        for one in earlier:
-            if one.code in permission.approved and not one.is_pushed_here:
+                return {"digest": use.code.hex(), "of": use.name, "by": sorted(by)}
+        for use in earlier:
+            if use.code in permission.approved and not use.is_pushed_here:
                 by = [f"the operator of {site.identity.claims.name}"]
-                return {"digest": one.code.hex(), "of": one.name, "by": by}
+                return {"digest": use.code.hex(), "of": use.name, "by": by}
         return None
 
     def _uses(self) -> Iterator[_Use]:
         catalog = self._site.catalog
-        for one in catalog.of_kind(ModelVersion):
-            if one.kind.needs_approval:
+        for version in catalog.of_kind(ModelVersion):
+            if version.kind.needs_approval:
                 yield _Use(
-                    one.published_ms,
-                    f"model {one.name}",
-                    f"{one.name}:{one.version}",
-                    one.manifest,
-                    is_pushed_here=one.origin in (b"", self._site.me),
+                    version.published_ms,
+                    f"model {version.name}",
+                    f"{version.name}:{version.version}",
+                    version.manifest,
+                    is_pushed_here=version.origin in (b"", self._site.me),
                 )
         for job in catalog.of_kind(Job):
             if job.code and (entry := catalog.get(Key("job", job.id))):
@@ -228,16 +228,16 @@ class AdminReviews:
         """
         site = self._site
         if not is_approved:
-            for one in site.catalog.of_kind(Review):
-                if one.code == digest and id_of(one.key) == author:
-                    return _drafted(review(digest, one.key, is_approved=False))
+            for earlier in site.catalog.of_kind(Review):
+                if earlier.code == digest and id_of(earlier.key) == author:
+                    return _drafted(review(digest, earlier.key, is_approved=False))
             raise NotFound(
                 f"{this_site()} knows no signature of this key on code {digest.hex()[:SHOWN_CHARS]}",
                 why="a signature is withdrawn with the key that made it",
                 mend="use that key; if it is lost: atoll reviewer remove NAME",
             )
         site.state_sync.review_keys().require_counting(author)
-        keys = {bytes.fromhex(one.name): one.key for one in site.catalog.of_kind(Reviewer)}
+        keys = {bytes.fromhex(reviewer.name): reviewer.key for reviewer in site.catalog.of_kind(Reviewer)}
         key = keys.get(author) or site.trust.admins()[author].public_bytes_raw()
         return _drafted(review(digest, key, is_approved=True))
 
@@ -272,8 +272,8 @@ def _drafted(body: Review) -> Json:
 def _checked(reply: WaitingCode) -> dict[str, Json]:
     """Keep only what ``AdminReviews.answer`` may say: another site can answer anything."""
     found = {}
-    for digest, one in [*reply["waiting"].items()][:DIGESTS_MAX]:
-        match one:
+    for digest, entry in [*reply["waiting"].items()][:DIGESTS_MAX]:
+        match entry:
             case {"refused": bool(refused), "missing": int(missing), "reviewers": list(names)}:
                 shown = [str(name)[:NAME_CHARS_MAX] for name in names[:NAMES_MAX]]
                 found[digest] = {"refused": refused, "missing": missing, "reviewers": shown}

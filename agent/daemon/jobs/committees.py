@@ -112,13 +112,13 @@ class AdminCommittees:
         site, new = self._driver.site, tuple(self._site(name) for name in members)
         if len(set(new)) != len(new):
             raise Refused("a site is named twice", mend="each member has one vote")
-        for one, name in zip(new, members, strict=True):
-            if not site.site_jobs.may_hold(machine.job, one):
+        for site_id, name in zip(new, members, strict=True):
+            if not site.site_jobs.may_hold(machine.job, site_id):
                 raise Refused(
                     f"the job's residency, or its region, does not allow its parameters at {name}{_or_older(machine)}"
                 )
         left, present = await self._voting(machine), machine.holders
-        if spared := [name_of(site, one) for one in left if one not in new]:
+        if spared := [name_of(site, site_id) for site_id in left if site_id not in new]:
             raise Refused(
                 f"{', '.join(spared)} of the committee could come back and decide otherwise",
                 why="committee members that are left out must be revoked first, so that nobody listens to them",
@@ -134,7 +134,7 @@ class AdminCommittees:
                 mend=f"keep {ended_at[0]} running until atoll job list shows the end here too",
             )
         names = ", ".join(members)
-        lost = ", ".join(name_of(site, one) for one in present if one not in left)
+        lost = ", ".join(name_of(site, site_id) for site_id in present if site_id not in left)
         text = f"register taken over by the operator; committee: {names}; lost: {lost}"
         before = 0 if machine.value is None else machine.value.recoveries
         had_rounds = machine.value is not None and machine.value.round > 0
@@ -201,19 +201,19 @@ class AdminCommittees:
         return {"committee": self._names(machine)}
 
     def _names(self, machine: JobMachine) -> list[str]:
-        return [name_of(self._driver.site, one) for one in machine.committee]
+        return [name_of(self._driver.site, site) for site in machine.committee]
 
     def _member(self, machine: JobMachine, name: str) -> SiteId | None:
-        found = (one for one in machine.committee if name in (name_of(self._driver.site, one), one.hex()))
+        found = (site for site in machine.committee if name in (name_of(self._driver.site, site), site.hex()))
         return next(found, None)
 
     def _site(self, name: str) -> SiteId:
         site = self._driver.site
         if name in (site.identity.claims.name, site.me.hex()):
             return site.me
-        for one in site.identities:
-            if name == one.hex():
-                return one
+        for site_id in site.identities:
+            if name == site_id.hex():
+                return site_id
         known = site.identities.named(name)
         if not known:
             raise NotFound(f"no site {name!r}", mend="see atoll members")
@@ -231,7 +231,7 @@ class AdminCommittees:
             members = (await read_object(request, ("members",))).get("members")
             if not isinstance(members, list) or len(members) not in (1, 3, MEMBERS_MAX):
                 raise UsageError("members: expected a list of 1, 3 or 5 names")
-            names = tuple(_name({"members": one}, "members") for one in members)
+            names = tuple(_name({"members": member}, "members") for member in members)
             return answer(await self.recover(request.match_info["job"], names))
 
         return [web.post("/1/jobs/{job}/replace", replace), web.post("/1/jobs/{job}/recover", recover)]

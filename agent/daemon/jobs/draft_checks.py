@@ -20,9 +20,9 @@ def check_earlier_residency(site: Site, spec: JobSpec, start_job: str) -> None:
         _check_within(site, spec, [entry.body])
     # A base is uploaded as it is, so its digest tells whose parameters it holds.
     makers = [
-        one.job
-        for one in site.site_jobs.machines.values()
-        if one.value is not None and spec.base in {blob.hex() for blob in one.value.named}
+        machine.job
+        for machine in site.site_jobs.machines.values()
+        if machine.value is not None and spec.base in {blob.hex() for blob in machine.value.named}
     ]
     if makers:
         _check_within(site, spec, makers)
@@ -34,10 +34,10 @@ def _check_within(site: Site, spec: JobSpec, makers: list[Job]) -> None:
     There may be several makers, because jobs with the same seed can produce the same bytes.
     """
     groups = site.identities.groups
-    if any(stays_within(spec.residency, one.residency, groups) for one in makers):
+    if any(stays_within(spec.residency, job.residency, groups) for job in makers):
         return
     earlier = makers[0]
-    wanted = ", ".join(f'"{one}"' for one in earlier.residency)
+    wanted = ", ".join(f'"{label}"' for label in earlier.residency)
     raise Refused(
         f"the result of {earlier.id} may be in {', '.join(earlier.residency)} only",
         why=f"this job builds on it, and its residency is {', '.join(spec.residency) or 'anywhere'}",

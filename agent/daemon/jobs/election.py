@@ -57,14 +57,14 @@ async def election(site: Site, mesh: MeshClient, machine: JobMachine) -> Json | 
     own_s = machine.vacant_s(monotonic_s())
     if _needs_none(machine) or (own_s is None and not machine.is_passive):
         return None
-    reports = await asyncio.gather(*(_ask(site, mesh, machine, one) for one in machine.committee))
+    reports = await asyncio.gather(*(_ask(site, mesh, machine, member) for member in machine.committee))
     own_s = machine.vacant_s(monotonic_s())
-    told = [one.standing.vacant_s for one in reports if one.standing is not None]
+    told = [report.standing.vacant_s for report in reports if report.standing is not None]
     found = explained(machine.job.id, reports)
     has_one = None in told or (not told and own_s is None)
     if _needs_none(machine) or (has_one and found["cause"] != "no_majority"):
         return None
-    for_s = max(one or 0.0 for one in (own_s, *told))
+    for_s = max(vacant_s or 0.0 for vacant_s in (own_s, *told))
     return {"since": wall_s() - for_s, "for_s": for_s, **found}
 
 
@@ -99,19 +99,19 @@ def explained(job: str, reports: Sequence[MemberReport]) -> Json:
     committee [``MemberReport.row``].
     """
     cause, why, mend = _cause(job, reports)
-    return {"cause": cause, "why": why, "mend": mend, "committee": [one.row for one in reports]}
+    return {"cause": cause, "why": why, "mend": mend, "committee": [report.row for report in reports]}
 
 
 def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
-    silent = [one.name for one in reports if one.silent_because]
+    silent = [report.name for report in reports if report.silent_because]
     if len(reports) - len(silent) < quorum_of(len(reports)):
         gone = {report.name for report in reports if report.silent_because == GONE}
         return "no_majority", *_no_majority(job, len(reports), silent, gone)
-    standings = {one.name: one.standing for one in reports if one.standing is not None}
-    able = {name: one for name, one in standings.items() if not one.cannot_aggregate}
-    if not able and all(one.standing or one.silent_because for one in reports):
+    standings = {report.name: report.standing for report in reports if report.standing is not None}
+    able = {name: standing for name, standing in standings.items() if not standing.cannot_aggregate}
+    if not able and all(report.standing or report.silent_because for report in reports):
         return _no_candidate(standings, silent)
-    if collisions := sum(one.collisions for one in able.values()):
+    if collisions := sum(standing.collisions for standing in able.values()):
         return (
             "collisions",
             f"the claims of several sites collide ({collisions} so far)",
@@ -120,7 +120,7 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
                 " older version with atoll members"
             ),
         )
-    if able and not any(one.has_majority for one in able.values()):
+    if able and not any(standing.has_majority for standing in able.values()):
         return (
             "out_of_reach",
             f"no majority of the committee responds to {', '.join(able)} in time",
@@ -158,9 +158,9 @@ def _no_majority(job: str, members: int, silent: Sequence[str], gone: set[str]) 
 
 def _no_candidate(standings: Mapping[str, Standing], away: Sequence[str]) -> tuple[str, str, str]:
     reasons = Counter[str]()
-    for one in standings.values():  # they nominate the same sites
-        reasons |= Counter(dict(one.declined))
-    reasons.update(one.cannot_aggregate for one in standings.values())
+    for standing in standings.values():  # they nominate the same sites
+        reasons |= Counter(dict(standing.declined))
+    reasons.update(standing.cannot_aggregate for standing in standings.values())
     told = "; ".join(f'{n} say{"s" * (n == 1)} "{why}"' for why, n in reasons.most_common(REASONS_SHOWN_MAX))
     mend = "change that at one site, or start one that can train; the job then goes on by itself"
     if STILL_READING in reasons:

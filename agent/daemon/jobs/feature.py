@@ -73,7 +73,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     row_trials = RowTrials(core, code)
     site.job_context.notice_refusal = row_trials.notice_refusal
     site.job_context.machines = machines
-    await core.trainers.tidy([job for job, one in machines.items() if not one.is_over])
+    await core.trainers.tidy([job for job, machine in machines.items() if not machine.is_over])
     datasets = core.effect_runner.datasets
     results = AdminJobResults(driver, blobs, core.mesh, core.trainers, datasets)
     witnesses = BudgetWitnesses(site, store, core.effect_runner.ledgers, core.questions)
@@ -86,13 +86,13 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         site, driver, store, blobs, core.mesh, results, core.obstacles, privacy, core.questions, row_trials.describe
     )
     sums = StatisticsContribution(core.settings, driver, audit, core.effect_runner.ledgers)
-    statistics = AdminStatistics(site, core.mesh, sums, lambda: (one for one, _ in core.away()))
+    statistics = AdminStatistics(site, core.mesh, sums, lambda: (identity for identity, _ in core.away()))
     reviews, review_log = AdminReviews(site, code, core.questions), ReviewLog(site, store, audit)
     await review_log.open()
     core.effect_runner.on_reviews = review_log.changed
 
     def reconfigure(settings: SiteSettings) -> None:
-        results.stop_using({name for name, one in datasets.items() if one != settings.datasets.get(name)})
+        results.stop_using({name for name, dataset in datasets.items() if dataset != settings.datasets.get(name)})
         datasets.clear()
         datasets.update(settings.datasets)
         core.effect_runner.ledgers.changed.set()  # so that a new budget is noted at once
@@ -183,9 +183,10 @@ def _checks(core: Core) -> Iterator[Finding]:
     # After such a takeover, the rounds that only the lost members knew are lost. For a standing job the advice
     # would never end.
     recovered = (
-        f"job {one.job.id} was taken over after its committee had lost its majority ({one.value.recoveries} times)"
-        for one in core.site.site_jobs.machines.values()
-        if one.value is not None and one.value.recoveries and not (one.is_over or one.job.repeat)
+        f"job {machine.job.id} was taken over after its committee had lost its majority"
+        f" ({machine.value.recoveries} times)"
+        for machine in core.site.site_jobs.machines.values()
+        if machine.value is not None and machine.value.recoveries and not (machine.is_over or machine.job.repeat)
     )
     yield from for_each("recovered-job", "advice", recovered, readers=Reader.STATUS)
 

@@ -17,8 +17,12 @@ async def job_warnings(machine: JobMachine, blobs: BlobStore, name: Callable[[Si
     """``warnings``, with a row for each about a site or region, and the names of the ``gpu_sites``."""
     check = await read_last_check(machine, blobs) or DataCheck(())
     warnings = [
-        {"site": one.site.hex(), "name": f"region {one.region}" if one.region else name(one.site), "text": one.text}
-        for one in check.warnings
+        {
+            "site": warning.site.hex(),
+            "name": f"region {warning.region}" if warning.region else name(warning.site),
+            "text": warning.text,
+        }
+        for warning in check.warnings
     ]
     return {"warnings": warnings, "gpu_sites": sorted(map(name, check.gpu_sites))}
 

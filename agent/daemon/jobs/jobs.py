@@ -248,7 +248,9 @@ class AdminJobs:
             "waiting_for": participants.waiting_for,
             "rounds_done": rounds,
             **outcome(machine),
-            "mean_over_sites": mean_over_sites(machine, (name for one in rounds for name in one["metrics"])),
+            "mean_over_sites": mean_over_sites(
+                machine, (name for round_row in rounds for name in round_row["metrics"])
+            ),
             **underway(machine, self._site.site_jobs, monotonic_s()),
             "final_sites": final_sites(machine.job, await results.by_site(machine), self._name),
         }
@@ -291,8 +293,8 @@ class AdminJobs:
             "unanswered": participants.unanswered,
             "election": await self._election(region),
             "rounds_done": [
-                {key: one[key] for key in ("round", "left_out", "outliers")}
-                for one in self._rounds(region.job, rows, value)
+                {key: round_row[key] for key in ("round", "left_out", "outliers")}
+                for round_row in self._rounds(region.job, rows, value)
             ],
         }
 
@@ -306,8 +308,10 @@ class AdminJobs:
         known, pooled = {}, {}
         for row in rows:
             known[row["round"]], pooled[row["round"]] = split_pooled(json.loads(row["counted"]))
-        outliers = {n: [self._party(one) for one in updates if one.pop(OUTLIER, False)] for n, updates in known.items()}
-        counted = {n: [one for one in updates if "left_out" not in one] for n, updates in known.items()}
+        outliers = {
+            n: [self._party(update) for update in updates if update.pop(OUTLIER, False)] for n, updates in known.items()
+        }
+        counted = {n: [update for update in updates if "left_out" not in update] for n, updates in known.items()}
         return [
             {
                 "round": row["round"],
@@ -317,13 +321,13 @@ class AdminJobs:
                 "contributions": row["contributions"].hex(),
                 "committed_at": row["committed_at"],
                 "counted": [
-                    {**one, "name": _counted_name(one, self._name(SiteId(bytes.fromhex(one["site"]))))}
-                    for one in counted[row["round"]]
+                    {**update, "name": _counted_name(update, self._name(SiteId(bytes.fromhex(update["site"]))))}
+                    for update in counted[row["round"]]
                 ],
                 "left_out": [
-                    {"site": one["site"], "name": self._party(one), "reason": one["left_out"]}
-                    for one in known[row["round"]]
-                    if "left_out" in one
+                    {"site": update["site"], "name": self._party(update), "reason": update["left_out"]}
+                    for update in known[row["round"]]
+                    if "left_out" in update
                 ],
                 "outliers": outliers[row["round"]],
                 **of_round(
@@ -441,7 +445,7 @@ class AdminJobs:
     def _with_older_trees(self, job: Job) -> list[SiteId]:
         """Living sites that can take part in a job with trees only if it has coarse bins."""
         too_old = set(self._without(Capability.PRIVACY, job.residency))
-        return [one for one in self._without(Capability.FINE_TREES, job.residency) if one not in too_old]
+        return [site for site in self._without(Capability.FINE_TREES, job.residency) if site not in too_old]
 
     def _without(self, capability: Capability, residency: tuple[str, ...]) -> list[SiteId]:
         """Living sites within ``residency`` whose version lacks ``feature``."""
@@ -505,9 +509,9 @@ class AdminJobs:
         if not (site.is_draining or site.site_jobs.is_barred_for_good):
             candidates.insert(0, (site.identity, site.swim.record))
         found = [
-            (seat_of(one, record), not is_reachable(record))
-            for one, record in candidates
-            if one is not None and is_within(one.claims.jurisdiction, spec.residency, site.identities.groups)
+            (seat_of(identity, record), not is_reachable(record))
+            for identity, record in candidates
+            if identity is not None and is_within(identity.claims.jurisdiction, spec.residency, site.identities.groups)
         ]
         return [seat for seat, is_closed in found if not is_closed] or [seat for seat, _ in found]
 

@@ -29,7 +29,7 @@ SECOND_CLASS_CELLS = 12
 def outcome(machine: JobMachine) -> Json:
     """The evaluation of the job's parameters, and the name under which its model is published."""
     job, value = machine.job, machine.value
-    versions = [version_name(job.id, one.cycle) for one in machine.cycle.versions] if job.repeat else []
+    versions = [version_name(job.id, version.cycle) for version in machine.cycle.versions] if job.repeat else []
     cycles = (
         {"cycle": machine.cycle.number, "completed_cycle": value.completed_cycle if value else 0} if job.repeat else {}
     )
@@ -149,21 +149,21 @@ def by_site(machine: JobMachine, name: Callable[[SiteId], str]) -> list[Json]:
     if not isinstance(counted, CommittedRound) or value is None or value.final is not None:
         return []
     # The metrics of late updates are those of older parameters.
-    entries = [one for one in counted.content.entries if not one.round]
-    entries.sort(key=lambda one: one.samples, reverse=True)
+    entries = [entry for entry in counted.content.entries if not entry.round]
+    entries.sort(key=lambda contribution: contribution.samples, reverse=True)
     return [
         {
-            "name": f"region {one.region}" if one.region else name(one.site),
-            "samples": one.samples,
-            "metrics": _metrics(machine.job, one.built_in + one.metrics),
+            "name": f"region {entry.region}" if entry.region else name(entry.site),
+            "samples": entry.samples,
+            "metrics": _metrics(machine.job, entry.built_in + entry.metrics),
         }
-        for one in entries[:SITES_SHOWN_MAX]
+        for entry in entries[:SITES_SHOWN_MAX]
     ]
 
 
 def final_sites(job: Job, evaluations: Iterable[SiteEvaluation], name: Callable[[SiteId], str]) -> list[Json]:
     """The metrics of the last parameters at each site; ``name`` returns a site's name."""
-    return [{"name": name(one.site), "metrics": _metrics(job, one.metrics)} for one in evaluations]
+    return [{"name": name(evaluation.site), "metrics": _metrics(job, evaluation.metrics)} for evaluation in evaluations]
 
 
 def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> Json:
@@ -200,7 +200,7 @@ def of_round(
     if final is not None and final.round == round_:
         found = final.all_metrics
     else:
-        entries = ((one["samples"], stored_metrics(one), "round" in one) for one in next_counted)
+        entries = ((update["samples"], stored_metrics(update), "round" in update) for update in next_counted)
         found = combine_metrics(entries, pooled).metrics
     known = dict(found)
     return {"accuracy": known.get("accuracy"), "loss": known.get("loss"), "metrics": _metrics(job, found)}

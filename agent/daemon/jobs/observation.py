@@ -24,21 +24,21 @@ async def observe(driver: Driver, machines: Iterable[JobMachine], how: Observed,
     ``needs_last``: also wait for the last round, which a site that follows the job is about to get.
     """
     site_jobs = driver.site.site_jobs
-    parts = [one for job in machines for one in (job, site_jobs.region(job.job.id)) if one]
+    parts = [machine for job in machines for machine in (job, site_jobs.region(job.job.id)) if machine]
     since = monotonic_s() - how.age_s
-    were_behind = [one for one in parts if _is_behind(one)]
-    known = {one.job.id: len(one.history.rounds) for one in parts}
-    for one in parts:
-        driver.feed(JobEventReceived(one.job.id, how))
+    were_behind = [part for part in parts if _is_behind(part)]
+    known = {part.job.id: len(part.history.rounds) for part in parts}
+    for part in parts:
+        driver.feed(JobEventReceived(part.job.id, how))
     link_s = driver.site.swim.own_link_s or 0.0
     await _until(
-        lambda: all(one.is_current(since) for one in parts), link_limit_s(READ_WAIT_S, link_s, DIRECT_ROUND_TRIPS)
+        lambda: all(part.is_current(since) for part in parts), link_limit_s(READ_WAIT_S, link_s, DIRECT_ROUND_TRIPS)
     )
     # The read may have found rounds that this site did not know of.
-    behind = [one for one in parts if needs_last or one in were_behind or _is_behind(one)]
+    behind = [part for part in parts if needs_last or part in were_behind or _is_behind(part)]
     wait_s = ROUNDS_WAIT_S if how.wants_rounds else LAST_ROUND_WAIT_S
-    await _until(lambda: not any(one.history.is_catching_up for one in behind), link_limit_s(wait_s, link_s, 2))
-    if how.wants_rounds and any(known[one.job.id] != len(one.history.rounds) for one in behind):
+    await _until(lambda: not any(machine.history.is_catching_up for machine in behind), link_limit_s(wait_s, link_s, 2))
+    if how.wants_rounds and any(known[machine.job.id] != len(machine.history.rounds) for machine in behind):
         await _until(lambda: not driver.is_writing, READ_WAIT_S)  # they are shown from the database
 
 

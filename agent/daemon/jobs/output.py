@@ -26,8 +26,8 @@ class AdminJobLog:
         machine = site_jobs.find(job)
         region = site_jobs.region(machine.job.id)
         parts = (machine,) if region is None else (machine, region)
-        ids = [*(one.job.id for one in parts), export_id(machine.job.id)]
-        texts = [await asyncio.to_thread(self._logs.read, one) for one in ids]
+        ids = [*(part.job.id for part in parts), export_id(machine.job.id)]
+        texts = [await asyncio.to_thread(self._logs.read, job_id) for job_id in ids]
         return "".join(texts)[-KEPT_BYTES:]
 
     def routes(self) -> list[web.RouteDef]:

@@ -58,16 +58,18 @@ class JobCohorts:
         await self._mark_queued(machine, rows, missing)
         offline = self._rows(self._offline(machine), {})
         # The aggregator's list still has a site that stopped during the round; an update that has arrived counts.
-        fetched = {one["name"] for one in rows if one["state"] == "fetched"}
-        offline = [one for one in offline if one["name"] not in fetched]
-        gone = {one["site"] for one in offline}
-        able = sum(one["state"] not in ("out", "withdrawn") and one["site"] not in gone for one in rows)
+        fetched = {participant["name"] for participant in rows if participant["state"] == "fetched"}
+        offline = [participant for participant in offline if participant["name"] not in fetched]
+        gone = {participant["site"] for participant in offline}
+        able = sum(
+            participant["state"] not in ("out", "withdrawn") and participant["site"] not in gone for participant in rows
+        )
         is_short = bool(waiting_for) and len(rows) < COHORT_TOLD_MAX and able < machine.job.sites_min
         # A round lacks sites outside its sample only if too few others are left to draw from.
         if machine.job.sites_per_round and not is_short:
-            needed = {one["site"] for one in rows} | {site.hex() for site in machine.committee}
-            offline = [one for one in offline if one["site"] in needed]
-        names = {one["name"] for one in offline}
+            needed = {participant["site"] for participant in rows} | {site.hex() for site in machine.committee}
+            offline = [participant for participant in offline if participant["site"] in needed]
+        names = {participant["name"] for participant in offline}
         for row in offline[ASKED_MAX:]:
             missing.add(row["name"], Unreachable(row["reason"]))
         rows = [row for row in rows if row["name"] not in names] + offline[:ASKED_MAX]
@@ -89,7 +91,9 @@ class JobCohorts:
         training = {SiteId(bytes.fromhex(row["site"])): row for row in rows if row["state"] == "training"}
         if (own := training.pop(me, None)) and machine.participant.activity == "queued":
             own["state"] = "queued"
-        racks = [members[one] for one in training if one in members and members[one].record.features & Feature.LAUNCHER]
+        racks = [
+            members[site] for site in training if site in members and members[site].record.features & Feature.LAUNCHER
+        ]
         found = await self._ask_sites(machine, racks)
         for row in training.values():
             reply = found.answers.get(row["name"])
@@ -119,15 +123,15 @@ class JobCohorts:
         if machine.is_over or machine.job.is_paused:
             return []
         site, last = (self._site, machine.history.content(machine.value.round if machine.value else 0))
-        needed = {*machine.committee, *(one.site for one in (last.entries if last else ()))}
+        needed = {*machine.committee, *(contribution.site for contribution in (last.entries if last else ()))}
         found = [
-            CohortReportEntry(one.site, "offline", OFFLINE[one.state])
-            for one in site.swim.members().values()
-            if one.state in OFFLINE
-            and not site.identities.is_gone(one.site)
-            and site.site_jobs.may_hold(machine.job, one.site)
+            CohortReportEntry(member.site, "offline", OFFLINE[member.state])
+            for member in site.swim.members().values()
+            if member.state in OFFLINE
+            and not site.identities.is_gone(member.site)
+            and site.site_jobs.may_hold(machine.job, member.site)
         ]
-        return sorted(found, key=lambda one: one.site not in needed)
+        return sorted(found, key=lambda entry: entry.site not in needed)
 
     async def _reported(self, machine: JobMachine, missing: FleetAnswers[Reply]) -> tuple[list[Json], str]:
         aggregation, own = machine.aggregation, self._own(machine)
@@ -140,10 +144,10 @@ class JobCohorts:
             missing.not_asked += [name_of(self._site, site) for site in unlisted]
         if aggregation is not None:
             return self._rows(known.members, self._obstacles()), known.waiting_for
-        others = self._rows((one for one in known.members if one.site != self._site.me), {})
-        for one in known.members:  # only the aggregator knows why it does not count an update
-            if one.site == self._site.me and one.state == "withdrawn" and not own["reason"]:
-                own = self._rows([one], {})[0]
+        others = self._rows((member for member in known.members if member.site != self._site.me), {})
+        for member in known.members:  # only the aggregator knows why it does not count an update
+            if member.site == self._site.me and member.state == "withdrawn" and not own["reason"]:
+                own = self._rows([member], {})[0]
         return [own, *others], known.waiting_for
 
     async def _from_aggregator(self, machine: JobMachine) -> CohortReport | None:
@@ -185,12 +189,12 @@ class JobCohorts:
     def _rows(self, members: Iterable[CohortReportEntry], obstacles: Mapping[SiteId, str]) -> list[Json]:
         return [
             {
-                "site": one.site.hex(),
-                "state": one.state,
-                "reason": one.reason or _cannot_be_called(obstacles.get(one.site, "")),
-                "name": f"region {one.region}" if one.region else name_of(self._site, one.site),
+                "site": member.site.hex(),
+                "state": member.state,
+                "reason": member.reason or _cannot_be_called(obstacles.get(member.site, "")),
+                "name": f"region {member.region}" if member.region else name_of(self._site, member.site),
             }
-            for one in members
+            for member in members
         ]
 
     def _own(self, machine: JobMachine) -> Json:

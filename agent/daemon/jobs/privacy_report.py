@@ -80,13 +80,13 @@ class AdminPrivacy:
         same data, in words; ``spent_max`` includes it), waits_for_witness, and former_epsilon_total if restored
         settings allow more than the site last did. A unit is ``record`` or ``person``.
         """
-        return [self._describe_ledger(self._ledgers.ledger(one)) for one in self._ledgers.names()]
+        return [self._describe_ledger(self._ledgers.ledger(name)) for name in self._ledgers.names()]
 
     def _describe_ledger(self, ledger: Ledger) -> Json:
-        accounts = sorted(ledger.accounts.values(), key=lambda one: one.first_s)
+        accounts = sorted(ledger.accounts.values(), key=lambda account: account.first_s)
         jobs = self._ledgers.cycles_with_epsilon(ledger.dataset) if ledger.is_in_doubt else []
         delta = ledger.floor.delta
-        unknown = [(one, _cost(one, delta)) for one in jobs if ledger.may_lack(one)]
+        unknown = [(job, _cost(job, delta)) for job in jobs if ledger.may_lack(job)]
         former = self._ledgers.predecessors(ledger.dataset) if ledger.is_in_doubt else []
         succession = self._ledgers.successions[ledger.dataset]
         counted = sum(succession.inherited.get(key, 0) for key in succession.unanswered)
@@ -101,10 +101,10 @@ class AdminPrivacy:
             "predecessor": ", ".join(f"{who} has spent epsilon {epsilon:.2f}" for who, epsilon in former) or None,
             "waits_for_witness": ledger.is_in_doubt and self._ledgers.waits_for_witness(ledger.dataset),
             "unknown_jobs": [
-                {"job": one.id, "protection": protection_of(one.privacy), "epsilon": _up(cost)} for one, cost in unknown
+                {"job": job.id, "protection": protection_of(job.privacy), "epsilon": _up(cost)} for job, cost in unknown
             ],
             "spent_max": _up(max(epsilon_of(ledger.spent(), delta), with_unknown) + inherited),
-            "accounts": [_account(one, ledger) for one in accounts],
+            "accounts": [_account(account, ledger) for account in accounts],
         }
 
     def check(self) -> Finding:
@@ -133,8 +133,8 @@ class AdminPrivacy:
             return {}
         ledger = self._ledgers.ledger(dataset)
         cycles = ledger.accounts_of(str(arguments.get("job")))
-        updates, evaluations = sum(one.updates for one in cycles), sum(one.evaluations for one in cycles)
-        spent, is_exact = add(*(one.spent for one in cycles)), any(one.is_exact for one in cycles)
+        updates, evaluations = sum(cycle.updates for cycle in cycles), sum(cycle.evaluations for cycle in cycles)
+        spent, is_exact = add(*(cycle.spent for cycle in cycles)), any(cycle.is_exact for cycle in cycles)
         account = Account("", "", 0.0, 0.0, updates, evaluations, spent=spent, is_exact=is_exact)
         known = _budget(ledger) | _account(account, ledger)
         known["unit"] = ledger.unit_of(cycles) if any(spent) else None
@@ -154,7 +154,7 @@ class AdminPrivacy:
             accounts = await self._ask_accounts(job, await _list_senders(machine, store))
             if job.privacy.epsilon or job.privacy.secure_sum:
                 self._last = progress, monotonic_s(), accounts
-        keys = {key: one for key, one in asdict(job.privacy).items() if key != "rounds"}
+        keys = {key: term for key, term in asdict(job.privacy).items() if key != "rounds"}
         each = " in each cycle" if job.repeat and job.privacy.epsilon else ""
         return {
             **keys,
@@ -174,9 +174,10 @@ class AdminPrivacy:
             wanted = epsilon_max(job, job.privacy.delta)
         accounts = await self._ask_accounts(job)
         short = [
-            one["name"] + (" (not confirmed)" if one["is_in_doubt"] else f" (room for about {one['room']:.2f})")
-            for one in _list_accounts(accounts)
-            if one["is_in_doubt"] or (one["room"] is not None and one["room"] < round(wanted, 2))
+            account["name"]
+            + (" (not confirmed)" if account["is_in_doubt"] else f" (room for about {account['room']:.2f})")
+            for account in _list_accounts(accounts)
+            if account["is_in_doubt"] or (account["room"] is not None and account["room"] < round(wanted, 2))
         ]
         unit = "person" if job.privacy.group_column else "record"
         what = f"the job costs a {unit} epsilon {wanted:.2f}, and dataset '{job.dataset}' may lack the budget"
@@ -310,7 +311,7 @@ def _budget(ledger: Ledger) -> Json:
         "with_reserved": round(epsilon_of(ledger.committed(), delta), 2),
         "room": round(ledger.room(), 2) if total else None,
         "is_in_doubt": ledger.is_in_doubt,
-        "has_exact": any(one.is_exact for one in ledger.accounts.values()),
+        "has_exact": any(account.is_exact for account in ledger.accounts.values()),
     }
 
 

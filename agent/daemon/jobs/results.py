@@ -197,7 +197,9 @@ class AdminJobResults:
                 raise
         site = self._driver.site
         records = {
-            one: member.record for one, member in site.swim.members().items() if member.state in ("alive", "suspect")
+            site_id: member.record
+            for site_id, member in site.swim.members().items()
+            if member.state in ("alive", "suspect")
         }
         first = () if machine.value is None else (machine.value.aggregator,)
         others = sorted(records, key=lambda other: records[other].is_metered)
@@ -207,7 +209,7 @@ class AdminJobResults:
                 f"the result of {machine.job.id} is not here, and no other site is alive",
                 mend="run the command at a site that took part, or when one is back",
             )
-        remote = [RemoteBlobs(self._mesh, one, records[one].endpoint) for one in order]
+        remote = [RemoteBlobs(self._mesh, site_id, records[site_id].endpoint) for site_id in order]
         metered = {short(holder) for holder in order if records[holder].is_metered}
         path = await self._blobs.fetch(digest, remote, metered=metered)
         self._driver.feed(BlobStored(digest))
@@ -226,7 +228,8 @@ class AdminJobResults:
                     mend = "give the job `publish`, so that its sites export the model, or load final.safetensors"
                 raise Refused(f"the model of {machine.job.id} cannot be exported here", why=why, mend=mend)
             files = {
-                bytes(one): await self._here(machine, one) for one in (Digest(whole.code), *site_jobs.needed(whole))
+                bytes(digest): await self._here(machine, digest)
+                for digest in (Digest(whole.code), *site_jobs.needed(whole))
             }
             code = JobFiles(files[whole.code], files.get(whole.base), files.get(whole.wheels))
         job = replace(machine.job, id=export_id(machine.job.id))

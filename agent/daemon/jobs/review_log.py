@@ -42,7 +42,7 @@ class ReviewLog:
     async def open(self) -> None:
         """Compare the signatures that count now with what the previous run of the agent has logged."""
         stored = await read_meta(self._store, KEY)
-        self._logged = {Signature(*one) for one in orjson.loads(stored or b"[]")}
+        self._logged = {Signature(*load) for load in orjson.loads(stored or b"[]")}
         self._latest = set(self._logged)
         self.changed()
 
@@ -55,7 +55,7 @@ class ReviewLog:
             for key, name in permission.reviewed[digest].items()
             if digest not in permission.refused
         }
-        self._changes += [(one, one in present, wall_s()) for one in sorted(present ^ self._latest)]
+        self._changes += [(signature, signature in present, wall_s()) for signature in sorted(present ^ self._latest)]
         self._latest = present
         if self._changes:
             self._wake.set()

@@ -93,29 +93,29 @@ class AdminStatistics:
         from agent.logic.training.data_statistics.disclosure import describe  # noqa: PLC0415 - loaded on first use
 
         sites = self._sites(request)
-        names = {one.site: one.claims.name for one in sites}
+        names = {site.site: site.claims.name for site in sites}
         offers, left_out = await self._offers(names, wanted)
         cohorts, totals = _cohorts(offers), Totals(request)
         for cohort in cohorts:
             total = await self._total(wanted.request, cohort, names)
-            rows = sum(one.rows for one in cohort)
+            rows = sum(offer.rows for offer in cohort)
             await asyncio.to_thread(totals.add_cohort, rows, total.columns())
-            for one in cohort:
-                if withheld := await asyncio.to_thread(total.withheld, one):
+            for offer in cohort:
+                if withheld := await asyncio.to_thread(total.withheld, offer):
                     why = "too few sites have that name and type for secure aggregation"
-                    left_out[one.key.site] = f"only its {listed_columns(withheld)}: {why}"
-        counted = {one.key.site: one for cohort in cohorts for one in cohort}
-        for one in offers:
-            if one.key.site not in counted:
-                who = "the job" if one.key.sites_min == request.sites_min else "its dataset"
-                why = f"{who} allows only sums of {one.key.sites_min} sites or more"
-                left_out[one.key.site] = why
+                    left_out[offer.key.site] = f"only its {listed_columns(withheld)}: {why}"
+        counted = {offer.key.site: offer for cohort in cohorts for offer in cohort}
+        for offer in offers:
+            if offer.key.site not in counted:
+                who = "the job" if offer.key.sites_min == request.sites_min else "its dataset"
+                why = f"{who} allows only sums of {offer.key.sites_min} sites or more"
+                left_out[offer.key.site] = why
         reasons = sorted((names[site], why) for site, why in left_out.items())
         return {
             "dataset": request.dataset,
             "sites": sorted(names[site] for site in counted),
             "left_out": [{"site": name, "why": why} for name, why in reasons],
-            "labels": sorted({one.label for one in counted.values()} - {()}),
+            "labels": sorted({offer.label for offer in counted.values()} - {()}),
             "epsilon": request.epsilon or None,
             "group_column": request.group_column or None,
             "by_person": sorted(names[site] for site, offer in counted.items() if offer.is_by_person),
@@ -141,7 +141,7 @@ class AdminStatistics:
             like = known.setdefault((offer.names, offer.key.columns), offer)
             offers.append(replace(offer, names=like.names, shapes=like.shapes))
 
-        found = await ask_fleet([one.hex() for one in sites], ask, sites_max=None, at_once=SITES_AT_ONCE_MAX)
+        found = await ask_fleet([site.hex() for site in sites], ask, sites_max=None, at_once=SITES_AT_ONCE_MAX)
         return offers, {_site(name): why for name, why in found.describe_failures().items()}
 
     async def _total(self, request: str, cohort: Sequence[StatisticsOffer], names: Mapping[SiteId, str]) -> CohortTotal:
@@ -166,7 +166,7 @@ class AdminStatistics:
         while total.wanted is not None:
             row = bytes(total.row_bytes)
             found = await ask_fleet(
-                [one.key.site.hex() for one in cohort], ask, sites_max=None, at_once=SITES_AT_ONCE_MAX
+                [offer.key.site.hex() for offer in cohort], ask, sites_max=None, at_once=SITES_AT_ONCE_MAX
             )
             failed = [f"{names[_site(name)]}: {error}" for name, error in found.failures.items()]
             if failed:
@@ -179,9 +179,10 @@ class AdminStatistics:
         site = self._site
         known = (site.identity, *map(site.identities.get, site.swim.members()), *self._away())
         return [
-            one
-            for one in known
-            if one is not None and is_within(one.claims.jurisdiction, request.residency, site.identities.groups)
+            identity
+            for identity in known
+            if identity is not None
+            and is_within(identity.claims.jurisdiction, request.residency, site.identities.groups)
         ]
 
     async def _offer_of(self, site: SiteId, wanted: StatisticsWanted) -> StatisticsOffer | None:
@@ -222,7 +223,7 @@ def _site(name: str) -> SiteId:
 
 def _cohorts(offers: Iterable[StatisticsOffer]) -> list[list[StatisticsOffer]]:
     """Divide the sites into the fewest cohorts of equal size, leaving out sites that demand larger cohorts."""
-    ordered = sorted(offers, key=lambda one: (one.key.sites_min, one.key.site))
+    ordered = sorted(offers, key=lambda offer: (offer.key.sites_min, offer.key.site))
     while ordered:
         count = -(-len(ordered) // SUM_SITES_MAX)
         if ordered[-1].key.sites_min <= len(ordered) // count:

@@ -108,7 +108,9 @@ class StatisticsContribution:
         Raises:
             UsageError: it is none, or was not signed lately for ``sender`` by somebody who may submit jobs.
         """
-        submitters = [one for one in self._site.catalog.of_kind(Submitter) if author_of(one) == wanted.author]
+        submitters = [
+            submitter for submitter in self._site.catalog.of_kind(Submitter) if author_of(submitter) == wanted.author
+        ]
         trust = self._site.trust
         key, who = trust.admins().get(wanted.author), admin_title(wanted.author, trust.admin_names())
         if key is None and (key := key_of_submitter(wanted.author, submitters)) is not None:
@@ -177,7 +179,7 @@ class StatisticsContribution:
             request.sites_min, floor.sites_min, floor.secure_sum * max(SECURE_SITES_MIN, floor.colluders + 2)
         )
         own = OwnSums(self._site.me, self._site.signer, wanted.request, sums, sites_min, os.urandom(SECRET_BYTES))
-        names = ", ".join(one.name for one in sums.columns)
+        names = ", ".join(column.name for column in sums.columns)
         purpose = " for a job" if request.is_for_job else ""
         purpose += f" with epsilon {request.epsilon:g}" if request.epsilon else ""
         purpose += f" for each {request.group_column!r:.80}" if request.group_column else ""
@@ -266,7 +268,7 @@ class StatisticsContribution:
     async def _read(self, request: str, bound: DatasetPart) -> DataSums | SumsFailed:
         training = self._settings.training
         limits = (training.memory_bytes, training.code.memory_mib << 20)
-        memory_bytes = min((one for one in limits if one), default=0)
+        memory_bytes = min((limit for limit in limits if limit), default=0)
         data = bound.local_data()
         # Original data beside samples need not have the key that requests have.
         has_key = bound.person and (not bound.collect or bound.path.is_relative_to(self._settings.samples_dir))

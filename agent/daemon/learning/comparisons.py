@@ -99,18 +99,26 @@ def may_look_back(core: Core) -> bool:
 def compared_here(core: Core) -> Iterator[tuple[Rollout, OwnVersion]]:
     """Yield the terms and this site's entry for each rollout with ``better_on`` that includes it."""
     rollouts = core.site.site_blobs.rollouts
-    for one in rollouts.running() if rollouts.own.by_model else ():
-        if one.rollout and one.rollout.better_on and rollouts.part_in(one) and (own := rollouts.own.of(one)):
-            yield one.rollout, own
+    for deployment in rollouts.running() if rollouts.own.by_model else ():
+        if (
+            deployment.rollout
+            and deployment.rollout.better_on
+            and rollouts.part_in(deployment)
+            and (own := rollouts.own.of(deployment))
+        ):
+            yield deployment.rollout, own
 
 
 def serving(core: Core) -> dict[str, list[str]]:
     """For each collecting data set, ``MODEL:VERSION`` of its model and of the others that are compared on it."""
-    models = {name: {one.collect} for name, one in core.settings.datasets.items() if one.collect}
+    models = {name: {dataset.collect} for name, dataset in core.settings.datasets.items() if dataset.collect}
     for terms, own in compared_here(core):
         models.get(terms.better_on, set()).add(own.served.name)
     versions = core.site.versions.deployed() if models else {}
-    return {name: [f"{one}:{versions[one]}" for one in sorted(some & versions.keys())] for name, some in models.items()}
+    return {
+        name: [f"{model}:{versions[model]}" for model in sorted(some & versions.keys())]
+        for name, some in models.items()
+    }
 
 
 def _is_switching(own: OwnVersion) -> bool:

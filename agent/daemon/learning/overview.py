@@ -173,12 +173,15 @@ def shown(status: Json, *, has_figures: bool) -> Json:
         **figures(status, "samples", "labelled", "model_labelled", "drift", "quality", "bias", "waiting", "problems"),
         **figures(status, "account"),
         "comparisons": [
-            {key: one[key] for key in ("model", "version", "served", "begun_s")}
-            | {"verdict": _VERDICTS.get(one["verdict"], "undecided"), "is_previous": bool(one.get("is_previous"))}
-            | figures(one, "wins", "losses", "unlabelled", "obstacle", "reason")
-            | figures(one, "metric", "labels", "model_labelled", "served_value", "candidate_value", "failures")
+            {key: comparison[key] for key in ("model", "version", "served", "begun_s")}
+            | {
+                "verdict": _VERDICTS.get(comparison["verdict"], "undecided"),
+                "is_previous": bool(comparison.get("is_previous")),
+            }
+            | figures(comparison, "wins", "losses", "unlabelled", "obstacle", "reason")
+            | figures(comparison, "metric", "labels", "model_labelled", "served_value", "candidate_value", "failures")
             # Scripts and older sites take the first for the latest candidate.
-            for one in sorted(status.get("comparisons", ()), key=lambda result: bool(result.get("is_previous")))
+            for comparison in sorted(status.get("comparisons", ()), key=lambda result: bool(result.get("is_previous")))
         ],
     }
 

@@ -61,7 +61,10 @@ class LearningSupervisor(LearningClient):
 
     def training(self) -> dict[str, str]:
         """Return the data set of each job that has a trainer here."""
-        machines, jobs = self._core.site.site_jobs.machines, {JobId(one.job) for one in self._core.trainers.processes()}
+        machines, jobs = (
+            self._core.site.site_jobs.machines,
+            {JobId(process.job) for process in self._core.trainers.processes()},
+        )
         return {job: machines[job].job.dataset for job in jobs if job in machines}
 
     def list_stored(self) -> set[str]:
@@ -140,7 +143,7 @@ class LearningSupervisor(LearningClient):
             str(settings.samples_dir),
             str(settings.recent_log),
             settings.storage.blob_reserve_bytes + RESERVE_BYTES,
-            tuple(one.collection_terms(name) for name, one in settings.datasets.items() if one.collect),
+            tuple(dataset.collection_terms(name) for name, dataset in settings.datasets.items() if dataset.collect),
             tuple(sorted({*self.training().values()})),
             watched=follow_comparisons(self._core, self.status, self._elsewhere),
             sources=tuple(Origin("source", name, source.residency) for name, source in settings.sources.items()),

@@ -12,8 +12,8 @@ def members_check(site: Site, certificate: Check) -> Finding:
     others = [*site.swim.members()]
     if not site.is_isolated:
         return Finding("members", "ok", f"{len(others)} other sites known")
-    named = ", ".join(name_of(site, one) for one in others[:NAMED_MAX]) + ", ..." * (len(others) > NAMED_MAX)
-    why = [one.evidence for one in certificate() if one.needs_attention]
+    named = ", ".join(name_of(site, other) for other in others[:NAMED_MAX]) + ", ..." * (len(others) > NAMED_MAX)
+    why = [finding.evidence for finding in certificate() if finding.needs_attention]
     evidence = "; ".join([f"none of {len(others)} other sites is heard: {named}", *why])
     return Finding("members", "problem", evidence, "look at atoll peers --why")
 

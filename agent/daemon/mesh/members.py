@@ -59,7 +59,7 @@ class AdminMembers:
             else (member, identity_of(key), self._brief(member))
             for key, member in site.swim.members().items()
         }
-        away = [self._away(*one) for one in self._away_sites()]
+        away = [self._away(*absent) for absent in self._away_sites()]
         rows = [self._own({}), *(row for _, _, row in self._briefs.values()), *away]
         return sorted(rows, key=itemgetter("name"))
 
@@ -101,8 +101,8 @@ class AdminMembers:
         (bool: it accepts no connections), homes [name], and those of ``AdminNetwork.connection``.
         """
         site, briefs = self._site, self.briefs() if only is None else only
-        models = {model_key(*one): ":".join(one) for one in site.versions.all_versions()}
-        known = [site.swim.members().get(SiteId(bytes.fromhex(one["site"]))) for one in briefs]
+        models = {model_key(*version): ":".join(version) for version in site.versions.all_versions()}
+        known = [site.swim.members().get(SiteId(bytes.fromhex(brief["site"]))) for brief in briefs]
         closed = self._obstacles(filter(None, known))
         return [
             brief | self._details(member, models) | {"unreachable": closed.get(member.site, "")}
@@ -184,7 +184,7 @@ class AdminMembers:
         }
 
     def _homes(self, record: SiteRecord) -> Json:
-        homes = [self._site.planner.name(one) for one in record.homes]
+        homes = [self._site.planner.name(home) for home in record.homes]
         return {"hidden": is_hidden(record), "homes": homes}
 
     def peers(self) -> list[Json]:
@@ -221,4 +221,4 @@ def _state(brief: Json) -> str:
 
 def _serving(served: Iterable[Served], models: Mapping[bytes, str]) -> list[str]:
     """The models that a site serves; ``models`` has the ``name:version`` of each key."""
-    return [models.get(one.key, one.key.hex()) for one in served if not one.is_refused]
+    return [models.get(entry.key, entry.key.hex()) for entry in served if not entry.is_refused]

@@ -85,7 +85,7 @@ class MeshNetwork:
 
     def member_hosts(self) -> set[str]:
         """The addresses that members connect from, as far as known."""
-        announced = (one.record.endpoint.host for one in self._site.swim.members().values())
+        announced = (member.record.endpoint.host for member in self._site.swim.members().values())
         return {*announced, *self.homes.guest_hosts.values()}
 
     def changed(self) -> None:

@@ -78,7 +78,7 @@ class NetworkChanges:
         if location == self._location:
             return False
         self._location = location
-        hosts = dict.fromkeys((location.endpoint.host, *(one.host for one in location.addresses)))
+        hosts = dict.fromkeys((location.endpoint.host, *(address.host for address in location.addresses)))
         _log.info("this site is at %s now", ", ".join(hosts))
         self._feed(NetworkChanged(location.endpoint, location.addresses))
         self._moved(location)
@@ -94,7 +94,7 @@ class NetworkChanges:
 
     def has_address(self, address: str) -> bool:
         """Whether an interface of this machine has the address."""
-        return any(str(own.ip) == address for one in self._found for own in one.addresses)
+        return any(str(own.ip) == address for interface in self._found for own in interface.addresses)
 
     def _read(self) -> None:
         part = self._settings.discovery
@@ -117,12 +117,12 @@ class NetworkChanges:
         assert self._own is not None, "read before"
         listen = self._settings.listen
         endpoint = Endpoint(self._own.host, listen.mesh_port, listen.data_port)
-        names = {one.name for one in self.choice.used}
+        names = {interface.name for interface in self.choice.used}
         others = [
             address
             for address in self._own.others
             if any(
-                interface.name in names and any(str(one.ip) == address for one in interface.usable)
+                interface.name in names and any(str(own.ip) == address for own in interface.usable)
                 for interface in self._found
             )
         ]

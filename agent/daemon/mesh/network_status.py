@@ -74,11 +74,11 @@ class AdminNetwork:
         homes, is_guest = member.record.homes, site in self._network.homes.guests
         ways = planner.ways(site, now, is_guest=is_guest, may_detour=False, may_relay=not homes)
         ways += [
-            Way("relayed", one)
-            for one in (*homes, *planner.own().homes)
-            if homes and not (planner.has_relay_failed(one) or planner.refusal(one, me, site))
+            Way("relayed", home)
+            for home in (*homes, *planner.own().homes)
+            if homes and not (planner.has_relay_failed(home) or planner.refusal(home, me, site))
         ]
-        return next((one for one in ways if one != DIRECT or not is_hidden(member.record)), None)
+        return next((path for path in ways if path != DIRECT or not is_hidden(member.record)), None)
 
     def summary(self) -> Json:
         """For ``atoll status``. Keys: hidden (bool), homes [names of the connected ones], guests (their number)."""
@@ -95,7 +95,7 @@ class AdminNetwork:
         Advice that always applies to a site behind NAT is shown only by the doctor, and is not sent as an alert.
         """
         found = [self._gossip(now), self._homes(), self._proxy(), self._relay(), self._residency(), self._older()]
-        return [one for one in found if one is not None]
+        return [finding for finding in found if finding is not None]
 
     def inbound_check(self) -> Finding:
         """Whether other sites can call this one."""
@@ -112,11 +112,11 @@ class AdminNetwork:
             mend = f"{ADD_A_HUB}; or {opening}"
             if record.closed & Closed.CLOCK:
                 mend = "set the clock (timedatectl status)"
-            elif any(can_relay(one.record) for one in site.swim.members().values()):
+            elif any(can_relay(member.record) for member in site.swim.members().values()):
                 mend = f"see homes below; or {opening}"
             return Finding(code, "problem", "; ".join([reason, *evidence]), mend, reasons=inbound_reasons(site))
         if not is_hidden(record):
-            if not any(one.state in REACHABLE for one in site.swim.members().values()):
+            if not any(member.state in REACHABLE for member in site.swim.members().values()):
                 return Finding(code, "not_measured", "not tested, because no other site is alive")
             return Finding(code, "ok", "other sites can call this one")
         detour = (
@@ -139,16 +139,18 @@ class AdminNetwork:
             evidence = "no UDP packet comes back, so gossip uses the connections between sites and their home relays"
             advice = f"nothing needs to change; to take that work from the home relays, {mend}"
             return Finding("gossip", "advice", evidence, advice, readers=Reader.DOCTOR)
-        living = [one for one in site.swim.members().values() if one.state in REACHABLE]
+        living = [member for member in site.swim.members().values() if member.state in REACHABLE]
         if not living:
             return Finding("gossip", "not_measured", "not tested, because no other site is alive")
         # A member with homes needs no UDP.
-        faults = [site.reachability.fault(one, now) for one in living if not one.record.homes]
+        faults = [site.reachability.fault(member, now) for member in living if not member.record.homes]
         if blocked := faults.count(UnreachableReason.UDP_BLOCKED):
             evidence = f"UDP does not come back from {blocked} of {len(living)} members, though TCP does"
             return Finding("gossip", problem_if(2 * blocked > len(living)), evidence, mend)
-        hops = {one.site: paths.last_hop(one.site) for one in living}
-        detoured = sum(hop is not None and (hop.address is None or hop.site != one) for one, hop in hops.items())
+        hops = {member.site: paths.last_hop(member.site) for member in living}
+        detoured = sum(
+            hop is not None and (hop.address is None or hop.site != site_id) for site_id, hop in hops.items()
+        )
         if detoured:
             evidence = f"{detoured} of {len(living)} members are heard through home relays, not by UDP"
             return Finding("gossip", "ok", evidence)
@@ -161,11 +163,13 @@ class AdminNetwork:
         name, homes = site.planner.name, sorted(map(site.planner.name, network.homes.homes))
         if len(homes) >= HOMES_MAX:
             return Finding("homes", "ok", " and ".join(homes))
-        others = [one for one in members.values() if can_relay(one.record) and one.site not in network.homes.homes]
+        others = [
+            member for member in members.values() if can_relay(member.record) and member.site not in network.homes.homes
+        ]
         failures = [
-            f"{name(one.site)}: {why}"
-            for one in others
-            if (why := ABSENT.get(one.state) or network.home_failures.get(one.site))
+            f"{name(other.site)}: {why}"
+            for other in others
+            if (why := ABSENT.get(other.state) or network.home_failures.get(other.site))
         ][:NAMED_MAX]
         repair = "check that those sites run, and that this network lets connections to them out"
         if homes:
@@ -202,16 +206,16 @@ class AdminNetwork:
         """
         planner = self._site.planner
         alike: dict[object, list[SiteRecord]] = {}
-        for one in map(planner.record, self._network.homes.guests):
-            if one is not None and is_hidden(one):
-                key = planner.jurisdiction(one.site), one.relay_in, one.homes
-                alike.setdefault(key, []).append(one)
-        samples = [one for records in alike.values() for one in records[:2]][:COMPARED_MAX]
-        for one, other in combinations(samples, 2):
-            homes = (self._site.me, *one.homes, *other.homes)
-            if all(planner.refusal(home, one.site, other.site) for home in homes):
+        for guest in map(planner.record, self._network.homes.guests):
+            if guest is not None and is_hidden(guest):
+                key = planner.jurisdiction(guest.site), guest.relay_in, guest.homes
+                alike.setdefault(key, []).append(guest)
+        samples = [record for records in alike.values() for record in records[:2]][:COMPARED_MAX]
+        for guest, other in combinations(samples, 2):
+            homes = (self._site.me, *guest.homes, *other.homes)
+            if all(planner.refusal(home, guest.site, other.site) for home in homes):
                 mend = "set that and restart them, or add a site in their jurisdiction that others can call"
-                return Finding("relay-residency", "advice", planner.refusal(homes[0], one.site, other.site), mend)
+                return Finding("relay-residency", "advice", planner.refusal(homes[0], guest.site, other.site), mend)
         return None
 
     def _older(self) -> Finding | None:

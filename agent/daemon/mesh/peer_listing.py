@@ -83,15 +83,15 @@ def _interfaces(mdns: Mdns | None) -> Iterator[Json]:
         )
         return
     counts = mdns.counts
-    for one in mdns.choice.used:
-        own = {str(address.ip) for address in one.usable}
+    for interface in mdns.choice.used:
+        own = {str(address.ip) for address in interface.usable}
         addresses = ", ".join(mdns.announced) or "nothing ([network] inbound = false)"
         scoped = [a for a in own if a.startswith("fe80:")]
         reason = f"announces {addresses}; {counts.taken} announcements of this cluster heard"
         if scoped and mdns.announced and not own.intersection(mdns.announced):
             reason += f"; {scoped[0]} is left out: a link-local IPv6 address means nothing to other sites"
         remedy = "" if counts.taken else _FIREWALL
-        yield _row("mdns", one.name, "connected", "announced", reason, remedy)
+        yield _row("mdns", interface.name, "connected", "announced", reason, remedy)
     for name, why in mdns.choice.left_out:
         remedy = "take it out of discovery.deny_interfaces" if why.startswith("denied") else ""
         yield _row("mdns", name, "left out", "left out", why, remedy)

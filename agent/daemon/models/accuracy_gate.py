@@ -300,7 +300,7 @@ async def _run(request: AccuracyRequest, log: Path) -> AccuracyReply:
         done = await run_process_async(
             module_command("agent.workers.accuracy.measurement"),
             MEASURING_S_MAX,
-            pass_fds=[fd for one in request.workers for fd in (one.doorbell, one.memory)],
+            pass_fds=[fd for worker in request.workers for fd in (worker.doorbell, worker.memory)],
             cwd="/",
             env=bare_environment(),
             process_group=0,

@@ -272,7 +272,7 @@ class AdminApplications:
         async def create(request: web.Request) -> web.Response:
             body = await read_object(request, {"name", "scopes", "life_s"})
             scopes = body.get("scopes")
-            if not isinstance(scopes, list) or not all(isinstance(one, str) for one in scopes):
+            if not isinstance(scopes, list) or not all(isinstance(scope, str) for scope in scopes):
                 raise UsageError("scopes: expected a list of scopes")
             life_s, (low, high) = body.get("life_s", 0), LIFE_S
             if type(life_s) not in (int, float) or not (life_s == 0 or low <= life_s <= high):

@@ -43,7 +43,9 @@ class ClusterModelRequests:
     async def answer(self, arguments: Mapping[str, Any], by: str) -> ModelRequests:  # noqa: ARG002 - all may know
         """This site's figures of the versions of one ``model``, with each sample, or else the sums of all."""
         name, now = arguments.get("model"), monotonic_s()
-        versions = {model_key(*one): one for one in self._site.versions.all_versions() if name in (None, one[0])}
+        versions = {
+            model_key(*version): version for version in self._site.versions.all_versions() if name in (None, version[0])
+        }
         used = [key for key in self._recent.used(now) if key in versions][:MODELS_TOLD_MAX]
         reply: ModelRequests = {
             "models": {
@@ -120,6 +122,6 @@ def _figures(counts: RequestCounts) -> Json:
 def _series(samples: list[RequestCounts]) -> Json:
     assert len(samples) == SAMPLES
     return {
-        "requests_by_sample": [one.requests for one in samples],
-        "p99_ms_by_sample": [round(one.percentile_ms(99), 3) or None for one in samples],
+        "requests_by_sample": [counts.requests for counts in samples],
+        "p99_ms_by_sample": [round(counts.percentile_ms(99), 3) or None for counts in samples],
     }

@@ -111,7 +111,7 @@ class DedicatedWorkers:
         if self._ready is None:
             return []
         provider = self._ready.providers[0]
-        return [f"model {self.label} runs on {provider}: {one}" for one in self._passed_over]
+        return [f"model {self.label} runs on {provider}: {reason}" for reason in self._passed_over]
 
     @property
     def loaded(self) -> int:

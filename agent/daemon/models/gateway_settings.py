@@ -34,7 +34,7 @@ def gateway_settings(
         refuse_changed_tensors=serving.refuse_changed_tensors,
         quiet_runs=quiet_runs,
     )
-    descriptors = {name: one.fileno() for name, one in kept.items()}
+    descriptors = {name: sock.fileno() for name, sock in kept.items()}
     public_host = host_of_public_url(listen.public_url or "")
     return GatewaySettings(
         identity_dir=str(settings.identity_dir),
@@ -57,7 +57,7 @@ def gateway_settings(
         calls_socket=str(settings.calls_socket),
         streams_socket=str(settings.streams_socket),
         learning_socket=str(settings.learning_socket),
-        collected=tuple(one.collect for one in settings.datasets.values() if one.collect),
+        collected=tuple(dataset.collect for dataset in settings.datasets.values() if dataset.collect),
         person_fields=person_fields(settings),
         recent_log=str(settings.recent_log),
         collector=settings.tracing.collector or "",

@@ -26,10 +26,12 @@ def process_check(code: str, child: ChildProcess, now: float) -> Finding:
 
 def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
     """Whether the workers run, are confined, and run their models as intended."""
-    for one in workers.shared.workers:
-        found = process_check("model-worker", one.child, now)
-        if one.child.state != "running":
-            found = replace(found, readers=Reader.ALL, reasons=[f"{found.name}: {one.child.state}"], needs_ready=True)
+    for worker in workers.shared.workers:
+        found = process_check("model-worker", worker.child, now)
+        if worker.child.state != "running":
+            found = replace(
+                found, readers=Reader.ALL, reasons=[f"{found.name}: {worker.child.state}"], needs_ready=True
+            )
         yield found
     sandbox, remedy = workers.shared.sandbox, "use a kernel with Landlock (5.13 or later) and seccomp"
     reasons = [f"the model worker is not confined: {sandbox}"]
@@ -69,8 +71,12 @@ def rollout_checks(site: Site) -> Iterator[Finding]:
     reasons = site.site_blobs.rollouts.rollback_reasons
     remedy = "publish a better version, or try again: atoll rollout resume MODEL --again"
     alone = reasons((Stage.ALONE,))
-    for one in for_each("rollout", "advice", reasons(), remedy, readers=~Reader.ALERTS):
-        yield one if one.evidence in alone else replace(one, fleet_problem=one.evidence.partition(": ")[0])
+    for finding in for_each("rollout", "advice", reasons(), remedy, readers=~Reader.ALERTS):
+        yield (
+            finding
+            if finding.evidence in alone
+            else replace(finding, fleet_problem=finding.evidence.partition(": ")[0])
+        )
     remedy = "atoll rollout status says more; publish a better version"
     yield from for_each("rollout", "problem", reasons(FAILED_HERE), remedy, readers=Reader.ALERTS)
 
@@ -80,12 +86,12 @@ def refused_models(site: Site, troubles: Mapping[str, str]) -> list[Finding]:
 
     If several sites refuse a model, the first of them sends the alert.
     """
-    failed = {one.version for one in site.site_blobs.rollouts.parts.values() if one.state.stage in FAILED_HERE}
+    failed = {part.version for part in site.site_blobs.rollouts.parts.values() if part.state.stage in FAILED_HERE}
     before = {
         key
-        for one in site.swim.members().values()
-        if one.state == "alive" and one.site < site.me
-        for key in one.refused
+        for member in site.swim.members().values()
+        if member.state == "alive" and member.site < site.me
+        for key in member.refused
     }
     return [
         Finding(

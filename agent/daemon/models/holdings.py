@@ -97,15 +97,15 @@ class ModelHoldings:
         living = self._living(target)
         member = site.swim.members().get(target)
         if target != site.me and member is None:
-            versions = [one for one in versions if one.origin == target]
+            versions = [version for version in versions if version.origin == target]
         kept = set() if target == site.me else set(site.held)
-        blobs = sorted({blob for one in versions for blob in one.blobs} - kept)
-        origins = {one.origin for one in versions}
-        asked = sorted(living, key=lambda one: one.site not in origins)[:ASKED_MAX]
+        blobs = sorted({blob for version in versions for blob in version.blobs} - kept)
+        origins = {version.origin for version in versions}
+        asked = sorted(living, key=lambda holder: holder.site not in origins)[:ASKED_MAX]
         if member is not None and member.state == "alive":
             asked.append(member)
-        answers = await asyncio.gather(*(ask_which_held(self._mesh, one, blobs) for one in asked))
-        held = {one.site: found for one, found in zip(asked, answers, strict=True)}
+        answers = await asyncio.gather(*(ask_which_held(self._mesh, holder, blobs) for holder in asked))
+        held = {holder.site: found for holder, found in zip(asked, answers, strict=True)}
         there = site.held if target == site.me else held.pop(target, None)
         kept = kept.union(*filter(None, held.values()))
         missing = ((version, set(version.blobs) - kept) for version in versions)
@@ -123,7 +123,7 @@ async def ask_which_held(mesh: MeshClient, member: Member, blobs: Sequence[Diges
                 _, reply = await mesh.call(member.site, endpoint, call, ASKING_S_MAX)
                 if not isinstance(reply, HaveReply):
                     return None
-                found.update(one for one, has in zip(call.blobs, reply.held, strict=False) if has)
+                found.update(digest for digest, has in zip(call.blobs, reply.held, strict=False) if has)
             return found
     return None
 

@@ -72,16 +72,16 @@ class AdminModels:
         overrides = site.site_blobs.overrides
         return rows + [
             {
-                "name": one.name,
-                "version": one.version,
+                "name": version.name,
+                "version": version.version,
                 "state": "unloaded",
-                "reason": self._decided(one),
-                "digest": one.manifest.hex(),
+                "reason": self._decided(version),
+                "digest": version.manifest.hex(),
                 "providers": [],
                 **_NO_DEVICE,
             }
-            for one in site.versions.planned()
-            if overrides.is_unloaded(one.name, one.version)
+            for version in site.versions.planned()
+            if overrides.is_unloaded(version.name, version.version)
         ]
 
     def models(self, name: str = "") -> list[Json]:
@@ -97,7 +97,7 @@ class AdminModels:
         self._inference.view.hurry()
         site = self._driver.site
         default = {known.key: known.is_default for known in known_models(site)}
-        every = sorted(one for one in site.versions.all_versions().items() if name in ("", one[0][0]))
+        every = sorted(entry for entry in site.versions.all_versions().items() if name in ("", entry[0][0]))
         others = self._other_holders([model_key(*known) for known, _ in every])
         return [
             {
@@ -105,7 +105,7 @@ class AdminModels:
                 "version": version.version,
                 "digest": version.manifest.hex(),
                 "weights": version.weights.hex(),
-                **({"more_files": [one.hex() for one in version.more_files]} if version.more_files else {}),
+                **({"more_files": [file.hex() for file in version.more_files]} if version.more_files else {}),
                 "bytes": version.bytes,
                 "residency": list(version.residency),
                 "source": version.source,
@@ -166,9 +166,9 @@ class AdminModels:
 
     def _places(self, version: ModelVersion, others: list[Json]) -> list[Json]:
         lacking, reason = passed_over(self._driver.site, version), why_unfit(version.kind)
-        found = [one for one in (*self._own_place(version), *others) if one["name"] not in lacking]
+        found = [place for place in (*self._own_place(version), *others) if place["name"] not in lacking]
         found += [{"name": name, "state": "refused", "reason": reason, "service_us": 0} for name in lacking]
-        return sorted((_NO_DEVICE | one for one in found), key=itemgetter("name"))
+        return sorted((_NO_DEVICE | place for place in found), key=itemgetter("name"))
 
     def _own_place(self, version: ModelVersion) -> list[Json]:
         site, key = self._driver.site, model_key(version.name, version.version)
@@ -195,29 +195,29 @@ class AdminModels:
         members = [
             (member, served)
             for member in site.swim.members().values()
-            if member.state != "left" and (served := [one for one in member.serving if one.key in found])
+            if member.state != "left" and (served := [entry for entry in member.serving if entry.key in found])
         ]
-        closed = obstacles(site, self._inference.traffic, monotonic_s(), (one for one, _ in members))
+        closed = obstacles(site, self._inference.traffic, monotonic_s(), (peer for peer, _ in members))
         for member, served in members:
             if (identity := site.identities.get(member.site)) is None:
                 continue
             failing = member.failing
-            for one in served:
+            for entry in served:
                 name, state, reason = identity.claims.name, "ready", ""
                 if member.state != "alive":
                     state, reason = "waiting", f"the site is {member.state}"
-                elif one.is_refused:
+                elif entry.is_refused:
                     state, reason = "refused", f"atoll status at {name} says why"
                 elif why := closed.get(member.site):
                     reason = f"cannot be called from here: {why}"
-                elif why := why_failing(self._inference.traffic, member.site, one.key):
+                elif why := why_failing(self._inference.traffic, member.site, entry.key):
                     state = "failing"
                     reason = why
-                elif one.key in failing:
+                elif entry.key in failing:
                     state = "failing"
                     reason = f"atoll status at {name} says why"
-                place = {"name": name, "state": state, "reason": reason, "service_us": one.service_us}
-                found[one.key].append(place | {"device": device_name(one.device)})
+                place = {"name": name, "state": state, "reason": reason, "service_us": entry.service_us}
+                found[entry.key].append(place | {"device": device_name(entry.device)})
         return found
 
     def _reason(self, item: ModelState) -> str:
@@ -319,8 +319,8 @@ class AdminModels:
                 f"model {name!r} is not ready after {LOAD_WAIT_S:g} s",
                 why="; ".join(
                     item.reason
-                    for one in targets
-                    if (item := site_models.items.get(model_key(one.name, one.version))) is not None
+                    for target in targets
+                    if (item := site_models.items.get(model_key(target.name, target.version))) is not None
                 ),
                 mend="it is still being tried; atoll status shows how it is",
             ) from None
@@ -331,11 +331,11 @@ class AdminModels:
     def _are_ready(self, targets: Sequence[ModelVersion], failures: Mapping[bytes, int]) -> bool:
         """Whether all are ready; raises the errors of ``_load`` if one will not be."""
         are_ready = True
-        for one in targets:
-            key, what = (model_key(one.name, one.version), f"model {one.name!r} version {one.version!r}")
+        for target in targets:
+            key, what = (model_key(target.name, target.version), f"model {target.name!r} version {target.version!r}")
             item = self._driver.site.site_models.items.get(key)
             if item is None:
-                raise Busy(f"{what} is not served here", why=self._decided(one))
+                raise Busy(f"{what} is not served here", why=self._decided(target))
             if item.stage == "refused":
                 raise UsageError(f"{what} cannot be loaded", why=item.reason)
             if item.stage == "fetching" and item.failures > failures.get(key, 0):

@@ -107,5 +107,5 @@ def closed_afterwards() -> Iterator[list[int]]:
     try:
         yield descriptors
     finally:
-        for one in descriptors:
-            os.close(one)
+        for descriptor in descriptors:
+            os.close(descriptor)

@@ -86,16 +86,16 @@ class AdminPublishing:
             holders = self._holders(body.model, "" if before is None else before[0].version)
             groups = self._site.identities.groups
             expected = [
-                one.place.name
-                for one in holders
-                if one.is_alive and selects(body, version.residency, one.place, groups)
+                holder.place.name
+                for holder in holders
+                if holder.is_alive and selects(body, version.residency, holder.place, groups)
             ]
             losing = lose(before, (body, version), holders, groups)
             rows.append({"model": body.model, "expected": sorted(expected), "losing": losing})
             if conflicts := list_label_conflicts(body, version, holders, groups):
                 rows[-1]["conflicts"] = conflicts
             if why_unfit(version.kind):
-                lacking = {one.name for one in unfit_sites(self._site, version.kind)}
+                lacking = {site.name for site in unfit_sites(self._site, version.kind)}
                 rows[-1]["expected"] = sorted({*expected} - lacking)
                 rows[-1]["lacking"] = sorted({*expected} & lacking)
         return rows
@@ -156,8 +156,8 @@ class AdminPublishing:
         for member in site.swim.members().values():
             identity, serving = site.identities.get(member.site), member.record.serving
             if identity is not None and member.state != "left":
-                serves = any(one.key in keys and not one.is_refused for one in serving)
-                refuses = any(one.key == key and one.is_refused for one in serving)
+                serves = any(served.key in keys and not served.is_refused for served in serving)
+                refuses = any(served.key == key and served.is_refused for served in serving)
                 found.append(
                     Holder(
                         member.site,
@@ -261,7 +261,7 @@ class AdminPublishing:
             if not isinstance(given, list) or len(given) > BODIES_MAX:
                 raise UsageError(f"bodies: expected a list of at most {BODIES_MAX}")
             try:
-                bodies = [cast("Body", BODIES.unpack(base64.b64decode(one, validate=True))) for one in given]
+                bodies = [cast("Body", BODIES.unpack(base64.b64decode(text, validate=True))) for text in given]
             except (binascii.Error, TypeError, ValueError):
                 raise UsageError("bodies: expected base64 text") from None
             plans = self.plan(bodies)
@@ -295,7 +295,7 @@ def _read_version(body: Mapping[str, object]) -> ModelVersion:
     if not isinstance(golden, str) or len(golden) > GOLDEN_CHARS_MAX:
         raise UsageError("golden: expected a shorter text")
     places = body.get("residency", [])
-    if not isinstance(places, list) or not all(isinstance(one, str) for one in places):
+    if not isinstance(places, list) or not all(isinstance(place, str) for place in places):
         raise UsageError("residency: expected a list of jurisdictions")
     weights, upstream = body.get("weights"), body.get("upstream", "")
     if not isinstance(upstream, str) or len(upstream) > UPSTREAM_CHARS_MAX:

@@ -49,13 +49,13 @@ class RecentModelRequests:
     def total(self, key: bytes, now: float) -> RequestCounts:
         """Sum of a model's requests in the last ``SAMPLES`` times ``SAMPLE_S``."""
         found = NO_COUNTS
-        for one in self._recent(key, now):
-            found = found.plus(one.counts)
+        for sample in self._recent(key, now):
+            found = found.plus(sample.counts)
         return found
 
     def series(self, key: bytes, now: float) -> list[RequestCounts]:
         """One entry for each sample, the oldest first; without requests, ``NO_COUNTS``."""
-        found = {one.at: one.counts for one in self._recent(key, now)}
+        found = {sample.at: sample.counts for sample in self._recent(key, now)}
         last = int(now / SAMPLE_S)
         return [found.get(at, NO_COUNTS) for at in range(last - SAMPLES + 1, last + 1)]
 
@@ -65,4 +65,4 @@ class RecentModelRequests:
 
     def _recent(self, key: bytes, now: float) -> list[Sample]:
         first = int(now / SAMPLE_S) - SAMPLES + 1
-        return [one for one in self._samples.get(key, ()) if one.at >= first]
+        return [sample for sample in self._samples.get(key, ()) if sample.at >= first]

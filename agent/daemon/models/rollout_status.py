@@ -52,7 +52,7 @@ class AdminRollouts:
         requests, errors, p99_ms} as this site knows itself. See also ``wave_report`` and ``report_checks`` (checks).
         """
         running = self._site.site_blobs.rollouts.running()
-        return [self._row(one) for one in running if model in ("", one.model)]
+        return [self._row(deployment) for deployment in running if model in ("", deployment.model)]
 
     async def reasons(self, _arguments: Mapping[str, object], _by: str) -> dict[str, str]:
         """Tell another site why this one cannot try each ``MODEL:VERSION``."""
@@ -130,7 +130,7 @@ class AdminRollouts:
             "version": deployment.version,
             "previous": terms.previous,
             "established": deployment.version if has_ended and not terms.better_on else terms.previous,
-            "terms": {one.name: getattr(terms, one.name) for one in fields(RolloutTable)},
+            "terms": {field.name: getattr(terms, field.name) for field in fields(RolloutTable)},
             "here": here | _counts(NO_COUNTS if part is None else part.counts),
         }
 

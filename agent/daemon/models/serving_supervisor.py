@@ -141,7 +141,7 @@ class GatewayProcess:
                 gateway_control_messages.TO_GATEWAY.pack(worker_messages.LivenessCheck()),
                 before_restart=self._recover_audit,
             ),
-            descriptors=[one for one in (settings.http_fd, settings.grpc_fd) if one is not None],
+            descriptors=[fd for fd in (settings.http_fd, settings.grpc_fd) if fd is not None],
         )
         self.view = ViewSender(changes, self._send, spawn, self._post_changed_applications)
         self.workers = Workers(plan, blobs=blobs, to_gateway=self._post, feed=feed, spawn=spawn)
@@ -220,7 +220,7 @@ class GatewayProcess:
                 self._feed(GatewayViewInUse(frozenset(message.models), message.is_draining))
                 self.gateway_ready.set()  # it has read the tokens too, which precede the first view
             case gateway_control_messages.ModelsUsed():
-                counts = {one.key: _counts(one) for one in message.counted}
+                counts = {entry.key: _counts(entry) for entry in message.counted}
                 self.model_requests.note(counts, monotonic_s())
             case gateway_control_messages.RequestsEnded():
                 for listener in self.on_requests:

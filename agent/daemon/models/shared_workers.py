@@ -78,8 +78,10 @@ class SharedWorkers:
     @property
     def fallbacks(self) -> list[str]:
         """Why models run on a slower execution provider than wanted, each a sentence."""
-        reports = (report for one in self._reports for report in one.values())
-        found = (f"a model runs on {one.providers[0]}: {reason}" for one in reports for reason in one.passed_over)
+        reports = (report for loaded in self._reports for report in loaded.values())
+        found = (
+            f"a model runs on {report.providers[0]}: {reason}" for report in reports for reason in report.passed_over
+        )
         return [*dict.fromkeys(found)]
 
     @property
@@ -92,17 +94,17 @@ class SharedWorkers:
         """Each worker, as ``processes`` in ``AdminStatus.status``."""
         return [
             {
-                **one.child.status(),
+                **worker.child.status(),
                 "worker": index,
                 "is_up": index in self._pool.up,
                 "device": self._devices[index],
                 "providers": sorted(self._used[index]),
                 "models": len(self._pool.holds(index)),
                 "loading": self._pool.loading(index),
-                "runtime": one.runtime,
-                "sandbox": one.sandbox,
+                "runtime": worker.runtime,
+                "sandbox": worker.sandbox,
             }
-            for index, one in enumerate(self.workers)
+            for index, worker in enumerate(self.workers)
         ]
 
     def render(self) -> str:
@@ -131,11 +133,11 @@ class SharedWorkers:
                 "atoll_worker_fallbacks",
                 "gauge",
                 "Models not on the execution provider wanted first",
-                lambda index: sum(bool(one.passed_over) for one in self._reports[index].values()),
+                lambda index: sum(bool(report.passed_over) for report in self._reports[index].values()),
             ),
         )
         return "".join(
-            metric_family(name, kind, text, {labels: value(one) for labels, one in indices.items()})
+            metric_family(name, kind, text, {labels: value(index) for labels, index in indices.items()})
             for name, kind, text, value in metrics
         )
 

@@ -47,4 +47,4 @@ def passed_over(site: Site, version: ModelVersion) -> set[str]:
         return set()
     groups = site.identities.groups
     lacking = unfit_sites(site, version.kind)
-    return {one.name for one in lacking if selects(deployment, version.residency, one, groups)}
+    return {properties.name for properties in lacking if selects(deployment, version.residency, properties, groups)}

@@ -109,7 +109,7 @@ class GatewayLinks:
 
     def running(self) -> frozenset[bytes]:
         """Return the models that the worker is running, or was when it ended."""
-        return frozenset(key for one in self._memories.values() for key in one[0].running())
+        return frozenset(key for slots in self._memories.values() for key in slots[0].running())
 
     def end(self, *, is_blameless: bool = True) -> None:
         """Tell the gateway that the worker has ended."""

@@ -297,17 +297,17 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         unload_after_s=serving.queue_max_s + UNLOAD_AFTER_S,
         holdouts={
             name: Holdout(
-                one.path,
-                () if one.privacy.epsilon_total else one.models,  # a verdict has no noise
-                one.query,
-                one.holdout,
-                one.code,
+                dataset.path,
+                () if dataset.privacy.epsilon_total else dataset.models,  # a verdict has no noise
+                dataset.query,
+                dataset.holdout,
+                dataset.code,
                 settings.training.code.memory_mib << 20,
                 not ANYONE.may_get([dataset_origin(settings, name)]),  # every member reads why a model was refused
-                one.local_data().minimum,
-                one.local_data().notation,
+                dataset.local_data().minimum,
+                dataset.local_data().notation,
             )
-            for name, one in settings.datasets.items()
+            for name, dataset in settings.datasets.items()
         },
     )
 

@@ -92,10 +92,10 @@ class Workers:
             worker.on_gpu = partial(self._take_reading, worker, plan.device_of(index))
 
     def _dedicated_workers(self) -> Iterator[tuple[DedicatedWorkers, WorkerProcess]]:
-        return ((group, one) for group in self._dedicated.values() for one in group.workers)
+        return ((group, worker) for group in self._dedicated.values() for worker in group.workers)
 
     def _all(self) -> list[WorkerProcess]:
-        return [*self.shared.workers, *(one for _, one in self._dedicated_workers())]
+        return [*self.shared.workers, *(worker for _, worker in self._dedicated_workers())]
 
     # --- life ------------------------------------------------------------------------------------
     def start(self) -> None:
@@ -111,7 +111,7 @@ class Workers:
         self.unloads.stop()
         self.placer.stop()
         self._late_driver.stop()
-        ends = [self._gate.stop(), *(one.stop() for one in (*self.shared.workers, *self._retiring))]
+        ends = [self._gate.stop(), *(process.stop() for process in (*self.shared.workers, *self._retiring))]
         ends += [end for key in tuple(self._dedicated) for end in self._stop_group(key)]
         await _all_of(ends)
 
@@ -125,7 +125,7 @@ class Workers:
         for group in tuple(self._dedicated.values()):
             version = group.source.version
             if version.kind.needs_upstream:
-                old, new = (one.upstreams.get(version.upstream_name) for one in (before, plan))
+                old, new = (worker_plan.upstreams.get(version.upstream_name) for worker_plan in (before, plan))
                 if new is None or updated(old, new)[1]:
                     self._replace(group)
                     continue
@@ -255,7 +255,7 @@ class Workers:
 
     def _stop_group(self, key: bytes) -> list[Awaitable[None]]:
         workers = self._dedicated.pop(key).workers
-        ends = [one.stop() for one in workers]
+        ends = [worker.stop() for worker in workers]
         workers.clear()
         return ends
 
@@ -435,17 +435,18 @@ class Workers:
         """
         most = self._plan.language.cache_bytes
         return [
-            one.child.status() | ({"text_bytes": one.text_bytes, "text_bytes_max": most} if one.text_bytes else {})
-            for _, one in self._dedicated_workers()
+            worker.child.status()
+            | ({"text_bytes": worker.text_bytes, "text_bytes_max": most} if worker.text_bytes else {})
+            for _, worker in self._dedicated_workers()
         ]
 
     def render(self) -> str:
         """Metrics in the Prometheus text format."""
         up = sum(group.loaded for group in self._dedicated.values())
         texts = {
-            f'model="{group.source.version.name}",version="{group.source.version.version}"': one.text_bytes
-            for group, one in self._dedicated_workers()
-            if one.text_bytes
+            f'model="{group.source.version.name}",version="{group.source.version.version}"': worker.text_bytes
+            for group, worker in self._dedicated_workers()
+            if worker.text_bytes
         }
         upstreams = {
             f'model="{group.source.version.name}",version="{group.source.version.version}"': group

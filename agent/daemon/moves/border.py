@@ -30,14 +30,14 @@ def is_crossed(before: Claims, after: Claims) -> bool:
 def forbidden_versions(site: Site, place: str) -> dict[str, ModelVersion]:
     """Return the model versions that may not be in ``place``, by ``name:version``."""
     return {
-        f"{one.name}:{one.version}": one
-        for one in _versions(site)
-        if not is_within(place, one.residency, site.trust.groups)
+        f"{version.name}:{version.version}": version
+        for version in _versions(site)
+        if not is_within(place, version.residency, site.trust.groups)
     }
 
 
 def _versions(site: Site) -> list[ModelVersion]:
-    trained = (one for one, _ in site.versions.published())
+    trained = (version for version, _ in site.versions.published())
     return [*site.site_blobs.rollouts.own.versions(), *trained, *site.catalog.of_kind(ModelVersion)]
 
 
@@ -54,7 +54,7 @@ def job_obstacles(site: Site, after: Claims) -> list[str]:
                 " job's end, or replace the site with `atoll job replace`"
             )
         # Its data would count in the models of two regions, or a region would lose a member of its committee.
-        has_part = job.dataset in site.settings.datasets or any(site.me in one.committee for one in job.regions)
+        has_part = job.dataset in site.settings.datasets or any(site.me in part.committee for part in job.regions)
         if job.regions and has_part and after.region != region:
             found.append(
                 f"job {job.id} trains by regions, and counts on it in {region}: wait for its end, or cancel it"
@@ -65,8 +65,8 @@ def job_obstacles(site: Site, after: Claims) -> list[str]:
 async def obstacles(core: Core, place: str) -> list[str]:
     """Return a sentence for each thing that may not be in ``place``, and that a move must not delete by itself."""
     site, settings = core.site, core.settings
-    labels = {f"datasets.{name}": one.residency for name, one in settings.datasets.items()}
-    labels |= {f"sources.{name}": one.residency for name, one in settings.sources.items()}
+    labels = {f"datasets.{name}": dataset.residency for name, dataset in settings.datasets.items()}
+    labels |= {f"sources.{name}": source.residency for name, source in settings.sources.items()}
     found = [
         f"the data of [{table}] must stay in {', '.join(label)}: take them off the machine and remove that table, or"
         f" add {place} to its residency"
@@ -105,7 +105,7 @@ def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
     """Return what a move to ``place`` deletes, and the same for people."""
     site, settings, groups = core.site, core.settings, core.site.trust.groups
     kept = {Digest(build.manifest) for release in site.catalog.of_kind(Release) for build in release.builds}
-    kept.update(blob for one in _versions(site) if is_within(place, one.residency, groups) for blob in one.blobs)
+    kept.update(blob for model in _versions(site) if is_within(place, model.residency, groups) for blob in model.blobs)
     told, paths, named = list[str](), list[Path](), set[Digest]()
     for name, version in forbidden_versions(site, place).items():
         if not site.held.isdisjoint(version.blobs):
@@ -128,7 +128,7 @@ def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
     for text, files in _forbidden_records(core, place):
         told.append(text)
         paths += files
-    relative = tuple(str(one.relative_to(settings.state_dir)) for one in paths)
+    relative = tuple(str(path.relative_to(settings.state_dir)) for path in paths)
     return Cleanup(place, tuple(sorted(kept)), relative), told
 
 
@@ -166,8 +166,10 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
 def _forbidden_logs(core: Core, place: str) -> list[Path]:
     """Code may print its data, and its log outlives the files and even the document of its model or job."""
     site, settings = core.site, core.settings
-    models = {one.name for one in _versions(site)} - {one.name for one in forbidden_versions(site, place).values()}
-    jobs = {one.id for one in site.catalog.of_kind(Job) if is_within(place, one.residency, site.trust.groups)}
+    models = {version.name for version in _versions(site)} - {
+        version.name for version in forbidden_versions(site, place).values()
+    }
+    jobs = {job.id for job in site.catalog.of_kind(Job) if is_within(place, job.residency, site.trust.groups)}
     folders = ((settings.model_logs_dir, models), (settings.jobs_dir / KEPT, jobs))
     return [log for folder, allowed in folders for log in folder.glob("*.log") if log.stem not in allowed]
 
@@ -184,17 +186,21 @@ def what_stays(place: str) -> str:
 def forbidden_samples(core: Core, place: str) -> Iterator[tuple[Path, str]]:
     """Samples are kept requests, so they may go only where those requests could have been answered."""
     site, groups = core.site, core.site.trust.groups
-    here, models = site.identity.claims.jurisdiction, {one.name for one in forbidden_versions(site, place).values()}
+    here, models = (
+        site.identity.claims.jurisdiction,
+        {version.name for version in forbidden_versions(site, place).values()},
+    )
     strict = [
-        one
-        for one in policies(site)
-        if is_within(here, one.origins, groups) and (one.needs_label or not is_within(place, one.answer_in, groups))
+        policy
+        for policy in policies(site)
+        if is_within(here, policy.origins, groups)
+        and (policy.needs_label or not is_within(place, policy.answer_in, groups))
     ]
-    for folder in sorted(one for one in core.settings.samples_dir.glob("*/") if is_name(one.name)):
+    for folder in sorted(path for path in core.settings.samples_dir.glob("*/") if is_name(path.name)):
         part = core.settings.datasets.get(folder.name)
         if part is None or not part.collect:
             yield folder, "it collects no more, so nothing says where they may be"
         elif not is_within(place, part.residency, groups) or part.collect in models:
             yield folder, f"it or its model may not be in {place}"
-        elif any(fnmatchcase(part.collect, pattern) for one in strict for pattern in one.models or ("*",)):
+        elif any(fnmatchcase(part.collect, pattern) for policy in strict for pattern in policy.models or ("*",)):
             yield folder, f"a policy restricts the requests to {part.collect}"

@@ -11,11 +11,15 @@ def users_of(site: Site, name: str, orphans: Sequence[FleetSettings] = ()) -> li
     """Return the documents that select a site by this name."""
     of_kind = site.catalog.of_kind
     lists = (
-        *((f"deployment.{one.model}", one.sites) for one in of_kind(Deployment) if one.is_active),
-        *((f"settings.{one.name}", one.sites) for one in (*of_kind(FleetSettings), *orphans) if one.is_active),
-        *((f"the upgrade to {one.version}", one.sites) for one in of_kind(Release)),
-        *((f"job {one.id}", one.deploy_sites) for one in of_kind(Job) if not one.is_cancelled),
-        *((f"model {one.name}", sites) for one, sites in site.versions.published()),
+        *(
+            (f"deployment.{deployment.model}", deployment.sites)
+            for deployment in of_kind(Deployment)
+            if deployment.is_active
+        ),
+        *((f"settings.{body.name}", body.sites) for body in (*of_kind(FleetSettings), *orphans) if body.is_active),
+        *((f"the upgrade to {release.version}", release.sites) for release in of_kind(Release)),
+        *((f"job {job.id}", job.deploy_sites) for job in of_kind(Job) if not job.is_cancelled),
+        *((f"model {version.name}", sites) for version, sites in site.versions.published()),
     )
     return sorted({title for title, sites in lists if name in sites})
 

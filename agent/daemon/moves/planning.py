@@ -29,9 +29,9 @@ from agent.wire.residency_matching import is_within
 
 def pending(site: Site, known: Sequence[Identity]) -> list[Json]:
     """Return the moves whose new certificates this site has not seen. Keys: site, before, after."""
-    moves = {one.name: one for one in site.catalog.of_kind(SiteMove)}
-    found = ((one, moves.get(move_name(one.site))) for one in known)
-    return [_row(one, move) for one, move in found if move is not None and is_pending(move, one.claims)]
+    moves = {move.name: move for move in site.catalog.of_kind(SiteMove)}
+    found = ((identity, moves.get(move_name(identity.site))) for identity in known)
+    return [_row(identity, move) for identity, move in found if move is not None and is_pending(move, identity.claims)]
 
 
 def _row(identity: Identity, move: SiteMove) -> Json:
@@ -72,7 +72,7 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
     is_forced = wanted.get("force", False)
     gained, lost = _model_notes(site, known, target, after, is_forced=is_forced)
     result["notes"] += [
-        *(f"this replaces the waiting move to {', '.join(one['after'].values())}" for one in waiting),
+        *(f"this replaces the waiting move to {', '.join(row['after'].values())}" for row in waiting),
         *gained,
         *lost.values(),
         *await _holding_notes(core, target, Change("move", tuple(lost)), is_forced=is_forced),
@@ -84,35 +84,35 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
 
 
 def _find(known: Sequence[Identity], name: str) -> Identity:
-    found = [one for one in known if name in (one.claims.name, one.site.hex())]
+    found = [identity for identity in known if name in (identity.claims.name, identity.site.hex())]
     if not found:
         raise NotFound(f"no site is called {name!r:.80}", mend="atoll members lists them")
     if len(found) > 1:
-        ids = " or ".join(one.site.hex() for one in found)
+        ids = " or ".join(identity.site.hex() for identity in found)
         raise UsageError(f"{len(found)} sites are called {name}", mend=f"give the id instead: {ids}")
     return found[0]
 
 
 def _draft(site: Site, target: Identity, wanted: Mapping[str, Any]) -> SiteMove:
     before, key, trust = target.claims, move_name(target.site), site.trust
-    name, region, tier, place = (wanted.get(one, getattr(before, one)) for one in PLACE)
+    name, region, tier, place = (wanted.get(field, getattr(before, field)) for field in PLACE)
     if place != before.jurisdiction:
         place = parse_jurisdiction(place, zones_of(trust.jurisdictions, trust.groups))
         if trust.jurisdictions and place not in trust.jurisdictions:
             raise UsageError(f"sites may not be in {place}", why=f"this cluster has {', '.join(trust.jurisdictions)}")
     tier = check_place(name, region, tier, place, ())
-    aliases = tuple(one for one in before.names if one != name and _users_of(site, one))
+    aliases = tuple(former for former in before.names if former != name and _users_of(site, former))
     if len(aliases) > ALIASES_MAX:
         raise UsageError(
             f"a site keeps at most {ALIASES_MAX} former names",
             mend=f"replace {aliases[-1]} by {before.name} in {', '.join(_users_of(site, aliases[-1]))}",
         )
-    last = max([before.moves, *(one.number for one in site.catalog.of_kind(SiteMove) if one.name == key)])
+    last = max([before.moves, *(move.number for move in site.catalog.of_kind(SiteMove) if move.name == key)])
     return SiteMove(MOVE, key, last + 1, name, region, tier, place, aliases, is_urgent=wanted.get("now", False))
 
 
 def _users_of(site: Site, name: str) -> list[str]:
-    return users_of(site, name, [one for _, one in site.removed_keys.orphans.of_kind(FleetSettings)])
+    return users_of(site, name, [body for _, body in site.removed_keys.orphans.of_kind(FleetSettings)])
 
 
 def _model_notes(
@@ -121,18 +121,23 @@ def _model_notes(
     """Return sentences on the models that the site gains, and one for each model that it loses."""
     gained, lost = list[str](), dict[str, str]()
     groups, versions = site.trust.groups, site.versions.all_versions()
-    running = {site.me, *(key for key, one in site.swim.members().items() if one.state == "alive")}
-    others = [place_of(one.claims) for one in known if one.site in running and one is not target]
-    deployments = {one.name: Deployment(one.name, one.version, sites) for one, sites in site.versions.published()}
-    deployments |= {one.model: one for one in site.catalog.of_kind(Deployment)}
+    running = {site.me, *(key for key, member in site.swim.members().items() if member.state == "alive")}
+    others = [place_of(identity.claims) for identity in known if identity.site in running and identity is not target]
+    deployments = {
+        published.name: Deployment(published.name, published.version, sites)
+        for published, sites in site.versions.published()
+    }
+    deployments |= {deployed.model: deployed for deployed in site.catalog.of_kind(Deployment)}
     for name, deployment in deployments.items():
         if (version := versions.get((name, deployment.version))) is None or version.is_retired:
             continue
-        was, will = (selects(deployment, version.residency, place_of(one), groups) for one in (target.claims, after))
+        was, will = (
+            selects(deployment, version.residency, place_of(claims), groups) for claims in (target.claims, after)
+        )
         if will and not was:
             gained.append(f"it {'may begin' if deployment.replicas else 'begins'} to serve {name}")
         elif was and not will:
-            is_last = not any(selects(deployment, version.residency, one, groups) for one in others)
+            is_last = not any(selects(deployment, version.residency, other, groups) for other in others)
             if is_last and not is_forced:
                 raise Refused(
                     f"no running site would serve {name} after the move",
@@ -156,7 +161,7 @@ async def _holding_notes(core: Core, target: Identity, change: Change, *, is_for
 
 def _settings_notes(site: Site, before: Claims, after: Claims) -> Iterator[str]:
     for body in site.catalog.of_kind(FleetSettings):
-        was, will = (selects_place(body, place_of(one), site.trust.groups) for one in (before, after))
+        was, will = (selects_place(body, place_of(claims), site.trust.groups) for claims in (before, after))
         if body.is_active and was != will:
             condition = ", if it has one of the labels" * bool(body.labels)
             yield f"settings.{body.name} {'begins' if will else 'ceases'} to apply to it{condition}"
@@ -174,8 +179,8 @@ async def _ask(core: Core, before: Claims, after: Claims, *, is_urgent: bool) ->
             known["waits_for"].append(f"it must consent, and have no dataset or source that may not be in {place}")
             known["deletes"] = [
                 f"model {name}, if it has that"
-                for name, one in forbidden_versions(core.site, place).items()
-                if is_within(before.jurisdiction, one.residency, core.site.trust.groups)
+                for name, version in forbidden_versions(core.site, place).items()
+                if is_within(before.jurisdiction, version.residency, core.site.trust.groups)
             ] + [f"any samples, events, logs and files of jobs that may not be in {place}; only it can list them"]
         return known
     except Refused as error:

@@ -58,7 +58,7 @@ class AdminBlobs:
         rows = []
         for digest in sorted(sizes.keys() | parts.keys()):
             uses = references.get(digest, [])
-            use = max((one for _, one in uses), default=BlobUse.UNNAMED)
+            use = max((blob_use for _, blob_use in uses), default=BlobUse.UNNAMED)
             removal_at = site.blob_retention.removal_at(digest)
             goes_in_s = None if removal_at == NEVER else math.ceil(max(0.0, removal_at - now))
             state = "whole" if digest in sizes else "partial"

@@ -60,7 +60,7 @@ class AdminCatalog:
         query = f"SELECT document FROM {TABLE} WHERE kind = ? AND name = ?"  # noqa: S608 - constant
         rows = await read_rows(self._store, query, key.kind, key.name)
         documents = [unpack(Document, row["document"]) for row in rows]
-        documents.sort(key=lambda one: one.stamp, reverse=True)
+        documents.sort(key=lambda document: document.stamp, reverse=True)
         return self._named_rows((key, document) for document in (present.document, *documents))
 
     def routes(self) -> list[web.RouteDef]:
@@ -87,7 +87,7 @@ def orphan_routes(removed: RemovedKeys) -> list[web.RouteDef]:
     """The route that lists the documents of removed keys, in the catalog or not."""
 
     async def show(_: web.Request) -> web.Response:
-        found = (*removed.orphans, *((one.document, one.body) for one in removed.without_signer()))
+        found = (*removed.orphans, *((entry.document, entry.body) for entry in removed.without_signer()))
         return answer({"documents": [_row(key_of(body), document) for document, body in found]})
 
     return [LoginRoute("admin", web.get("/1/documents/orphans", show))]

@@ -37,7 +37,9 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
     async def listing(arguments: Mapping[str, Any], _: str = "") -> SiteStreams:
         streams = core.site.catalog.of_kind(Stream)
         unmatched = {
-            one.name: one.source for one in streams if one.is_active and not any(map(one.reads, core.settings.sources))
+            stream.name: stream.source
+            for stream in streams
+            if stream.is_active and not any(map(stream.reads, core.settings.sources))
         }
         rows = status.listing(takes_null=bool(arguments.get("takes_null")))
         return {

@@ -128,7 +128,9 @@ class PageStreams:
     async def _collect(self, listing: _Listing, kind: str, read: _Reader) -> None:
         site = self._core.site
         own = name_of(site, site.me)
-        known = {name_of(site, one) for one in site.swim.members()} | {one.claims.name for one, _ in self._core.away()}
+        known = {name_of(site, site_id) for site_id in site.swim.members()} | {
+            identity.claims.name for identity, _ in self._core.away()
+        }
         names = [listing.query["site"]] if "site" in listing.query else [own, *sorted(known - {own})]
         asked = names[:LISTED_MAX]
         listing.metered = {name: kept for name, kept in listing.metered.items() if monotonic_s() < kept[0]}

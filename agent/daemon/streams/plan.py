@@ -34,7 +34,7 @@ class PlannedRun:
 
 def plan_runs(streams: Iterable[Stream], settings: SiteSettings, groups: Sequence[Group]) -> list[PlannedRun]:
     """Return a run for each stream and matching source, in the order of their names."""
-    ordered = sorted(streams, key=lambda one: one.name)
+    ordered = sorted(streams, key=lambda stream: stream.name)
     sources = sorted(source_origins(settings))
     pairs = [(stream, source) for stream in ordered for source in sources if stream.reads(source.name)]
     evidence = f"streams match {len(pairs)} sources of this site, and only the first {RUNS_MAX} run"

@@ -50,16 +50,16 @@ class StreamStatus:
 
     def follow(self, plan: Sequence[PlannedRun]) -> None:
         """Take the runs that this site should have."""
-        self._plan = {(one.stream.name, one.source): one for one in plan}
+        self._plan = {(run.stream.name, run.source): run for run in plan}
         self._origins |= {run.source: run.origin for run in plan}
         self._history = {key: self._history.get(key, deque(maxlen=POINTS_MAX)) for key in self._plan}
 
     def take(self, report: StreamReport, unix_s: float) -> None:
         """Take a report of the worker."""
-        before, self._reported = self._reported, {(one.stream, one.source): one for one in report.runs}
+        before, self._reported = self._reported, {(status.stream, status.source): status for status in report.runs}
         self._delivery = json.loads(report.delivery)
-        known = {one.evidence for run in before.values() for one in run.problems}
-        for evidence in sorted({one.evidence for run in report.runs for one in run.problems} - known):
+        known = {problem.evidence for run in before.values() for problem in run.problems}
+        for evidence in sorted({problem.evidence for run in report.runs for problem in run.problems} - known):
             _log.warning("%s", evidence)
         start = int(unix_s // POINT_S * POINT_S)
         for key in self._reported.keys() & self._history.keys():
@@ -141,7 +141,7 @@ class StreamStatus:
 
     def metrics(self) -> str:
         """Return Prometheus text; empty at a site without streams."""
-        runs = {f'stream="{one.stream}",source="{one.source}"': one for one in self._runs()}
+        runs = {f'stream="{run.stream}",source="{run.source}"': run for run in self._runs()}
         sinks = {f'sink="{name}"': row for name, row in self._delivery["sinks"].items()}
         if not runs and not sinks:
             return ""

@@ -217,7 +217,7 @@ class CertificateRenewal:
             if reply.trust_entries and self._users is not None:
                 self._users.feed(TrustFetched(reply.trust_entries))
             if not reply.chain:
-                named = [RenewalAddress(one.endpoint, one.site, is_issuer=True) for one in reply.issuers]
+                named = [RenewalAddress(referral.endpoint, referral.site, is_issuer=True) for referral in reply.issuers]
                 said = f"no issuer; it names {len(named)}" if named else "no issuer, knows of none"
                 self._step(RenewalRefused(candidate, said, tuple(named)))
                 return
@@ -310,7 +310,7 @@ class CertificateRenewal:
         assert self._site is not None, "started"
         now = wall()
         known = [self._identities.get(site) for site in self._site.swim.members()]
-        holds = [one.not_before <= now <= one.not_after for one in known if one is not None]
+        holds = [identity.not_before <= now <= identity.not_after for identity in known if identity is not None]
         return 2 * sum(holds) > len(holds)
 
     # --- candidates ------------------------------------------------------------------------------
@@ -319,14 +319,14 @@ class CertificateRenewal:
         assert self._site is not None, "started"
         holders = self._holders()
         members = self._site.swim.members()
-        records = {one.site: record for one, record in self._book}
-        records |= {site: one.record for site, one in members.items()}
+        records = {identity.site: record for identity, record in self._book}
+        records |= {site: member.record for site, member in members.items()}
         known: list[tuple[Endpoint, SiteId | None]] = [
             (endpoint, site) for site, record in records.items() for endpoint in callable_endpoints(record)
         ]
         # The peer book's addresses are among those above, unless they are of no use.
         hints = self._site.discovery.hints
-        known += [(one.endpoint, one.site) for one in hints if one.mechanisms != {"book"}]
+        known += [(hint.endpoint, hint.site) for hint in hints if hint.mechanisms != {"book"}]
         found: dict[tuple[str, int], RenewalAddress] = {}
         refusing = self._refusing(self.keys.identity.issuer)
         for endpoint, site in known:
@@ -342,7 +342,9 @@ class CertificateRenewal:
     def _holders(self) -> frozenset[bytes]:
         """Sites with an issuer key, by the trust log, unless it is retired."""
         retired = self._retired()
-        return frozenset(one.site for key, one in self._trust.holders().items() if one.site and key not in retired)
+        return frozenset(
+            holder.site for key, holder in self._trust.holders().items() if holder.site and key not in retired
+        )
 
     def _named(self, site: SiteId | None) -> str:
         if site is None:
@@ -375,11 +377,11 @@ class CertificateRenewal:
         yield from (identity for identity, _ in self._book)  # it also has those that had expired at the start
 
     def _referrals(self) -> list[Referral]:
-        issuers = [one for one in self._candidates() if one.is_issuer and one.site is not None]
+        issuers = [candidate for candidate in self._candidates() if candidate.is_issuer and candidate.site is not None]
         # Every issuer's best address comes before the second best of any.
-        ranks = {one: sum(other.site == one.site for other in issuers[:at]) for at, one in enumerate(issuers)}
-        issuers.sort(key=lambda one: (not one.is_alive, ranks[one]))
-        return [Referral(one.site, one.endpoint) for one in issuers[:REFERRALS_MAX] if one.site is not None]
+        ranks = {issuer: sum(other.site == issuer.site for other in issuers[:at]) for at, issuer in enumerate(issuers)}
+        issuers.sort(key=lambda issuer: (not issuer.is_alive, ranks[issuer]))
+        return [Referral(issuer.site, issuer.endpoint) for issuer in issuers[:REFERRALS_MAX] if issuer.site is not None]
 
     # --- for the operator ------------------------------------------------------------------------
     async def renew_for_admin(self, _: Mapping[str, Any], by: str) -> Json:
@@ -437,9 +439,9 @@ class CertificateRenewal:
         assert self._site is not None, "started"
         members, now = self._site.swim.members(), wall()
         return [
-            (one, record.endpoint)
-            for one, record in self._book
-            if one.site not in members and one.not_after < now and not self._identities.is_gone(one.site)
+            (identity, record.endpoint)
+            for identity, record in self._book
+            if identity.site not in members and identity.not_after < now and not self._identities.is_gone(identity.site)
         ]
 
     def checks(self, members: Collection[object]) -> Iterator[Finding]:
@@ -482,10 +484,10 @@ class CertificateRenewal:
         """Renewal uses no relay, because it must work without a valid certificate."""
         if self._site is None:
             return False
-        records = {site: one.record for site, one in self._site.swim.members().items()}
+        records = {site: member.record for site, member in self._site.swim.members().items()}
         records[self._site.me] = self._site.swim.record
         issuers = [records.get(SiteId(site)) for site in self._holders()]
-        return bool(issuers) and all(one is not None and is_hidden(one) for one in issuers)
+        return bool(issuers) and all(record is not None and is_hidden(record) for record in issuers)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -138,11 +138,11 @@ class JoinServer:
                 why="a new site must call the token's issuer, and this one has [network] inbound = false",
                 mend=self._other_issuers(),
             )
-        self._require_no_alias({one.name for one in requests})
-        made = [self._token(one) for one in requests]
+        self._require_no_alias({request.name for request in requests})
+        made = [self._token(request) for request in requests]
         named = defaultdict[str, list[SiteId]](list)
-        for one in self.known_sites():
-            named[one.claims.name].append(one.site)
+        for identity in self.known_sites():
+            named[identity.claims.name].append(identity.site)
         async with self._lock:
             await self._forget_expired(len(made))
             await self._save(*(replace(row, replaces=tuple(named[row.name][:REPLACES_MAX])) for _, row in made))
@@ -197,11 +197,15 @@ class JoinServer:
 
     def _require_no_new_owner(self, row: TokenRow, joiner: SiteId) -> None:
         """Another issuer, which knows nothing of this token, may have given its name to a running site."""
-        for one in self.known_sites():
-            if one.claims.name == row.name and one.claims.moves and one.site not in (*row.replaces, joiner):
+        for identity in self.known_sites():
+            if (
+                identity.claims.name == row.name
+                and identity.claims.moves
+                and identity.site not in (*row.replaces, joiner)
+            ):
                 raise Refused(
                     f"the name {row.name} is taken",
-                    why=f"site {short(one.site)} got it after this token was created",
+                    why=f"site {short(identity.site)} got it after this token was created",
                     mend="create a token for another name; or a new one for this name, to replace that site",
                 )
 
@@ -225,27 +229,27 @@ class JoinServer:
         if own is not None and own.claims.moves and own.claims.jurisdiction != claims.jurisdiction:
             raise Refused(f"this site has moved to {own.claims.jurisdiction}", mend="use a token for that jurisdiction")
         claims = with_former_names(claims, self.known_sites(), self._moves())
-        unseen = [one for one in unseen if not self.has_other_name(one, claims.name)]
+        unseen = [site_id for site_id in unseen if not self.has_other_name(site_id, claims.name)]
         former = (*predecessors(claims.name, self._known(), site), *unseen)
-        replaces = tuple(one for one in dict.fromkeys(former) if one != site)[:REPLACES_MAX]
+        replaces = tuple(site_id for site_id in dict.fromkeys(former) if site_id != site)[:REPLACES_MAX]
         chain = certify(issuer, request, replace(claims, replaces=replaces), wall())
         _log.info("%s (%s) joins%s", claims.name, short(site), _replacing_text(replaces))
         return JoinReply(chain, self._keys.root, self.seeds, self._trust.entries())
 
     def sites_named(self, name: str) -> set[SiteId]:
         """The sites that have this name, also those whose certificates have expired."""
-        named = (one for one in self._known() if name in one.claims.names)
-        return {one.site for one in named if not self._identities.is_gone(one.site)}
+        named = (identity for identity in self._known() if name in identity.claims.names)
+        return {identity.site for identity in named if not self._identities.is_gone(identity.site)}
 
     def _known(self) -> tuple[Identity, ...]:
         # The peer book is as it was at the start, and a site may have been renamed since.
-        book = (self._identities.known(one.site) or one for one in self._book)
-        return tuple({one.site: one for one in (*self._identities.identities(), *book)}.values())
+        book = (self._identities.known(identity.site) or identity for identity in self._book)
+        return tuple({identity.site: identity for identity in (*self._identities.identities(), *book)}.values())
 
     def known_sites(self) -> list[Identity]:
         """This site and all others that may return, also those whose certificates have expired."""
         skipped = self._trust.revoked() | self._identities.retired() | {self._keys.site}
-        return [self._keys.identity, *(one for one in self._known() if one.site not in skipped)]
+        return [self._keys.identity, *(identity for identity in self._known() if identity.site not in skipped)]
 
     def has_other_name(self, site: SiteId, name: str) -> bool:
         """Whether a site that was admitted as ``name`` has been renamed."""
@@ -253,16 +257,16 @@ class JoinServer:
         return known is not None and known.claims.moves > 0 and known.claims.name != name
 
     def _require_no_alias(self, names: Collection[str]) -> None:
-        for one in self.known_sites():
-            for name in one.claims.aliases:
+        for identity in self.known_sites():
+            for name in identity.claims.aliases:
                 if name in names:
-                    raise Refused(f"the name {name} is taken", why=alias_in_use(name, one.claims))
+                    raise Refused(f"the name {name} is taken", why=alias_in_use(name, identity.claims))
 
     async def has_open_token(self, name: str) -> bool:
         """Whether a machine could still join under this name with a token of this site."""
         rows = await read_rows(self._store, "SELECT row FROM tokens WHERE expires_at > ?", wall().timestamp())
-        tokens = (unpack(TokenRow, one["row"]) for one in rows)
-        return any(one.name == name and one.state == "open" for one in tokens)
+        tokens = (unpack(TokenRow, row["row"]) for row in rows)
+        return any(token.name == name and token.state == "open" for token in tokens)
 
     def warning(self) -> str:
         """Why a token of this site may be of no use; empty if nothing is known against it."""
@@ -275,7 +279,7 @@ class JoinServer:
         )
 
     def _other_issuers(self) -> str:
-        holders = {one.site for key, one in self._trust.holders().items() if key not in self._retired()}
+        holders = {holder.site for key, holder in self._trust.holders().items() if key not in self._retired()}
         names = {
             site: identity.claims.name
             for site, record in self._records().items()
@@ -370,11 +374,11 @@ class JoinServer:
 
         async def create_many(request: web.Request) -> web.Response:
             sites = (await read_object(request, ("sites",))).get("sites")
-            if not isinstance(sites, list) or not all(isinstance(one, dict) for one in sites):
+            if not isinstance(sites, list) or not all(isinstance(site, dict) for site in sites):
                 raise UsageError("sites: expected a list of objects")
             if len(sites) > TOKENS_MAX:
                 raise UsageError(f"{len(sites)} sites", why=f"an issuer keeps {TOKENS_MAX} tokens")
-            tokens = await self.create_tokens([_token_request(one) for one in sites])
+            tokens = await self.create_tokens([_token_request(site) for site in sites])
             return answer(_with_warning({"tokens": tokens}, self.warning()))
 
         return [
@@ -390,7 +394,7 @@ def _with_warning(found: Json, warning: str) -> Json:
 def living_records(site: Site) -> dict[SiteId, SiteRecord]:
     """The records of a site and of the members that it holds alive."""
     members = site.swim.members().values()
-    return {one.site: one.record for one in members if one.state == "alive"} | {site.me: site.swim.record}
+    return {member.site: member.record for member in members if member.state == "alive"} | {site.me: site.swim.record}
 
 
 def _token_request(body: Mapping[str, Any]) -> TokenRequest:
@@ -441,4 +445,4 @@ def _identities(book: Sequence[Introduction], root: bytes) -> tuple[Identity, ..
 
 
 def _replacing_text(replaces: Sequence[bytes]) -> str:
-    return f" in the place of {', '.join(one.hex()[:8] for one in replaces)}" if replaces else ""
+    return f" in the place of {', '.join(site_id.hex()[:8] for site_id in replaces)}" if replaces else ""

@@ -56,8 +56,8 @@ class AdminTrust:
         names: dict[bytes, str] = {}
         certified: dict[bytes, list[str]] = {}
         sites: list[Json] = []
-        members, expired = site.swim.members(), [one for one, _ in self.expired()]
-        here = {site.me, *(key for key, one in members.items() if one.state == "alive")}
+        members, expired = site.swim.members(), [lapsed for lapsed, _ in self.expired()]
+        here = {site.me, *(key for key, member in members.items() if member.state == "alive")}
         listed = {site.me, *members, *(identity.site for identity in expired)}
         reinstated = [identity for identity in site.identities.reinstated() if identity.site not in listed]
         for identity in (site.identity, *map(site.identities.get, members), *expired, *reinstated):
@@ -70,10 +70,12 @@ class AdminTrust:
         for key in self.trust_log.revoked():
             if (gone := site.identities.known(SiteId(key))) is not None:
                 names[key] = gone.claims.name
-        named = {key: sorted(one) for key, one in certified.items()}
+        named = {key: sorted(site_names) for key, site_names in certified.items()}
         found = report(self.trust_log, names, named, policies(site))
         retired = {key.hex() for key in retired_issuers(site)}
-        found["issuers"] = [one | {"is_retired": True} if one["id"] in retired else one for one in found["issuers"]]
+        found["issuers"] = [
+            issuer | {"is_retired": True} if issuer["id"] in retired else issuer for issuer in found["issuers"]
+        ]
         mine = self.issuing.issuer
         own = "" if mine is None else mine.hex()
         return {**found, "own_issuer": own, "sites": sorted(sites, key=lambda row: str(row["name"]))}

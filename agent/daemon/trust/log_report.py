@@ -61,12 +61,12 @@ def report(
         "issuers": [
             {
                 "id": key.hex(),
-                "site": one.site.hex(),
-                "name": names.get(one.site, ""),
-                "expires_at": issuer_end(one.certificate, log.root).timestamp(),
+                "site": holder.site.hex(),
+                "name": names.get(holder.site, ""),
+                "expires_at": issuer_end(holder.certificate, log.root).timestamp(),
                 "certified": list(certified.get(key, ()))[:NAMES_SHOWN_MAX],
             }
-            for key, one in sorted(log.holders().items())
+            for key, holder in sorted(log.holders().items())
         ],
         "admins": sorted(key.hex() for key in log.admins()),
         **({"admin_names": admin_names} if admin_names else {}),

@@ -19,10 +19,16 @@ def routes(core: Core) -> list[web.RouteDef]:
         return answer(
             {
                 "publishers": [row for row in publisher_rows(catalog, int(wall_s() * 1000)) if row["is_active"]],
-                "submitters": [_row(one.name, one.key) for one in catalog.of_kind(Submitter) if one.is_active],
-                "reviewers": [_row(one.owner, one.key) for one in catalog.of_kind(Reviewer) if one.is_active],
+                "submitters": [
+                    _row(submitter.name, submitter.key)
+                    for submitter in catalog.of_kind(Submitter)
+                    if submitter.is_active
+                ],
+                "reviewers": [
+                    _row(reviewer.owner, reviewer.key) for reviewer in catalog.of_kind(Reviewer) if reviewer.is_active
+                ],
                 "viewers": [_row(name, key) for key, name in page.viewers_by_key.items()],
-                "groups": [one.rsplit("=", 1) for one in page.roles if page.proxies],
+                "groups": [role.rsplit("=", 1) for role in page.roles if page.proxies],
             }
         )
 

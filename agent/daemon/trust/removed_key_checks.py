@@ -18,9 +18,9 @@ def checks(site: Site) -> list[Finding]:
     """Return a problem for each kind of loss."""
     removed = site.removed_keys
     now_ms = int(wall_s() * 1000)
-    orphans = [body for one, body in removed.orphans if not is_forgotten(one, body, now_ms)]
+    orphans = [body for document, body in removed.orphans if not is_forgotten(document, body, now_ms)]
     waiting = removed.counting()
-    doomed = [one.body for one in removed.without_signer() if one.document.author not in waiting]
+    doomed = [entry.body for entry in removed.without_signer() if entry.document.author not in waiting]
     orphaned = set(map(key_of, orphans))
     found = (
         (
@@ -32,19 +32,19 @@ def checks(site: Site) -> list[Finding]:
         (
             "lost-documents",
             "signed by a removed key, and no longer in force",
-            (key_of(one) for one in orphans if not _restricts(one)),
+            (key_of(body) for body in orphans if not _restricts(body)),
             _ADOPT,
         ),
         (
             "restrictions-of-removed-keys",
             "signed by a removed key; what they forbid holds here, but may not at other sites",
-            (key_of(one) for one in orphans if _restricts(one)),
+            (key_of(body) for body in orphans if _restricts(body)),
             _ADOPT,
         ),
         (
             "undone-changes",
             "a change was lost with a removed admin, and the version before it is in force again",
-            (one for one in site.state_sync.come_back() if one not in orphaned),
+            (key for key in site.state_sync.come_back() if key not in orphaned),
             "make the change again, such as `atoll app token revoke NAME --fleet`",
         ),
     )
@@ -61,11 +61,11 @@ def advice(site: Site) -> list[Finding]:
         Finding(
             "void-revocation",
             "advice",
-            f"a removed admin had revoked {one.name or short(one.site)}, which the removal did not know; "
+            f"a removed admin had revoked {revocation.name or short(revocation.site)}, which the removal did not know; "
             "that site is admitted",
-            f"if it is to stay out: atoll site revoke {one.site.hex()}",
+            f"if it is to stay out: atoll site revoke {revocation.site.hex()}",
         )
-        for one in site.trust.lapsed_revocations()[:NAMED_MAX]
+        for revocation in site.trust.lapsed_revocations()[:NAMED_MAX]
     ]
 
 
@@ -75,6 +75,6 @@ def _restricts(body: Body) -> bool:
 
 
 def _named(keys: Iterable[Key]) -> str:
-    names = sorted(f"{one.kind} {one.name}".replace("scope ", "token ", 1) for one in keys)
+    names = sorted(f"{key.kind} {key.name}".replace("scope ", "token ", 1) for key in keys)
     more = len(names) - NAMED_MAX
     return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")

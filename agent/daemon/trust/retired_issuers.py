@@ -18,7 +18,7 @@ SYNCS_MAX = 2
 
 def retired_issuers(site: Site) -> frozenset[bytes]:
     """Return the ids of their keys. If no other issuer is left, none counts as retired, so that sites can renew."""
-    named = {one.name for one in site.catalog.of_kind(RetiredIssuer) if one.is_active}
+    named = {issuer.name for issuer in site.catalog.of_kind(RetiredIssuer) if issuer.is_active}
     issuers = site.trust.holders()
     retired = frozenset(key for key in issuers if key.hex()[:ID_DIGITS] in named)
     return retired if len(retired) < len(issuers) else frozenset()
@@ -30,11 +30,11 @@ async def sync_certificates(driver: Driver, _: Mapping[str, Any], by: str) -> Kn
     Answers with this site's ``issuer``, and ``members``: how many running members it knows with each issuer.
     """
     site, retired = driver.site, retired_issuers(driver.site)
-    running = {key for key, one in site.swim.members().items() if one.state not in LOST}
-    issuers = {SiteId(one.site) for key, one in site.trust.holders().items() if key not in retired}
+    running = {key for key, member in site.swim.members().items() if member.state not in LOST}
+    issuers = {SiteId(holder.site) for key, holder in site.trust.holders().items() if key not in retired}
     for issuer in sorted(issuers & running)[:SYNCS_MAX]:
         driver.feed(SyncRequested(issuer))
     return {
         "issuer": site.identity.issuer.hex(),
-        "members": dict(Counter(one.issuer.hex() for one in map(site.identities.get, running) if one)),
+        "members": dict(Counter(identity.issuer.hex() for identity in map(site.identities.get, running) if identity)),
     }

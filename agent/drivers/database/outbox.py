@@ -247,8 +247,8 @@ class Outbox:
     def _delete(self, database: sqlite3.Connection, events: Sequence[Event]) -> int:
         """Return how many of them were waiting."""
         with database:
-            database.executemany("DELETE FROM events WHERE id = ?", [(one.id,) for one in events])
-        lost = Counter(one.sink for one in events if one.sink and one.id > self._taken.get(one.sink, 0))
+            database.executemany("DELETE FROM events WHERE id = ?", [(event.id,) for event in events])
+        lost = Counter(event.sink for event in events if event.sink and event.id > self._taken.get(event.sink, 0))
         self.waiting.subtract(lost)
         return lost.total()
 
@@ -280,8 +280,8 @@ class Outbox:
 
     def _open(self) -> sqlite3.Connection:
         self.path.parent.mkdir(0o700, parents=True, exist_ok=True)
-        marks = (one.suffix[1:] for one in self.path.parent.glob("outbox.ids.*"))
-        self._reserved = max((int(one) for one in marks if one.isdecimal()), default=0)
+        marks = (path.suffix[1:] for path in self.path.parent.glob("outbox.ids.*"))
+        self._reserved = max((int(mark) for mark in marks if mark.isdecimal()), default=0)
         database = open_store(self.path, FORMAT)
         try:
             newest = database.execute("SELECT id, CAST(running_s AS REAL) FROM events ORDER BY id DESC LIMIT 1")
@@ -340,7 +340,7 @@ def keep_only_events(folder: Path, is_allowed: Callable[[Sequence[str]], bool]) 
 
 def _sizes(database: sqlite3.Connection) -> tuple[int, int]:
     """Return the bytes of the file, and how many of them are in use."""
-    pages, free = (database.execute(f"PRAGMA {one}_count").fetchone()[0] for one in ("page", "freelist"))
+    pages, free = (database.execute(f"PRAGMA {kind}_count").fetchone()[0] for kind in ("page", "freelist"))
     return pages * _PAGE_BYTES, (pages - free) * _PAGE_BYTES
 
 

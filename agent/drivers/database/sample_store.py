@@ -364,15 +364,15 @@ class SampleStore:
 
     def remove(self, samples: Collection[Sample]) -> None:
         """Delete samples; SQLite overwrites their content."""
-        for one in samples:  # first, because a full disk has no room for the journal
-            self._unlink(one)
+        for sample in samples:  # first, because a full disk has no room for the journal
+            self._unlink(sample)
         with self.transaction():
-            self._db.executemany("delete from origins where sample = ?", [(one.id,) for one in samples])
-            self._db.executemany("delete from samples where id = ?", [(one.id,) for one in samples])
+            self._db.executemany("delete from origins where sample = ?", [(sample.id,) for sample in samples])
+            self._db.executemany("delete from samples where id = ?", [(sample.id,) for sample in samples])
             for origin in {sample.origin for sample in samples}:
                 self._erase("origin = ? and not exists (select 1 from origins where origin = requests.origin)", origin)
         self.revision += any(sample.label is not None or sample.held_for for sample in samples)
-        self.count, self.bytes = self.count - len(samples), self.bytes - sum(one.bytes for one in samples)
+        self.count, self.bytes = self.count - len(samples), self.bytes - sum(sample.bytes for sample in samples)
 
     def surplus(self, order: Generator[Sample, None, None], count_max: int, bytes_max: int) -> list[Sample]:
         """Delete the requests beyond their share, and return the samples that must give way too, in this order."""
@@ -471,7 +471,7 @@ class SampleStore:
 
     def holders(self) -> set[str]:
         """Return the candidates for which samples are held."""
-        return {one for (one,) in self._db.execute("select distinct held_for from samples where held_for != ''")}
+        return {holder for (holder,) in self._db.execute("select distinct held_for from samples where held_for != ''")}
 
     def release(self, held_for: str) -> None:
         """Make a candidate's samples ordinary ones, which follow all that jobs have so far."""
@@ -487,8 +487,8 @@ class SampleStore:
 
     def sample(self, sample_id: str) -> Sample:
         """Return a sample, or raise ``NotFound``."""
-        for one in self._select("id = ?", sample_id):
-            return one
+        for sample in self._select("id = ?", sample_id):
+            return sample
         raise NotFound(f"there is no sample {sample_id!r:.60}", why="it may have expired, or been forgotten")
 
     def samples(self) -> Iterator[Sample]:

@@ -161,7 +161,7 @@ def _walk(folder: Path) -> Iterator[tuple[Path, os.DirEntry[str]]]:
     while waiting:
         parent, way = waiting.pop()
         with os.scandir(folder / parent) as listing:
-            entries = sorted((one for one in listing if _is_data(one.name)), key=lambda one: one.name)
+            entries = sorted((child for child in listing if _is_data(child.name)), key=lambda child: child.name)
         below = []
         for entry in entries:
             path = parent / entry.name
@@ -169,7 +169,7 @@ def _walk(folder: Path) -> Iterator[tuple[Path, os.DirEntry[str]]]:
                 entry.stat()  # a class on a disk that is not mounted must not just be missing
             if entry.is_dir():
                 real = Path(entry.path).resolve()
-                if (path.parts[0], real) in seen or any(one.is_relative_to(real) for one in way):
+                if (path.parts[0], real) in seen or any(step.is_relative_to(real) for step in way):
                     continue
                 seen.add((path.parts[0], real))
                 below.append((path, (*way, real)))
@@ -241,5 +241,5 @@ def paths_read(path: Path) -> tuple[Path, ...]:
                 found.append(target if target.is_dir() else target.parent)
     else:
         beside = (path.with_name(f"{path.name}{end}") for end in ("-wal", "-shm"))
-        found += [one for one in beside if one.exists()]
+        found += [sibling for sibling in beside if sibling.exists()]
     return tuple(dict.fromkeys(found))

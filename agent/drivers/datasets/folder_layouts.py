@@ -48,7 +48,7 @@ def is_yolo(folder: Path, files: Sequence[Path], images: Sequence[Path]) -> bool
     """Whether some of the images have a file of boxes; the paths are relative to ``folder``."""
     texts = {file for file in files if file.suffix == ".txt"}
     found = (yolo_file_of(image, texts) for image in (images if texts else ()))
-    filled = (folder / one for one in found if one and (folder / one).stat().st_size)
+    filled = (folder / path for path in found if path and (folder / path).stat().st_size)
     return any(map(_begins_with_box, islice(filled, FILES_LOOKED_AT)))
 
 
@@ -61,7 +61,7 @@ def _begins_with_box(path: Path) -> bool:
 def coco_files(folder: Path, files: Sequence[Path]) -> list[Path]:
     """Return the files with COCO's boxes; beside ``instances_*``, the others describe the same images again."""
     named = (file for file in files if file.suffix.lower() == ".json")
-    highest = sorted(named, key=lambda one: len(one.parts))[:FILES_LOOKED_AT]
+    highest = sorted(named, key=lambda path: len(path.parts))[:FILES_LOOKED_AT]
     found = [file for file in highest if _has_coco_keys(folder / file)]
     # A file that is cut off lacks keys. Its name shows what it is, so that the reader can refuse it.
     alike = {_SPLIT.sub("", str(file).lower()) for file in found}

@@ -25,10 +25,10 @@ def hardware_addresses() -> tuple[str, ...]:
     Bridges do not count, because systemd derives their addresses from a file on the disk.
     """
     found = {
-        name: one.address
+        name: address.address
         for name, addresses in psutil.net_if_addrs().items()
-        for one in addresses
-        if one.family == psutil.AF_LINK and one.address.strip("0:")
+        for address in addresses
+        if address.family == psutil.AF_LINK and address.address.strip("0:")
     }
     cards = [name for name in found if Path("/sys/class/net", name, "device").exists()]
     return tuple(found[name] for name in sorted(cards or found))
@@ -38,7 +38,7 @@ def describe_machine(root: Path = Path("/")) -> MachineDescription:
     """Serial number and hardware; blocks as ``read_machine`` does."""
     facts, _ = read_machine(root)
     serials = ((text_of(root / name) or "").strip("\0 ") for name in SERIAL_FILES)
-    serial = next((one for one in serials if one.strip("0") and one.lower() not in NO_SERIALS), "")
+    serial = next((number for number in serials if number.strip("0") and number.lower() not in NO_SERIALS), "")
     maker = " ".join(filter(None, map(facts.text, ("dmi.sys_vendor", "dmi.product_name"))))
     memory = facts.values.get("memory.bytes")
     parts = (

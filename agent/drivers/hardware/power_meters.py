@@ -46,16 +46,16 @@ class PowerReader:
     def _counted_w(self, now: float) -> float | None:
         zones = list(_zones(self._root))
         took_s, self._read_at = now - self._read_at, now
-        former, self._counters = self._counters, {one.path: one.used_uj for one in zones}
+        former, self._counters = self._counters, {zone.path: zone.used_uj for zone in zones}
         used_uj = {
-            one: one.used_uj - former[one.path]
-            for one in zones
-            if one.used_uj >= former.get(one.path, one.used_uj + 1)  # one that wrapped is left out
+            zone: zone.used_uj - former[zone.path]
+            for zone in zones
+            if zone.used_uj >= former.get(zone.path, zone.used_uj + 1)  # one that wrapped is left out
         }
         if not used_uj or took_s <= 0.0:
             return None
-        platform = sum(used for one, used in used_uj.items() if one.kind == PLATFORM)
-        parts = sum(used for one, used in used_uj.items() if one.kind != PLATFORM)
+        platform = sum(used for zone, used in used_uj.items() if zone.kind == PLATFORM)
+        parts = sum(used for zone, used in used_uj.items() if zone.kind != PLATFORM)
         # The platform holds the others. On some boards its counter stands still: then the parts are more.
         processors_w = max(platform, parts) / 1e6 / took_s
         return processors_w + sum(_card_meters(self._root)) + self._gpus_w()

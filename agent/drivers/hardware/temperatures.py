@@ -62,10 +62,13 @@ def hottest_c(
 
     ``is_relative``: counted from each sensor's ``limit_c``, so that most are negative; others do not count.
     """
-    chosen = [one for one in readings if any(fnmatchcase(one.sensor, name) for name in sensors)]
+    chosen = [reading for reading in readings if any(fnmatchcase(reading.sensor, name) for name in sensors)]
     if is_relative:
-        return max((one.celsius - one.limit_c for one in chosen if one.limit_c is not None), default=None)
-    return max((one.celsius for one in chosen), default=None)
+        return max(
+            (temperature.celsius - temperature.limit_c for temperature in chosen if temperature.limit_c is not None),
+            default=None,
+        )
+    return max((temperature.celsius for temperature in chosen), default=None)
 
 
 def _plausible_c(millidegrees: int | None) -> float | None:

@@ -97,9 +97,9 @@ class Attempt:
         with self.folder.create(ORDER) as file:
             file.write(pack(order))
         # NFS would remember for a while that a file is missing.
-        for name in (PHASE, *(one.format(number) for one in (STATE, LOG) for number in range(count))):
+        for name in (PHASE, *(pattern.format(number) for pattern in (STATE, LOG) for number in range(count))):
             self.folder.create(name).close()
-        command = [one.replace("{processes}", str(count)) for one in self._launcher.command]
+        command = [argument.replace("{processes}", str(count)) for argument in self._launcher.command]
         guard = module_command("agent.drivers.launcher.guard", str(path), *command, *RANK_PROGRAM, str(path))
         with self._log.open("ab") as log:
             # Not asyncio's kind of process, which is killed when the agent stops.
@@ -157,6 +157,6 @@ class Attempt:
 def delete_earlier_attempts(folder: Path, prefix: str) -> None:
     """Delete what a power cut has left of this site's attempts; ``prefix``: ``SITE-RUN-``, of the present run."""
     with suppress(OSError):
-        for one in folder.glob(f"{prefix.partition('-')[0]}-*"):
-            if not one.name.startswith(prefix):
-                shutil.rmtree(one, ignore_errors=True)
+        for path in folder.glob(f"{prefix.partition('-')[0]}-*"):
+            if not path.name.startswith(prefix):
+                shutil.rmtree(path, ignore_errors=True)

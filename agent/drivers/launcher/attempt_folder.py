@@ -60,7 +60,7 @@ class AttemptFolder:
         for parent, folders, files, descriptor in os.fwalk(name, dir_fd=self._descriptor):
             if parent == name:
                 folders[:], files[:] = filter(is_wanted, folders), filter(is_wanted, files)
-            yield from ((Path(parent, one).relative_to(name), descriptor) for one in files)
+            yield from ((Path(parent, file).relative_to(name), descriptor) for file in files)
 
 
 def _regular_file(name: str, folder: int) -> BinaryIO:

@@ -71,7 +71,7 @@ class Dialer:
         self._numbers = count(1)
         self._coming: dict[int, tuple[SiteId, asyncio.Future[socket.socket]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self.adopt: Callable[[socket.socket, SiteId | None], None] = lambda one, _: one.close()
+        self.adopt: Callable[[socket.socket, SiteId | None], None] = lambda sock, _: sock.close()
         """Serves a caller's connection as if it had been accepted; the second argument is its relay."""
         self.on_direct: Callable[[SiteId, Address], None] = lambda *_: None
         """Called with the IP address at which a member was reached."""
@@ -166,7 +166,9 @@ class Dialer:
         if way.kind == "direct":
             patient_s = link_limit_s(PATIENT_HEAD_START_S, self.link_s(site), 1)
             return HEAD_START_S if members[site].record.homes else patient_s
-        slowest_s = max(members[one].rtt_s or self.link_s(one) for one in (site, way.via or site) if one in members)
+        slowest_s = max(
+            members[site_id].rtt_s or self.link_s(site_id) for site_id in (site, way.via or site) if site_id in members
+        )
         punch_s = PUNCH_TIMEOUT_S if way.kind == "punched" else 0.0
         return HEAD_START_S + DETOUR_ROUND_TRIPS * slowest_s + punch_s
 
@@ -218,7 +220,7 @@ class Dialer:
         ``is_test``: see ``ConnectionPlanner.addresses``.
         """
         known = self._planner.addresses(site, is_test=is_test)
-        addresses = [Address(one.host, port or one.port) for one in known]
+        addresses = [Address(address.host, port or address.port) for address in known]
         if not addresses:
             raise OSError(errno.EHOSTUNREACH, "it has no address that means anything here")
         is_forbidden = partial(is_off_limits, own_host=self._planner.own().endpoint.host)

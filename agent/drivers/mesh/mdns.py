@@ -104,8 +104,8 @@ def multicast_addresses(choice: Choice) -> list[str]:
     """Return one address per IP version of each selected interface, as the library needs them."""
     found = []
     for interface in choice.used:
-        v4 = [str(one.ip) for one in interface.usable if one.ip.version == 4]  # noqa: PLR2004 - IPv4
-        v6 = [one.ip for one in interface.usable if one.ip.version == 6 and not one.ip.is_loopback]  # noqa: PLR2004 - IPv6
+        v4 = [str(address.ip) for address in interface.usable if address.ip.version == 4]  # noqa: PLR2004 - IPv4
+        v6 = [address.ip for address in interface.usable if address.ip.version == 6 and not address.ip.is_loopback]  # noqa: PLR2004 - IPv6
         # Senders use link-local addresses (RFC 6762, section 20).
         v6.sort(key=lambda ip: not ip.is_link_local)
         found += [*v4[:1], *(str(ip) for ip in v6[:1])]
@@ -152,7 +152,7 @@ class _Listener(RecordUpdateListener):
             elif record.type in (_SRV, _TXT) and record.key.endswith(f".{SERVICE}"):
                 self._names.add(record.name)
             elif record.type in (_A, _AAAA):
-                self._names |= {one.name for one in zc.cache.entries_with_server(record.name)}
+                self._names |= {cached.name for cached in zc.cache.entries_with_server(record.name)}
         self._fresh += (update.new for update in records[RECORDS_MAX:])
 
     def async_update_records_complete(self) -> None:
@@ -260,7 +260,7 @@ class Mdns:
         """The state as text."""
         if self.failure:
             return self.failure
-        where = ", ".join(one.name for one in self.choice.used) or "no interface"
+        where = ", ".join(interface.name for interface in self.choice.used) or "no interface"
         return f"{'announced' if self.announced else 'browsing'} on {where}"
 
     @property
@@ -343,7 +343,7 @@ class Mdns:
 
     def _note_own_addresses(self) -> None:
         """Keep former addresses too: packets from them are still on their way when a link goes down."""
-        now = [str(address.ip) for one in self.choice.used for address in one.addresses]
+        now = [str(address.ip) for interface in self.choice.used for address in interface.addresses]
         newest = dict.fromkeys(("127.0.0.1", *self._bound_to, *self.announced, *now, *self._listener.local))
         self._listener.local = tuple(newest)[: len(now) + FORMER_ADDRESSES_MAX]
 

@@ -53,7 +53,7 @@ class OlderRelay:
         self._coming: dict[int, tuple[SiteId, asyncio.Future[SocketLink]]] = {}
         self._splices: set[asyncio.Task[None]] = set()
         self._calls_back: set[asyncio.Task[None]] = set()
-        self.adopt_data: Callable[[socket.socket, SiteId], None] = lambda one, _: one.close()
+        self.adopt_data: Callable[[socket.socket, SiteId], None] = lambda sock, _: sock.close()
         """As ``Dialer.adopt``, for a caller that cannot say in its handshake that it wants the gateway."""
 
     def handlers(self) -> dict[str, MemberHandler]:

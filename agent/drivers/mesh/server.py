@@ -148,7 +148,7 @@ class MeshServer:
         """Close connections of sites that are refused now (revoked since); return their number."""
         if self._runner is None or self._runner.server is None:
             return 0
-        open_now = (one.transport for one in self._runner.server.connections)
+        open_now = (connection.transport for connection in self._runner.server.connections)
         return close_refused(open_now, self._verify)
 
     def close_relayed(self) -> None:

@@ -64,8 +64,8 @@ def cause_of(error: BaseException) -> UnreachableReason:
     """Return why a call failed; ``UnreachableReason.OTHER`` if unknown."""
     seen = list(_chain(error))
     for judge in (_of_ours, _of_tls, _of_kernel):
-        for one in seen:
-            if (cause := judge(one)) is not None:
+        for exception in seen:
+            if (cause := judge(exception)) is not None:
                 return cause
     return UnreachableReason.OTHER
 

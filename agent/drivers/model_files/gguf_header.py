@@ -73,7 +73,7 @@ class GgufHeader:
         """Memory that a token takes in the KV cache at most: with sliding windows or recurrent layers it is less."""
         heads = self._setting("attention.head_count")
         size = self._setting("embedding_length") // heads if heads else 0
-        key, value = (self._setting(f"attention.{one}_length") or size for one in ("key", "value"))
+        key, value = (self._setting(f"attention.{part}_length") or size for part in ("key", "value"))
         cached = self._setting("attention.head_count_kv") or heads
         return self._setting("block_count") * cached * (key + value) * _CACHED_NUMBER_BYTES
 
@@ -81,7 +81,7 @@ class GgufHeader:
         """Return a whole number, or the largest of a list; 0 if there is none."""
         found = self.values.get(name)
         numbers = found if isinstance(found, tuple) else (found,)
-        return max([0, *(one for one in numbers if isinstance(one, int))])
+        return max([0, *(number for number in numbers if isinstance(number, int))])
 
     def _setting(self, name: str) -> int:
         return self.number(f"{self.architecture}.{name}")
@@ -92,7 +92,7 @@ def task_of(parts: Sequence[GgufHeader]) -> str:
     first = parts[0]
     pooling = first.number(f"{first.architecture}.pooling_type")
     # Most files of rerankers name no pooling; they have a classifier.
-    if pooling == _POOLING_RANK or any(one.startswith("cls.") for part in parts for one in part.tensors):
+    if pooling == _POOLING_RANK or any(tensor.startswith("cls.") for part in parts for tensor in part.tensors):
         return RERANK
     return EMBED if pooling or not first.is_causal else GENERATE
 

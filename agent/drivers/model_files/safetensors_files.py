@@ -40,7 +40,7 @@ def weight_files(folder: Path) -> list[Path]:
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         why = f"config.json or {INDEX} cannot be read: {error!r:.200}"
     else:
-        if others := [one for one in names if "/" in one or not one.endswith(".safetensors")]:
+        if others := [name for name in names if "/" in name or not name.endswith(".safetensors")]:
             why = f"{min(others)!r:.200} is no safetensors file beside config.json"
         elif missing:
             why = f"it lacks {min(missing)!r:.200}"

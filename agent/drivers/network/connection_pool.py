@@ -53,14 +53,14 @@ class Target(NamedTuple):
     @property
     def key(self) -> str:
         """For aiohttp's ``server_hostname``, by which it tells apart connections to one address."""
-        flags = "".join(str(int(one)) for one in self[1:])
+        flags = "".join(str(int(flag)) for flag in self[1:])
         return f"{flags}.{(self.site or b'').hex()}"
 
     @classmethod
     def of_key(cls, key: str) -> "Target":
         """The inverse of ``key``."""
         flags, _, site = key.partition(".")
-        return cls(SiteId(bytes.fromhex(site)) or None, *(one == "1" for one in flags))
+        return cls(SiteId(bytes.fromhex(site)) or None, *(flag == "1" for flag in flags))
 
 
 class Dialed(NamedTuple):
@@ -194,7 +194,7 @@ class SitePool(aiohttp.BaseConnector):
                 raise
             error.strerror = error.strerror or str(error)  # aiohttp shows only this text
             raise aiohttp.ClientConnectorError(req.connection_key, error) from error
-        self._made = {one: made for one, made in self._made.items() if one.is_connected()}
+        self._made = {handler: made for handler, made in self._made.items() if handler.is_connected()}
         self._upgraded = {http: upgraded for http, upgraded in self._upgraded.items() if http in self._made}
         self._made[protocol] = PooledConnection(site, host, dialed.relay)
         IS_NEW_CONNECTION.set(True)
@@ -281,7 +281,7 @@ class SitePool(aiohttp.BaseConnector):
 
     def close_refused(self) -> int:
         """Abort all connections whose peer is refused now."""
-        return close_refused((one.transport for one in self._made), self._verify)
+        return close_refused((handler.transport for handler in self._made), self._verify)
 
     def is_connected_to(self, site: SiteId) -> bool:
         """Whether a connection to the site is open."""

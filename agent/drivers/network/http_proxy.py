@@ -60,7 +60,7 @@ class Proxy:
         try:
             address = ip_address(name.partition("%")[0])
         except ValueError:
-            domains = (one.lower().lstrip("*").strip(".") for one in ("localhost", *self.no_proxy))
+            domains = (pattern.lower().lstrip("*").strip(".") for pattern in ("localhost", *self.no_proxy))
             return not any(f".{name}".endswith(f".{domain}") for domain in domains)
         address = getattr(address, "ipv4_mapped", None) or address
         if address.is_loopback:
@@ -141,7 +141,7 @@ class Proxy:
         # tinyproxy answers a wrong password with 401.
         if status in (HTTPStatus.PROXY_AUTHENTICATION_REQUIRED, HTTPStatus.UNAUTHORIZED):
             offered = _SCHEMES.findall(b" ".join(_CHALLENGES.findall(head)))
-            schemes = sorted({one.decode().lower() for one in offered})
+            schemes = sorted({scheme.decode().lower() for scheme in offered})
             if schemes and "basic" not in schemes:
                 return (
                     f"it wants a login by {' or '.join(schemes)}, and Atoll has only Basic;"

@@ -28,7 +28,7 @@ def foreign_issuer(leaf: bytes) -> str:
         if certificate.signature_algorithm_oid == SignatureAlgorithmOID.ED25519:
             return ""
         wanted = (NameOID.ORGANIZATION_NAME, NameOID.COMMON_NAME)
-        name = ", ".join(str(one.value) for one in certificate.issuer if one.oid in wanted)
+        name = ", ".join(str(attribute.value) for attribute in certificate.issuer if attribute.oid in wanted)
     except (ValueError, x509.InvalidVersion):
         name = ""
     return "".join(filter(str.isprintable, name))[:ISSUER_CHARS_MAX] or "an unnamed issuer"

@@ -93,8 +93,8 @@ def read_interfaces(proc: Path = Path("/proc")) -> tuple[Interface, ...]:
     for adapter in ifaddr.get_adapters(include_unconfigured=True):
         name = str(adapter.name)
         addresses = []
-        for one in adapter.ips:
-            text = one.ip if isinstance(one.ip, str) else one.ip[0]
+        for address in adapter.ips:
+            text = address.ip if isinstance(address.ip, str) else address.ip[0]
             with contextlib.suppress(ValueError):
                 ip = ip_address(text.partition("%")[0])
                 addresses.append(_address(ip, flags.get((name, ip), 0)))
@@ -139,22 +139,22 @@ def choose_interfaces(
         denied: the same; takes precedence over ``allowed``.
     """
     used, left_out = [], []
-    for one in found:
-        denial = next((entry for entry in denied if _matches(entry, one)), None)
+    for interface in found:
+        denial = next((entry for entry in denied if _matches(entry, interface)), None)
         if denial is not None:
-            left_out.append((one.name, f"denied by {denial!r}"))
-        elif allowed and not any(_matches(entry, one) for entry in allowed):
-            left_out.append((one.name, "not among the interfaces that are allowed"))
-        elif not allowed and one.is_loopback:
-            left_out.append((one.name, "loopback leads to no other host"))
-        elif not one.is_up:
-            left_out.append((one.name, "its link is down"))
-        elif not one.usable:
-            why = next((address.why_not for address in one.addresses), "it has no address")
-            left_out.append((one.name, why))
+            left_out.append((interface.name, f"denied by {denial!r}"))
+        elif allowed and not any(_matches(entry, interface) for entry in allowed):
+            left_out.append((interface.name, "not among the interfaces that are allowed"))
+        elif not allowed and interface.is_loopback:
+            left_out.append((interface.name, "loopback leads to no other host"))
+        elif not interface.is_up:
+            left_out.append((interface.name, "its link is down"))
+        elif not interface.usable:
+            why = next((address.why_not for address in interface.addresses), "it has no address")
+            left_out.append((interface.name, why))
         else:
-            used.append(one)
-    absent = [entry for entry in allowed if not any(_matches(entry, one) for one in found)]
+            used.append(interface)
+    absent = [entry for entry in allowed if not any(_matches(entry, interface) for interface in found)]
     left_out += [(entry, "no interface has this name or address") for entry in absent]
     return Choice(tuple(used), tuple(left_out))
 

@@ -52,7 +52,8 @@ _CLOUD_NAME: Final = re.compile(r":(?:[^:/]*-)?cloud\s*$", re.IGNORECASE)
 """The tags for which Ollama asks its cloud service."""
 
 _NEAR: Final = tuple(
-    ip_network(one) for one in ("127.0.0.0/8", "::1/128", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
+    ip_network(network)
+    for network in ("127.0.0.0/8", "::1/128", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
 )
 """Private networks. Link-local addresses are left out, because clouds serve credentials there."""
 
@@ -103,7 +104,7 @@ def is_near(address: str) -> bool:
     found = ip_address(address)
     if isinstance(found, IPv6Address) and found.ipv4_mapped is not None:
         found = found.ipv4_mapped
-    return any(found in one for one in _NEAR)
+    return any(found in network for network in _NEAR)
 
 
 @lru_cache
@@ -162,7 +163,7 @@ class ModelServer(NamedTuple):
                 raise
             return [self]  # connecting says what is wrong
         for version in (4, 6):
-            some = [one for one in found if ip_address(one).version == version]
+            some = [address for address in found if ip_address(address).version == version]
             if len(some) > 1 and all(map(is_near, some)):
                 return [self._replace(address=address) for address in some[:UPSTREAM_SERVERS_MAX]]
         return [self]
@@ -203,8 +204,8 @@ class ModelServer(NamedTuple):
         """Look up the addresses that may be used."""
         found = [host]
         if not _is_ipv4(host):
-            found = [str(one[4][0]) for one in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
-        allowed = [one for one in found if self.is_public or is_near(one)]
+            found = [str(info[4][0]) for info in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+        allowed = [address for address in found if self.is_public or is_near(address)]
         if found and not allowed:
             raise Refused(
                 f"the model server at {self.label} is not used",
@@ -332,7 +333,7 @@ class ModelServer(NamedTuple):
                 why=f"{where}: {error.strerror}",
                 mend="let the user that runs the agent read it",
             ) from None
-        if not key or not all("!" <= one <= "~" for one in key):
+        if not key or not all("!" <= char <= "~" for char in key):
             raise AtollError(
                 "there is no API key for the model server",
                 why=f"{where} is empty, or has more than a key: one line without spaces",

@@ -328,7 +328,7 @@ class MqttSession:
             try:
                 self.poll(1.0)
             except Closed:
-                if not any(one.is_failure for one in self._answers):
+                if not any(code.is_failure for code in self._answers):
                     raise
                 break
             if len(self._answers) > before:

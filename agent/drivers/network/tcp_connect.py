@@ -137,11 +137,11 @@ async def first_success(attempts: Sequence[Attempt[T]]) -> T:
         for number, (start, head_start_s) in enumerate(attempts, 1):
             tasks.append(asyncio.ensure_future(start()))
             is_last = number == len(attempts)
-            while running := [one for one in tasks if not one.done()]:
+            while running := [pending for pending in tasks if not pending.done()]:
                 with contextlib.suppress(TimeoutError):
                     async with patient_timeout(None if is_last else head_start_s):
                         await asyncio.wait(running, return_when="FIRST_COMPLETED")
-                for task in [one for one in running if one.done()]:
+                for task in [pending for pending in running if pending.done()]:
                     if not isinstance(task.exception(), OSError):
                         won = task
                         return task.result()
@@ -193,7 +193,7 @@ async def connect(
             raise
         return Connected(made.socket, name)
 
-    return await first_success([(partial(attempt, one), HEAD_START_S) for one in addresses])
+    return await first_success([(partial(attempt, address), HEAD_START_S) for address in addresses])
 
 
 async def _by_name(address: Address, is_forbidden: Callable[[str], bool], *, shares_port: bool) -> Connected:
@@ -203,13 +203,13 @@ async def _by_name(address: Address, is_forbidden: Callable[[str], bool], *, sha
             found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
         except ValueError as error:  # a record may hold any text
             raise socket.gaierror(socket.EAI_NONAME, f"not a host name: {error}") from None
-        hosts = list(dict.fromkeys(str(one[4][0]) for one in found))[:RESOLVED_MAX]
+        hosts = list(dict.fromkeys(str(info[4][0]) for info in found))[:RESOLVED_MAX]
 
     async def attempt(host: str) -> Connected:
         _require_allowed(host, is_forbidden)
         return await connect_to(Address(host, address.port), 0 if shares_port else None)
 
-    return await first_success([(partial(attempt, one), HEAD_START_S) for one in hosts])
+    return await first_success([(partial(attempt, host), HEAD_START_S) for host in hosts])
 
 
 def _require_allowed(host: str, is_forbidden: Callable[[str], bool]) -> None:

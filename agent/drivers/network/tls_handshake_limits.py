@@ -332,12 +332,12 @@ class HandshakeGate:
         """Whether one more handshake may start; a network with several is interrupted for one with fewer."""
         if len(group.handshakes) < group.handshakes_max:
             return True
-        held = [one.network for one in group.handshakes.values()]
+        held = [handshake.network for handshake in group.handshakes.values()]
         next_network = next(iter(group.turns))
         busiest = max(held, key=held.count)
         if held.count(busiest) <= held.count(next_network) + 1:
             return False
-        slowest = next(task for task, one in group.handshakes.items() if one.network == busiest)
+        slowest = next(task for task, handshake in group.handshakes.items() if handshake.network == busiest)
         # Cancelling would close a transport that its peer may have closed just now, and asyncio then breaks it.
         with contextlib.suppress(OSError):
             group.handshakes.pop(slowest).connection.shutdown(socket.SHUT_RDWR)
@@ -392,7 +392,7 @@ class HandshakeGate:
         timer = loop.call_later(self._limit_s(STRANGER_S, pending), self._end, transport)
         self._anonymous[transport] = timer
         if len(self._anonymous) > STRANGERS_MAX:
-            ended = next((one for one in self._anonymous if one.is_closing()), None)
+            ended = next((anonymous for anonymous in self._anonymous if anonymous.is_closing()), None)
             self._end(next(iter(self._anonymous)) if ended is None else ended)
 
     def _end(self, transport: asyncio.Transport) -> None:

@@ -19,7 +19,7 @@ def run_converter(
 
     ``options``: those of ``run_process``.
     """
-    words = (str(one.resolve()) if isinstance(one, Path) else one for one in arguments)
+    words = (str(argument.resolve()) if isinstance(argument, Path) else argument for argument in arguments)
     command = module_command("agent.workers.sandbox.confined_converter", module, *words)
     environment = {**without_python_settings(), **_ENVIRONMENT, "TMPDIR": str(folder)}
     return run_process(command, limit_s, cwd=folder, env=environment, **options)

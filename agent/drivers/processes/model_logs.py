@@ -29,10 +29,10 @@ class ModelLogs:
         path = self.path(model)
         with suppress(OSError):  # starting the process reports the error
             self._folder.mkdir(mode=0o700, exist_ok=True)
-            others = [one for one in self._folder.iterdir() if one.stem not in {model, *used}]
-            others.sort(key=lambda one: one.stat().st_mtime)
-            for one in others[: max(0, len(others) - LOGS_MAX)]:
-                one.unlink()
+            others = [log for log in self._folder.iterdir() if log.stem not in {model, *used}]
+            others.sort(key=lambda log: log.stat().st_mtime)
+            for log in others[: max(0, len(others) - LOGS_MAX)]:
+                log.unlink()
         return path
 
     def read(self, model: str) -> str:

@@ -67,7 +67,7 @@ class UnpackedWheels:
 
     async def unpack_chosen(self, lock: Sequence[Wheel], chosen: Sequence[Wheel], wheels: Path | None) -> Path:
         """As ``folder``, for some of the wheels in the file."""
-        folder = self.root / hashlib.sha256(b"".join(one.sha256 for one in chosen)).hexdigest()
+        folder = self.root / hashlib.sha256(b"".join(wheel.sha256 for wheel in chosen)).hexdigest()
         async with self._one_at_a_time:
             if not await asyncio.to_thread(_is_here, folder):
                 if wheels is None:
@@ -95,7 +95,7 @@ class UnpackedWheels:
         return tempfile.mkdtemp(prefix=UNFINISHED, dir=self.root)
 
     def _delete_unused(self, newest: Path) -> None:
-        found = sorted(self.root.iterdir(), key=lambda one: one.stat().st_mtime, reverse=True)
+        found = sorted(self.root.iterdir(), key=lambda path: path.stat().st_mtime, reverse=True)
         kept = 0
         for folder in found:
             kept += _size_of(folder)
@@ -138,11 +138,11 @@ def _sync_files(folder: Path) -> None:
 
 def _places(wheels: Sequence[Wheel], chosen: Sequence[Wheel]) -> list[Place]:
     """Return where each chosen wheel begins in the file that has all wheels, and its size and hash."""
-    starts = itertools.accumulate((one.size for one in wheels), initial=0)
+    starts = itertools.accumulate((wheel.size for wheel in wheels), initial=0)
     return [
-        (one.file, start, one.size, one.sha256.hex())
-        for one, start in zip(wheels, starts, strict=False)
-        if one in chosen
+        (wheel.file, start, wheel.size, wheel.sha256.hex())
+        for wheel, start in zip(wheels, starts, strict=False)
+        if wheel in chosen
     ]
 
 

@@ -60,7 +60,7 @@ class Index:
 def write_archive(target: BinaryIO, files: Iterable[tuple[PackedFile, IO[bytes] | None]]) -> None:
     """Write a package; ``files`` are read once, in their order."""
     with TemporaryFile() as heap:
-        entries = [_compressed(one, content, heap) for one, content in files]
+        entries = [_compressed(file, content, heap) for file, content in files]
         entries.sort(key=lambda entry: (_group(entry), entry.path))
         placed: list[PackedFile] = []
         for entry in entries:
@@ -126,26 +126,26 @@ def read_index(archive: BinaryIO) -> tuple[PackedFile, ...]:
         raise Malformed("the package's index does not decode", why=str(error)) from None
     files = unpack(Index, plain, INDEX_BYTES_MAX).files
     _check(files)
-    if any(one.offset > end for one in files):
+    if any(file.offset > end for file in files):
         raise Malformed("the package's index names a place beyond its end")
     return files
 
 
 def _check(files: tuple[PackedFile, ...]) -> None:
-    names = {one.path for one in files}
+    names = {file.path for file in files}
     if len(names) != len(files):
         raise Malformed("the package has two files of one name")
-    if sum(one.size for one in files) > UNPACKED_BYTES_MAX:
+    if sum(file.size for file in files) > UNPACKED_BYTES_MAX:
         raise Malformed("the package is too large", why=f"{UNPACKED_BYTES_MAX >> 30} GiB is the limit")
-    for one in files:
-        path = PurePosixPath(one.path)
-        is_within = one.path == str(path) and not path.is_absolute() and ".." not in path.parts
-        if not is_within or "\0" in one.path + one.link or one.path == ".":
-            raise Malformed(f"the package has a file {one.path!r:.80}", why="it is outside of it")
+    for file in files:
+        path = PurePosixPath(file.path)
+        is_within = file.path == str(path) and not path.is_absolute() and ".." not in path.parts
+        if not is_within or "\0" in file.path + file.link or file.path == ".":
+            raise Malformed(f"the package has a file {file.path!r:.80}", why="it is outside of it")
         if any(str(above) in names for above in path.parents):
-            raise Malformed(f"the package has a file {one.path!r:.80}", why="it is below another file")
-        if one.link and not _is_link_allowed(path, one.link):
-            raise Malformed(f"the package has a link {one.path!r:.80}", why=f"it points to {one.link!r:.80}")
+            raise Malformed(f"the package has a file {file.path!r:.80}", why="it is below another file")
+        if file.link and not _is_link_allowed(path, file.link):
+            raise Malformed(f"the package has a link {file.path!r:.80}", why=f"it points to {file.link!r:.80}")
 
 
 def _is_link_allowed(path: PurePosixPath, link: str) -> bool:

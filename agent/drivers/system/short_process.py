@@ -115,7 +115,7 @@ def _nameless_file() -> BinaryIO:
 def _finish(process: Popen[bytes], limit_s: float, watch: Callable[[bytes], None] | None) -> Outcome:
     """Read the process's output until it ends or exceeds a limit."""
     output, errors, begun_at, allowed_s = bytearray(), bytearray(), monotonic_s(), limit_s
-    pipes = {one.fileno(): kept for one, kept in ((process.stdout, output), (process.stderr, errors)) if one}
+    pipes = {stream.fileno(): kept for stream, kept in ((process.stdout, output), (process.stderr, errors)) if stream}
     try:
         while (left_s := begun_at + allowed_s - monotonic_s()) > 0 and len(output) <= OUTPUT_BYTES_MAX:
             with suppress(TimeoutExpired):
@@ -135,8 +135,8 @@ def _finish(process: Popen[bytes], limit_s: float, watch: Callable[[bytes], None
             allowed_s = min(max(allowed_s, limit_s + cpu_wait_s(process.pid)), PATIENCE_MAX * limit_s)
     finally:
         _kill(process)
-        for one in filter(None, (process.stdout, process.stderr)):
-            one.close()
+        for stream in filter(None, (process.stdout, process.stderr)):
+            stream.close()
         with suppress(TimeoutExpired):
             process.wait(KILL_S)
     if left_s > 0:

@@ -247,12 +247,12 @@ async def _include_all(worker: WorkerProcess, updates: Sequence[WeightedUpdate],
 def _invalid_weights(updates: Sequence[WeightedUpdate]) -> list[tuple[int, str]]:
     """Return updates with an invalid weight, and the heaviest ones if the round's total is too large."""
     rejected = [
-        (index, f"{one.weight} samples are not a valid weight")
-        for index, one in enumerate(updates)
-        if not 0 < one.weight < SAMPLES_MAX
+        (index, f"{update.weight} samples are not a valid weight")
+        for index, update in enumerate(updates)
+        if not 0 < update.weight < SAMPLES_MAX
     ]
     bad = {index for index, _ in rejected}
-    left = sorted((one.weight, index) for index, one in enumerate(updates) if index not in bad)
+    left = sorted((update.weight, index) for index, update in enumerate(updates) if index not in bad)
     while left and sum(weight for weight, _ in left) >= ROUND_SAMPLES_MAX:
         weight, index = left.pop()
         rejected.append((index, f"{weight} samples: more than 2^36 samples in one round"))

@@ -151,7 +151,7 @@ class CodeWatch:
             status, io = _fields(proc / "status"), _fields(proc / "io")
             ticks += int(times[11]) + int(times[12])
             threads += status["Threads"]
-            memory += sum(status.get(one, 0) for one in ("RssAnon", "RssShmem", "VmSwap")) << 10
+            memory += sum(status.get(field, 0) for field in ("RssAnon", "RssShmem", "VmSwap")) << 10
             written += io["write_bytes"]  # to disks, also through mapped files
             if len(self._pids) == 1:  # several also write to each other
                 written = max(written, io["wchar"])  # to any file system
@@ -189,13 +189,13 @@ def share_done(share: float) -> float:
 def _fields(path: Path) -> dict[str, int]:
     """Read ``name: number`` lines."""
     pairs = (line.split()[:2] for line in path.read_text().splitlines())
-    return {one[0].rstrip(":"): int(one[1]) for one in pairs if len(one) > 1 and one[1].isdigit()}
+    return {pair[0].rstrip(":"): int(pair[1]) for pair in pairs if len(pair) > 1 and pair[1].isdigit()}
 
 
 def _share_of_memory(proc: Path) -> int:
     """Return the size of a process's memory, bytes; a page that n processes use counts as 1/n."""
     found = _fields(proc / "smaps_rollup")
-    return sum(found.get(one, 0) for one in ("Pss_Anon", "Pss_Shmem", "SwapPss")) << 10
+    return sum(found.get(field, 0) for field in ("Pss_Anon", "Pss_Shmem", "SwapPss")) << 10
 
 
 def size_of(folder: Path, without: Collection[str] = ()) -> int:
@@ -215,7 +215,7 @@ def _files(folder: Path, without: Collection[str] = ()) -> tuple[int, int]:
     count = size = 0
     for parent, folders, names in os.walk(folder):
         if parent == str(folder):
-            folders[:] = [one for one in folders if one not in without]
+            folders[:] = [directory for directory in folders if directory not in without]
         for name in names:
             size += _size(Path(parent, name))
         count += len(folders) + len(names)

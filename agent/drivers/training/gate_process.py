@@ -51,7 +51,7 @@ class Gate:
         await asyncio.to_thread(_make_room, update, round_)
         with contextlib.ExitStack() as files:
             files.callback(trained.unlink, missing_ok=True)
-            given = [files.enter_context(one) for one in (opened(trained), opened(base), created(update))]
+            given = [files.enter_context(opener) for opener in (opened(trained), opened(base), created(update))]
             if job.is_quantized:
                 given.append(files.enter_context(created(left)))
                 if (folder / REMAINDER).exists():

@@ -41,7 +41,7 @@ class Holdout:
 
         The verdicts reveal something about these columns, so the default ``*`` does not allow it.
         """
-        is_listed = any(one != "*" and fnmatchcase(model, one) for one in self.models)
+        is_listed = any(pattern != "*" and fnmatchcase(model, pattern) for pattern in self.models)
         return is_listed or (self.may_judge(model) and self.may_run(is_approved=is_approved))
 
     def opened(self) -> tuple[int, int]:

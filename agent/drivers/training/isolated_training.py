@@ -107,7 +107,7 @@ class IsolatedRound:
             await asyncio.to_thread(self._log, printed, summary)
         if failures and self.is_trial:
             raise failures[0]
-        if not all(one.is_alive for one in self.reader.workers):
+        if not all(worker.is_alive for worker in self.reader.workers):
             raise AttemptFailed("the job was released while it trained")
         self.note_failed(len(failures))
         return joined

@@ -73,7 +73,7 @@ class LaunchedRound:
         attempt.tell(names.GO)
         self._reported_at = 0.0
         try:
-            while not all(one.reply for one in attempt.states.values()):
+            while not all(state.reply for state in attempt.states.values()):
                 await asyncio.to_thread(self._check_limits, after_s := monotonic_s() - began)
                 done = attempt.states[0].progress
                 guess = share_done(after_s / (trainer.training_s or FIRST_CPU_S))
@@ -93,9 +93,9 @@ class LaunchedRound:
         assert first.reply is not None, "all ranks have replied"
         trainer.training_s, trainer.use_on_hosts = monotonic_s() - began, first.use
         faults = (
-            f"{one.host}: {one.ready.passed_over}"
-            for one in attempt.states.values()
-            if one.ready and one.ready.passed_over
+            f"{state.host}: {state.ready.passed_over}"
+            for state in attempt.states.values()
+            if state.ready and state.ready.passed_over
         )
         trainer.gpu_fault_on_hosts = next(faults, "")
         attempt.tell(names.DONE)
@@ -118,10 +118,10 @@ class LaunchedRound:
         attempt, limits = self._attempt, self._code.limits
         attempt.copy_output(0)
         shorten(self._trainer.folder.with_suffix(".log"))
-        printed = max((attempt.folder.path / names.LOG.format(one)).lstat().st_size for one in attempt.states)
+        printed = max((attempt.folder.path / names.LOG.format(rank)).lstat().st_size for rank in attempt.states)
         # Each rank has a copy of the code and of the base's vocabularies. Only the largest copy counts.
         work = attempt.folder.path / names.WORK
-        copies = {one.name: size_of(one) for one in work.glob(f"{SOURCE}*")}
+        copies = {path.name: size_of(path) for path in work.glob(f"{SOURCE}*")}
         for setting, is_exceeded in (
             ("minutes", after_s > limits.request_s),
             ("disk_mib", size_of(work, copies) + max(copies.values(), default=0) > limits.disk_bytes),
@@ -143,11 +143,11 @@ class LaunchedRound:
                 shutil.copytree(source, folder.path / name, copy_function=put)
             elif source is not None:
                 folder.put(source, name)
-        for one in work.iterdir():
-            if _is_kept(one.name) and one.is_dir():
-                shutil.copytree(one, folder.path / names.WORK / one.name, copy_function=put)
-            elif _is_kept(one.name):
-                folder.put(one, f"{names.WORK}/{one.name}")
+        for path in work.iterdir():
+            if _is_kept(path.name) and path.is_dir():
+                shutil.copytree(path, folder.path / names.WORK / path.name, copy_function=put)
+            elif _is_kept(path.name):
+                folder.put(path, f"{names.WORK}/{path.name}")
 
     def _copy_results(self, is_wanted: Callable[[str], bool]) -> None:
         """Replace the wanted entries of the work folder; a copy that fails changes nothing."""
@@ -156,7 +156,7 @@ class LaunchedRound:
         shutil.rmtree(incoming, ignore_errors=True)
         incoming.mkdir()
         self._attempt.folder.take(names.WORK, incoming, is_wanted, self._code.limits.disk_bytes, FILES_MAX)
-        new = {one.name for one in incoming.iterdir()}
+        new = {path.name for path in incoming.iterdir()}
         _delete(work, is_wanted, new)
         for name in new:
             (incoming / name).replace(work / name)

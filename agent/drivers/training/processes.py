@@ -283,7 +283,7 @@ class Trainers:
         async with self._warm_trainer(job, data, code, make_plan) as trainer:
             self._clean(job, round)
             room_bytes = await asyncio.to_thread(trainer.room_bytes)
-            start = " ".join(one.name for one in (base, carried) if one)
+            start = " ".join(path.name for path in (base, carried) if path)
             request = TrainRequest(
                 round,
                 site_seed,
@@ -326,7 +326,7 @@ class Trainers:
             async with launched_round(*site, trainer, request, parameters, advanced) as launched, _time_for_round(job):
                 return await launched.train(request)
         with contextlib.ExitStack() as files:
-            given = [files.enter_context(opened(one)) for one in parameters if one]
+            given = [files.enter_context(opened(path)) for path in parameters if path]
             async with _time_for_round(job):
                 timeout_s = max(job.round_timeout_s, SILENCE_S_MIN)
                 return await trainer.ask(request, given, expect=TrainReply, timeout_s=timeout_s, advanced=advanced)
@@ -405,7 +405,7 @@ class Trainers:
         holder = self._result_trainer(job, None, code) if data is None else self._warm_trainer(job, data, code)
         async with holder as trainer:
             with contextlib.ExitStack() as files:
-                descriptors = [files.enter_context(opened(one)) for one in given]
+                descriptors = [files.enter_context(opened(path)) for path in given]
                 reply = await trainer.ask(CheckRequest(), descriptors, expect=CheckReply, timeout_s=EXPORT_S_MAX)
             if reply.figure and reply.figure[0][0] not in built_in_metrics.NAMES:
                 trainer.checked(reply.figure)
@@ -435,10 +435,10 @@ class Trainers:
         if (slot := self._slots.get(job.id)) is None:
             return None
         async with self._locked(slot):
-            if slot.trainer is None or not all(one.is_alive for one in slot.trainer.workers):
+            if slot.trainer is None or not all(worker.is_alive for worker in slot.trainer.workers):
                 return None
             policy = self._policy(job, slot.trainer.data)
-            faults = (one.passed_over for one in slot.trainer.workers if one.passed_over)
+            faults = (worker.passed_over for worker in slot.trainer.workers if worker.passed_over)
             self.gpu_fault = next(faults, slot.trainer.gpu_fault_on_hosts)
             with contextlib.suppress(AttemptFailed):
                 return await slot.trainer.report(policy, has_gpu=self._has_gpu)
@@ -629,7 +629,7 @@ class Trainers:
     async def release(self, job_id: str, *, is_paused: bool = False) -> None:
         """End the job's trainers; delete its folder unless the job is paused."""
         folder = self._path(job_id)
-        self._starting = {one: job for one, job in self._starting.items() if job != job_id}
+        self._starting = {token: job for token, job in self._starting.items() if job != job_id}
         workers = [worker for worker, job in self._single_use.items() if job == job_id]
         if (slot := self._slots.pop(job_id, None)) is not None and slot.trainer is not None:
             workers += slot.trainer.workers
@@ -687,7 +687,7 @@ class Trainers:
         self._freed.set()
         await self._fork_server.close()
         trainers = [slot.trainer for slot in self._slots.values() if slot.trainer]
-        workers = [worker for one in trainers for worker in one.workers]
+        workers = [worker for trainer in trainers for worker in trainer.workers]
         workers += self._single_use
         self._slots.clear()
         await self.aggregation.end()
@@ -1018,8 +1018,8 @@ async def _start_together(start: Callable[..., Awaitable[WorkerProcess]], proces
         raise AttemptFailed(what, why=error.why or error.what, summary=what, cause="site") from None
     finally:
         if len(workers) < processes:
-            for one in workers:
-                await one.end()
+            for worker in workers:
+                await worker.end()
     return workers
 
 

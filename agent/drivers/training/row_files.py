@@ -39,7 +39,7 @@ class RowFiles:
                 files = [stack.enter_context(self._new.open("wb", 0))]
                 if self._kept.exists():
                     files.append(stack.enter_context(self._kept.open("rb", 0)))
-            yield tuple(one.fileno() for one in files)
+            yield tuple(file.fileno() for file in files)
 
     def keep(self) -> None:
         """Store what the trainer has written durably, once. Raises as ``opened``."""

@@ -86,7 +86,7 @@ class SecureSums:
             with contextlib.ExitStack() as files:
                 row = files.enter_context(self._scratch(job, cohort.round))
                 given = (opened(plain), opened(base), created(words), created(row))
-                descriptors = [files.enter_context(one) for one in given]
+                descriptors = [files.enter_context(opener) for opener in given]
                 async with self._gate.process(job) as worker:
                     await worker.ask(request, descriptors, expect=Released, timeout_s=RELEASE_S_MAX)
                 wide = await asyncio.to_thread(row.read_bytes)
@@ -106,7 +106,7 @@ class SecureSums:
         await asyncio.to_thread(_check_sizes, parts)
         total = self._new_path(job, round_)
         with contextlib.ExitStack() as files:
-            given = [files.enter_context(one) for one in (created(total), *map(opened, parts))]
+            given = [files.enter_context(opener) for opener in (created(total), *map(opened, parts))]
             await self._aggregation.ask(AddWords(), given)
         return total
 
@@ -164,7 +164,7 @@ class SecureSums:
 
         def figures() -> tuple[Tally, tuple[Mask, ...], Metrics, MetricCounts | None]:
             found = terms.tally(tally, survivors)
-            released = {terms.place(site): one for site, one in shares}
+            released = {terms.place(site): share for site, share in shares}
             with _named(terms):
                 masks = tuple(opening_masks(terms.cohort, found, released))
             return found, masks, *terms.figures.pooled(masked(found.figures, masks, Stream.FIGURES))
@@ -177,7 +177,7 @@ class SecureSums:
             with contextlib.ExitStack() as files:
                 given = (opened(words), opened(wide), opened(base), created(mean))
                 request = UnmaskSum(job, terms.share(found.survivors), masks)
-                await self._aggregation.ask(request, [files.enter_context(one) for one in given])
+                await self._aggregation.ask(request, [files.enter_context(opener) for opener in given])
             # Sites claim their weights, and it is too late to leave one out.
             update = WeightedUpdate(mean, min(terms.weight(found.survivors), ROUND_SAMPLES_MAX - 1))
             # The mean of integers would round a single update again, to the scale of each block's largest value.
@@ -213,12 +213,12 @@ class _Terms:
 
     def __init__(self, given: SumCohort) -> None:
         self.given = given
-        keys = [_round_key(one.key) for one in given.keys]
-        publics = usable_keys([None if one is None else one.public for one in keys])
+        keys = [_round_key(key.key) for key in given.keys]
+        publics = usable_keys([None if key is None else key.public for key in keys])
         self.cohort = Cohort(sha256(pack(given)).digest(), publics, given.threshold)
         # So many that any survivors have two honest sites with a metric.
         holders_min = len(keys) - given.survivors_min + given.colluders + 2
-        self.figures = Figures([one for one in keys if one is not None], holders_min)
+        self.figures = Figures([key for key in keys if key is not None], holders_min)
 
     def place(self, site: SiteId) -> int:
         if site not in self.given.sites:

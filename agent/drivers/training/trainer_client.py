@@ -149,8 +149,8 @@ class JobTrainer:
         self.rows, self._rows_change = rows, ""
         self.workers, self.data, self.code = workers, data, code
         if len(workers) > 1:
-            for one in workers:
-                one.idle_looks = WAITING_LOOKS
+            for worker in workers:
+                worker.idle_looks = WAITING_LOOKS
         self.samples = self.holdout = self.new_rows = 0
         self.loaded = LoadReply()
         self.has_independent_rows = False
@@ -168,12 +168,12 @@ class JobTrainer:
     def fits(self, job: Job, data: LocalData | None, code: OwnCode | None) -> bool:
         """Whether it runs and can be used for this job: own code is not trusted to start afresh."""
         is_same = self.data == data and self.code == code
-        is_alive = all(one.is_alive for one in self.workers)
+        is_alive = all(worker.is_alive for worker in self.workers)
         return is_alive and is_same and (code is None or self._job == job)
 
     async def end(self) -> None:
         """End all processes."""
-        await asyncio.gather(*(one.end() for one in self.workers))
+        await asyncio.gather(*(worker.end() for worker in self.workers))
 
     async def prepare(
         self,
@@ -198,13 +198,13 @@ class JobTrainer:
             await before_use(self.samples)
             return
         self._job = None
-        for one in self.workers if self.code else ():
-            check_confined(one.sandbox)
+        for worker in self.workers if self.code else ():
+            check_confined(worker.sandbox)
         files = (self.code.files.code, self.code.files.base) if self.code else ()
         alarms = await find_alarms(job)
         self.prepared = request = PrepareRequest(job, self.data, job_secret(site_secret, job), outline, alarms=alarms)
         with ExitStack() as opening:
-            given = [opening.enter_context(opened(one)) for one in files if one is not None]
+            given = [opening.enter_context(opened(file)) for file in files if file is not None]
             try:
                 await self._read_data(request, given)
             except AttemptFailed:
@@ -286,7 +286,7 @@ class JobTrainer:
             if not knows_its_progress:
                 advanced(TrainProgress(share, self.samples, is_guess=not self._training_cpu_s))
 
-        pids = [one.pid for one in self.workers]
+        pids = [worker.pid for worker in self.workers]
         watch = CodeWatch(pids, self.folder, code.limits, code.threads, self._training_cpu_s)
         await asyncio.to_thread(shorten, self.folder.with_suffix(".log"))
         self._each(WorkerProcess.resume)
@@ -327,8 +327,8 @@ class JobTrainer:
         return AttemptFailed(error.what, why=error.why, mend=error.mend, summary=summary, cause=cause)
 
     def _each(self, change: Callable[[WorkerProcess], None]) -> None:
-        for one in self.workers:
-            change(one)
+        for worker in self.workers:
+            change(worker)
 
     async def _end(self, reason: str) -> None:
         """End the processes because they exceed a limit; does nothing without a reason."""
@@ -340,9 +340,9 @@ class JobTrainer:
     def _make_room(self) -> None:
         """Delete the checkpoints if the folder is full, because each later request would be ended at once."""
         if self.room_bytes() == 0:
-            for one in self.folder.glob(f"{CHECKPOINT}-*"):
+            for path in self.folder.glob(f"{CHECKPOINT}-*"):
                 with suppress(OSError):  # the code may have made a folder instead
-                    one.unlink()
+                    path.unlink()
 
     async def _ask_all(
         self,
@@ -372,9 +372,9 @@ class JobTrainer:
             if waiting:  # the others may have noticed the failure before this process
                 await asyncio.wait(waiting, timeout=NOTICED_S)
             pairs = zip(self.workers, asked, strict=True)
-            if dying := [one for worker, one in pairs if not (one.done() or worker.is_alive)]:
+            if dying := [task for worker, task in pairs if not (task.done() or worker.is_alive)]:
                 await asyncio.wait(dying)  # for the exit status
-            failed = [number for number, one in enumerate(asked) if one.done() and one.exception()]
+            failed = [number for number, task in enumerate(asked) if task.done() and task.exception()]
             cause = min(failed, key=lambda number: self.workers[number].is_alive, default=0)
             if failed:
                 line = f"process {cause}: {asked[cause].exception()}"
@@ -384,8 +384,8 @@ class JobTrainer:
             await self.end()
             raise
         finally:
-            for one in asked:
-                one.cancel()
+            for task in asked:
+                task.cancel()
             await asyncio.gather(*asked, return_exceptions=True)
 
     def room_bytes(self) -> int:

@@ -304,7 +304,7 @@ class CodeWorkerPool:
             return
         if self._places.are_reserved(turn) or (self._shared is not None and self._shared.are_reserved(turn)):
             raise self._busy("the last free place is for other applications", QueueTooLong)
-        if not any(one.link.has_room for one in self._processes):
+        if not any(process.link.has_room for process in self._processes):
             raise self._busy("the requests in progress leave no memory for this one", QueueTooLong)
 
     def _busy(self, why: str, kind: type[Busy] = Busy) -> Busy:

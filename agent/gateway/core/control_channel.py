@@ -168,7 +168,7 @@ class ControlChannel:
         self.on_close_relayed: Callable[[], None] = lambda: None
         """Called when the identity folder has a renewed certificate."""
         self._dials: dict[int, asyncio.Future[Dialed]] = {}
-        self.on_adopt: Callable[[socket.socket, Adopt], None] = lambda one, _: one.close()
+        self.on_adopt: Callable[[socket.socket, Adopt], None] = lambda sock, _: sock.close()
         """Serves a connection of another site that has come to the control process."""
         self.on_relay: Callable[[RelayStarted, socket.socket, socket.socket], None] | None = None
 
@@ -214,8 +214,8 @@ class ControlChannel:
     def _dial_ended(self, message: DialEnded, sockets: list[socket.socket]) -> None:
         waiting = self._dials.get(message.call)
         if waiting is None or waiting.done():
-            for one in sockets:
-                one.close()
+            for sock in sockets:
+                sock.close()
         elif sockets:
             waiting.set_result(Dialed(sockets[0], message.name, message.relay))
         elif message.is_late:
@@ -593,9 +593,9 @@ class ControlChannel:
             with contextlib.suppress(Busy):  # the control process is behind, and misses these
                 while some := tuple(islice(used, KNOWN_MAX)):
                     await self._channel.send(FROM_GATEWAY.pack(ModelsUsed(some)))
-                for one in self._state.refusals.take(monotonic_s()):
-                    site, why = self._state.view.site, one.why[:REASON_CHARS_MAX]
-                    refusal = AuditRefusal(site, one.subject, one.who, why, one.count)
+                for refused in self._state.refusals.take(monotonic_s()):
+                    site, why = self._state.view.site, refused.why[:REASON_CHARS_MAX]
+                    refusal = AuditRefusal(site, refused.subject, refused.who, why, refused.count)
                     await self._channel.send(FROM_GATEWAY.pack(refusal))
 
     async def keep_reporting_history(self) -> None:
@@ -664,9 +664,9 @@ class ControlChannel:
 
 
 def _sockets(descriptors: list[int]) -> list[socket.socket]:
-    sockets = [socket.socket(fileno=one) for one in descriptors]
-    for one in sockets:
-        one.setblocking(False)
+    sockets = [socket.socket(fileno=descriptor) for descriptor in descriptors]
+    for sock in sockets:
+        sock.setblocking(False)
     return sockets
 
 

@@ -338,23 +338,25 @@ class GatewayMetrics:
             for (name, version), counters in self._models.items()
         }
         for column, (name, text) in _COUNTERS.items():
-            counts = {labels: getattr(one, column) for labels, one in models.items()}
+            counts = {labels: getattr(model, column) for labels, model in models.items()}
             yield from metric_parts(name, "counter", text, counts)
         failures = {
             f'{labels},reason="{reason}"': count
-            for labels, one in models.items()
-            for reason, count in one.failures.items()
+            for labels, model in models.items()
+            for reason, count in model.failures.items()
         }
         text = "Requests answered with an error"
         yield from metric_parts("nv_inference_request_failure", "counter", text, failures)
         for place, (name, text) in enumerate(_TIMES):
-            times = {labels: one.times[place] for labels, one in models.items()}
+            times = {labels: model.times[place] for labels, model in models.items()}
             yield from metric_parts(name, "histogram", text, times)
         firsts = {labels: model.first_tokens for labels, model in models.items() if model.first_tokens is not None}
         text = "Time from a stream's arrival to its first token"
         yield from metric_parts("atoll_model_first_token_seconds", "histogram", text, firsts)
         runs = {
-            f'{labels},requests="{size}"': count for labels, one in models.items() for size, count in one.sizes.items()
+            f'{labels},requests="{size}"': count
+            for labels, model in models.items()
+            for size, count in model.sizes.items()
         }
         text = "Runs of the model by how many requests shared them"
         yield from metric_parts("atoll_model_runs_total", "counter", text, runs)
@@ -370,7 +372,8 @@ class GatewayMetrics:
             ("target_missed", "Requests that have missed it, or have failed"),
         ):
             counts = {
-                f'application="{_escape(name)}"': getattr(one, column) for name, one in self._applications.items()
+                f'application="{_escape(name)}"': getattr(application, column)
+                for name, application in self._applications.items()
             }
             yield metric_family(f"atoll_application_{column}_total", "counter", text, counts)
         counts = {f'reason="{reason}"': count for reason, count in self.turned_away.items()}

@@ -53,11 +53,11 @@ class RelayCopying:
         with near, far:
             try:
                 done, others = await asyncio.wait(copies, return_when=asyncio.FIRST_COMPLETED)
-                if others and all(one.result() for one in done):
+                if others and all(task.result() for task in done):
                     await asyncio.wait(others, timeout=LINGER_S)
             finally:
-                for one in copies:
-                    one.cancel()
+                for copy in copies:
+                    copy.cancel()
                 await asyncio.gather(*copies, return_exceptions=True)
                 self._ended(RelayEnded(message.number, *sent.values()))
 

@@ -48,7 +48,7 @@ class RelayWatch:
 
     def _look(self) -> None:
         self._timer, now = None, asyncio.get_running_loop().time()
-        self._probed_at = {one: at for one, at in self._probed_at.items() if now < at + PROBE_AGAIN_S}
+        self._probed_at = {site: at for site, at in self._probed_at.items() if now < at + PROBE_AGAIN_S}
         for pool in self._pools:
             pool.close_relayed(self._has_failed)
             if (silent := pool.silent_relays(SILENT_S)) is None:

@@ -152,7 +152,7 @@ class SiteState:
         self._update_queues()
 
     def _update_queues(self) -> None:
-        for admission in (self.admission, *(one.admission for one in self.code.pools.values())):
+        for admission in (self.admission, *(pool.admission for pool in self.code.pools.values())):
             admission.queue_max_s = self.limits.queue_max_s
             admission.follow_tenants()
 
@@ -164,7 +164,7 @@ class SiteState:
     @property
     def is_settled(self) -> bool:
         """Whether each model of this site is ready, or will not be soon."""
-        return self._view is not None and not any(one.is_about_to_be_ready for one in self._view.local.values())
+        return self._view is not None and not any(model.is_about_to_be_ready for model in self._view.local.values())
 
     @property
     def view(self) -> View:

@@ -26,8 +26,8 @@ class UploadQueue:
         if self._timer is not None:
             self._timer.cancel()
         loop = asyncio.get_running_loop()
-        for one in self._limit.ready(loop.time()):
-            if not one.done():  # else the receiver has hung up, and its share stays unused
-                one.set_result(None)
+        for waiter in self._limit.ready(loop.time()):
+            if not waiter.done():  # else the receiver has hung up, and its share stays unused
+                waiter.set_result(None)
         wake_at = self._limit.wake_at()
         self._timer = loop.call_at(wake_at, self._release) if wake_at < inf else None

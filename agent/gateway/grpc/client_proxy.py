@@ -153,8 +153,8 @@ def closable(clients: Collection[Client], now: float) -> list[Client]:
     """Return the clients to close, the longest silent first; none with a call in progress or recent data."""
     if len(clients) <= CROWDED:
         return []
-    silent = [one for one in clients if now - one.heard_at >= SILENT_S and not one.calls]
-    silent.sort(key=lambda one: one.heard_at)
+    silent = [client for client in clients if now - client.heard_at >= SILENT_S and not client.calls]
+    silent.sort(key=lambda client: client.heard_at)
     return silent[: len(clients) - SPACIOUS]
 
 
@@ -195,7 +195,7 @@ class ClientProxy:
 
     def leave_connections(self) -> None:
         """Ask all clients to leave, also those whose handshake is not over yet. The shutdown waits for them."""
-        self._leaving = {asyncio.create_task(self._leave(one)) for one in self._clients}
+        self._leaving = {asyncio.create_task(self._leave(client)) for client in self._clients}
 
     async def close(self) -> None:
         """End all connections; call it after the library has stopped."""

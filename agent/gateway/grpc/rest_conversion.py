@@ -124,13 +124,13 @@ def response_of(body: bytes, json_bytes: int | None) -> Any:
 def _tensors(request: Any) -> list[bytes]:
     raw = request.raw_input_contents
     if not raw:
-        if sum(len(one.contents.bytes_contents) for one in request.inputs) > TENSOR_ITEMS_MAX:
+        if sum(len(tensor.contents.bytes_contents) for tensor in request.inputs) > TENSOR_ITEMS_MAX:
             raise UsageError(
                 f"bytes_contents has more than {TENSOR_ITEMS_MAX} elements", mend="send them in raw_input_contents"
             )
         return [_packed(tensor) for tensor in request.inputs]
     # MLServer's clients send empty contents beside the raw ones.
-    if mixed := next((one.name for one in request.inputs if one.contents.ListFields()), None):
+    if mixed := next((tensor.name for tensor in request.inputs if tensor.contents.ListFields()), None):
         raise UsageError(
             "contents field must not be specified when using raw_input_contents for"
             f" {mixed!r:.80} for model {request.model_name!r:.80}",

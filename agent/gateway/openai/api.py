@@ -149,11 +149,11 @@ class OpenAiApi:
         """Return a route that reads tokens and writes errors as the clients of these APIs expect."""
 
         async def authenticated(request: web.Request) -> web.StreamResponse:
-            keys = [f"Bearer {one}" for one in request.headers.getall(KEY_HEADER, ())]
+            keys = [f"Bearer {key}" for key in request.headers.getall(KEY_HEADER, ())]
             given = request.headers.getall(AUTHORIZATION, [])
-            given = [*given, *(one for one in keys if one not in given)]
+            given = [*given, *(key for key in keys if key not in given)]
             # These clients cannot be used without a key, so people invent one, also beside a token in the other header.
-            tokens = [one for one in given if one.startswith(TOKEN_START)]
+            tokens = [key for key in given if key.startswith(TOKEN_START)]
             if tokens or not self._authorizer.is_token_required:
                 given = tokens
             application = self._authorizer.authenticate(given, request.remote)
@@ -197,15 +197,17 @@ class OpenAiApi:
         view = self._state.view  # raises Busy while the site starts, which the group would wrap
         async with asyncio.TaskGroup() as asking:
             async for some in in_turns(view.all_versions()):
-                for one in some:
-                    if one.is_default and (one.kind.takes_text or one.kind.may_transcribe):
+                for model in some:
+                    if model.is_default and (model.kind.takes_text or model.kind.may_transcribe):
                         with suppress(ScopeLacking):
-                            client.require(one.name)
+                            client.require(model.name)
                             asked = (
-                                None if one.kind.takes_text else asking.create_task(self._is_listed(one, request_id))
+                                None
+                                if model.kind.takes_text
+                                else asking.create_task(self._is_listed(model, request_id))
                             )
-                            allowed.append((one, asked))
-        found = (_describe_model(request, one) for one, asked in allowed if asked is None or asked.result())
+                            allowed.append((model, asked))
+        found = (_describe_model(request, model) for model, asked in allowed if asked is None or asked.result())
         start = b'"has_more":false' if _is_anthropic(request) else b'"object":"list"'
         return await json_list(in_turns(found), b'{%b,"data":' % start, b"}")
 
@@ -412,7 +414,7 @@ class OpenAiApi:
         """
         self._choose(request, client, model)
         name = request.match_info["model"]
-        if not any(one.is_default and one.kind.takes_text for one in self._state.view.versions(name)):
+        if not any(known.is_default and known.kind.takes_text for known in self._state.view.versions(name)):
             raise _no_model(name)
 
 

@@ -76,7 +76,7 @@ async def answer_each(
     answers = [found[index] for index in sorted(found)]
     outcome.answered(answers[0])
     response = response_of(asked, answers[0])
-    response.body = form.whole(joined_answers(content_of(text_of(one)) for one in answers))
+    response.body = form.whole(joined_answers(content_of(text_of(answer)) for answer in answers))
     return response
 
 
@@ -88,8 +88,8 @@ def _requests(content: dict[str, Any]) -> Iterator[dict[str, Any]]:
             f"prompt is a list of {len(prompts)}", why=f"the limit is {PROMPTS_MAX}", mend="send several requests"
         )
     try:
-        shared, *own = (orjson.dumps(one) for one in (content, *prompts))
+        shared, *own = (orjson.dumps(part) for part in (content, *prompts))
     except orjson.JSONEncodeError as error:
         raise not_passed_on(error) from None
     content.clear()
-    return (orjson.loads(shared) | {"prompt": orjson.Fragment(one)} for one in own)
+    return (orjson.loads(shared) | {"prompt": orjson.Fragment(prompt)} for prompt in own)

@@ -249,11 +249,11 @@ class BodyReader:
         if reading.promised:
             return True
         return self._held_by.get(application, 0) < BODIES_OF_ONE * self.bytes_max or not (
-            application in self._complete or any(one.application == application for one in self._before(reading))
+            application in self._complete or any(other.application == application for other in self._before(reading))
         )
 
     def _before(self, reading: _Reading) -> Iterator[_Reading]:
-        return takewhile(lambda one: one is not reading, self._reading)
+        return takewhile(lambda other: other is not reading, self._reading)
 
     async def _wait_for_room(self, reading: _Reading, deadline: float) -> float:
         """Return when there is memory for more of the body; the result is the time waited, in seconds."""
@@ -282,9 +282,9 @@ class BodyReader:
         if not self._paused:
             return
         free = BODIES_AT_ONCE * self.bytes_max - self._held
-        for one in self._reading:
-            if one.room is not None and not one.room.done() and self._has_room(one):
-                one.room.set_result(None)
+        for reading in self._reading:
+            if reading.room is not None and not reading.room.done() and self._has_room(reading):
+                reading.room.set_result(None)
                 free -= READ_BYTES
             if free <= 0:
                 return

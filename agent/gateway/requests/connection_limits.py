@@ -207,20 +207,20 @@ class ConnectionLimits:
         return True
 
     def _replaceable(self, now: float) -> Iterator[Connection]:
-        for one, since in self._new.items():
+        for connection, since in self._new.items():
             if now - since < SPARED_S:
                 break
-            yield one
-        for one, since in self._idle.items():
+            yield connection
+        for connection, since in self._idle.items():
             if now - since < REPLACED_AFTER_S:
                 break
-            if _unsent(one) == 0:
-                yield one
-        for one, (since, request) in self._active.items():
+            if _unsent(connection) == 0:
+                yield connection
+        for connection, (since, request) in self._active.items():
             if now - since < REPLACED_AFTER_S:
                 break
             if not request.content.is_eof() and not request.get(PAUSED, False):
-                yield one
+                yield connection
         yield from self._new
 
     def _abort(self, one: Connection) -> None:
@@ -239,14 +239,16 @@ class ConnectionLimits:
         now, self._timer = monotonic_s(), None
         # On a busy machine, requests may wait unread while this process does not run.
         late_s = max(0.0, now - self._due_at)
-        for one, since in tuple(self._new.items()):
-            self._new[one] = since + late_s
+        for connection, since in tuple(self._new.items()):
+            self._new[connection] = since + late_s
             if now - since - late_s >= HEADERS_TIMEOUT_S:
-                self._abort(one)
-        idle = [(one, (since, 0)) for one, since in self._idle.items()]
-        active = [(one, (since, request.writer.output_size)) for one, (since, request) in self._active.items()]
-        for one, written in (*idle, *active):
-            self._review_answer(one, written, now)
+                self._abort(connection)
+        idle = [(connection, (since, 0)) for connection, since in self._idle.items()]
+        active = [
+            (connection, (since, request.writer.output_size)) for connection, (since, request) in self._active.items()
+        ]
+        for connection, written in (*idle, *active):
+            self._review_answer(connection, written, now)
         if len(self):
             self._schedule_review()
 

@@ -60,7 +60,7 @@ class ServerMetadata:
         """List the models of the catalog and their state here, some at a time (model repository extension)."""
         async for some in in_turns(self._state.view.all_versions()):
             listed = map(self._listed, some)
-            yield [one for one in listed if one["state"] == "READY" or not is_ready_only]
+            yield [entry for entry in listed if entry["state"] == "READY" or not is_ready_only]
 
     def _listed(self, known: KnownModel) -> dict[str, str]:
         local = self._state.local(known.key)
@@ -68,7 +68,7 @@ class ServerMetadata:
         if local is not None and not local.is_ready:
             reason = show_reason(known, local.reason, may_read_site=True)
         if local is None or local.is_candidate:
-            where = [one.name for one in islice(self._state.router.serving(known.key), NAMED_MAX)]
+            where = [site.name for site in islice(self._state.router.serving(known.key), NAMED_MAX)]
             elsewhere = f"served by {', '.join(where)}" if where else "served nowhere"
             if known.loads_in and not where:
                 elsewhere = "loaded when a request comes"
@@ -91,13 +91,13 @@ class ServerMetadata:
             NotFound: there is no such model or version.
         """
         view, metrics = self._state.view, self._state.metrics
-        if name is not None and not any(version in (None, one.version) for one in view.versions(name)):
+        if name is not None and not any(version in (None, model.version) for model in view.versions(name)):
             raise NotFound(f"Request for unknown model {name!r}" + (f" version {version!r}" if version else ""))
         async for some in in_turns(view.all_versions() if name is None else view.versions(name)):
             yield [
-                {"name": one.name, "version": one.version, **metrics.statistics(one.name, one.version)}
-                for one in some
-                if version in (None, one.version)
+                {"name": model.name, "version": model.version, **metrics.statistics(model.name, model.version)}
+                for model in some
+                if version in (None, model.version)
             ]
 
     async def signature(self, routing: RoutingRequest, request_id: str, *, is_default: bool = False) -> Signature:

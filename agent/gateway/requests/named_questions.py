@@ -95,7 +95,7 @@ class NamedQuestions:
     def _routing(self, question: Question, asked: InferenceRequest) -> RoutingRequest:
         """Route to the version with the code, under the labels and policies of the request."""
         name, version = asked.model.name, load_version(asked.model.version)
-        known = next((one for one in self._state.view.versions(name) if one.version == version), None)
+        known = next((model for model in self._state.view.versions(name) if model.version == version), None)
         if known is not None and self._metadata.is_ready(routing := replace(asked.routing, model=known)):
             return routing
         local = None if known is None else self._state.local(known.key)

@@ -62,12 +62,14 @@ def events(signature: Signature) -> Encoding:
 
 FRAMES: Final = Encoding(
     forwarded_answer_framing.CONTENT_TYPE,
-    lambda one: pack_frame(Frame(one.status, one.json_bytes, one.body, one.is_last)),
+    lambda response: pack_frame(Frame(response.status, response.json_bytes, response.body, response.is_last)),
 )
 """The encoding for other sites."""
 REPORTING_FRAMES: Final = Encoding(
     forwarded_answer_framing.CONTENT_TYPE,
-    lambda one: pack_frame(Frame(one.status, one.json_bytes, one.body, one.is_last, write_report(one.work))),
+    lambda response: pack_frame(
+        Frame(response.status, response.json_bytes, response.body, response.is_last, write_report(response.work))
+    ),
 )
 """The same for sites that can read reports."""
 

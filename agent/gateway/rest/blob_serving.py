@@ -79,7 +79,7 @@ class Readers:
 
     def connections(self, digest: Digest, site: bytes, now: float) -> tuple[int, int]:
         """Return how many sites read the blob, always including ``site``, and the index of ``site`` among them."""
-        others = [one for one in self._blobs.get(digest, {}) if self.is_reading(digest, one, now)]
+        others = [reader for reader in self._blobs.get(digest, {}) if self.is_reading(digest, reader, now)]
         active = sorted({site, *others})
         return min(len(active), READERS_MAX), min(active.index(site), READERS_MAX - 1)
 

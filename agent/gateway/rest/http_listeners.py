@@ -90,7 +90,7 @@ class Listener(Port):
         """Close connections of sites that ``verify`` refuses now; return how many."""
         handlers = self._runner.server
         assert handlers is not None, "set up when the port was opened"
-        return close_refused((one.transport for one in handlers.connections), verify)
+        return close_refused((connection.transport for connection in handlers.connections), verify)
 
     def close_relayed(self) -> None:
         """Abort the connections that other sites have made through a relay."""

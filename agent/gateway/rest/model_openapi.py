@@ -27,14 +27,15 @@ def model_document(signature: Signature, *, is_token_required: bool) -> Schema:
     scope = Scope(*RUN_MODEL.needs({"model": name}))
     described = describe("POST", "/v2/models/{model}/ask", scope, ASK, is_token_required=is_token_required)
     inputs = {spec.name: (spec, kinds.inputs[spec.name]) for spec in signature.inputs}
-    required = [one for one in inputs if one not in kinds.optional]
+    required = [field for field in inputs if field not in kinds.optional]
     content = {
         MULTIPART: {"schema": _object(inputs, required, is_form=True)},
         JSON: {"schema": _object(inputs, required)},
     }
     fields = content[JSON]["schema"]["properties"]  # tools would show no button for a file in a form with a choice
     fields |= {
-        one: {"anyOf": [fields[one], {"type": "array", "items": fields[one]}]} for one in kinds.lists & fields.keys()
+        field: {"anyOf": [fields[field], {"type": "array", "items": fields[field]}]}
+        for field in kinds.lists & fields.keys()
     }
     if len(required) == 1 and (file := _FILES.get(inputs[required[0]][1])):
         content[file] = {}
@@ -51,7 +52,7 @@ def _add_names(names: ModelNames, request: Schema, response: Schema) -> None:
     """Add a trained model's rows to the request's schema and its answers to the response's, before the tensors."""
     request[JSON]["schema"] = {"anyOf": [*one_or_several(row_schema(names)), request[JSON]["schema"]]}
     request[MULTIPART]["schema"] = row_schema(names, is_form=True)
-    types = [one.type for one in names.columns]
+    types = [column.type for column in names.columns]
     if types in ([IMAGE], [TEXT]):
         request[_FILES["image"] if types == [IMAGE] else "text/plain"] = {}
     elif not names.argument:

@@ -172,8 +172,8 @@ class DataFlows:
 
     def _reason_rows(self, *, is_refused: bool) -> list[dict[str, Any]]:
         found = [
-            {"what": what, "who": who, "why": why, "count": one.count, "last_at": one.last_ms / 1000}
-            for (refused, what, who, why), one in self._reasons.items()
+            {"what": what, "who": who, "why": why, "count": reason.count, "last_at": reason.last_ms / 1000}
+            for (refused, what, who, why), reason in self._reasons.items()
             if refused == is_refused
         ]
         return sorted(found, key=lambda row: -row["last_at"])

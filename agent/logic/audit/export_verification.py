@@ -128,11 +128,11 @@ def _receipts(
     seen: list[VerifiedReceipt] = []
     heads: list[Head] = []
     findings: list[str] = []
-    for one in given:
+    for entry in given:
         try:
-            witness = _identity(_bytes(one, "passport"), root)
+            witness = _identity(_bytes(entry, "passport"), root)
             keys.known[witness.site] = witness.public_key
-            receipt = unpack(Receipt, _bytes(one, "receipt"))
+            receipt = unpack(Receipt, _bytes(entry, "receipt"))
             check_receipt(receipt, keys)
         except AtollError as error:
             findings.append(f"a receipt proves nothing: {error}")

@@ -67,7 +67,7 @@ def check_receipt(receipt: Receipt, signer: Signer) -> None:
 
 def choose(me: SiteId, others: Iterable[SiteId], count: int = WITNESSES) -> list[SiteId]:
     """Choose the witnesses of a site; they stay the same while they are members (rendezvous hashing)."""
-    return sorted(others, key=lambda one: hashlib.sha256(b"witness" + me + one).digest())[:count]
+    return sorted(others, key=lambda site: hashlib.sha256(b"witness" + me + site).digest())[:count]
 
 
 @dataclass(frozen=True, slots=True)

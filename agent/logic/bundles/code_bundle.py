@@ -168,19 +168,21 @@ def parse_bundle(content: bytes) -> CodeBundle:
         Malformed: the bytes are not a valid bundle.
     """
     bundle = unpack(CodeBundle, content, BUNDLE_BYTES_MAX)
-    paths = [one.path for one in bundle.files]
-    if bad := next((one for one in paths if not _is_relative(one)), None):
+    paths = [source.path for source in bundle.files]
+    if bad := next((path for path in paths if not _is_relative(path)), None):
         raise Malformed(f"the code has a file {bad!r}", why="paths are relative and printable")
     if paths != sorted(set(paths)) or bundle.main not in paths:
         raise Malformed("the code's files are not sorted, or its main file is missing")
-    if any(not _is_utf8(one) for one in bundle.files if one.path.endswith(".py") or one.path == bundle.main):
+    if any(
+        not _is_utf8(source) for source in bundle.files if source.path.endswith(".py") or source.path == bundle.main
+    ):
         raise Malformed("the code has a file in another encoding than UTF-8", why="it would not run as it is shown")
     for file in bundle.fitted:
         if not _is_relative(file.path) or file.path in paths or not file.path.endswith(FITTED_ENDINGS):
             raise Malformed(f"the code has a fitted model {file.path!r}", why="that is no name for one")
     check_lock(bundle.wheels)
     keyword_arguments(bundle)
-    if unknown := {one for _, one in bundle.types} - {*TYPES}:
+    if unknown := {kind for _, kind in bundle.types} - {*TYPES}:
         raise Malformed(f"the code names the type {min(unknown)!r}", why="a newer version may know it")
     return replace(
         bundle,
@@ -249,5 +251,5 @@ class Words:
 
 def words(bundle: CodeBundle) -> Words:
     """The words of the bundle's Python files."""
-    source = (one.content for one in bundle.files if one.path.endswith(".py"))
+    source = (file.content for file in bundle.files if file.path.endswith(".py"))
     return Words("\n".join(content.decode(errors="replace") for content in source))

@@ -70,9 +70,9 @@ def column_name(written_name: str) -> str:
 def caveat_warnings(columns: Iterable[ColumnInfo]) -> Iterator[str]:
     """Describe each caveat that some of the columns have, and what to do about it."""
     names: dict[str, list[str]] = {}
-    for one in columns:
-        if one.caveat in _CAVEATS:
-            names.setdefault(one.caveat, []).append(one.name)
+    for column in columns:
+        if column.caveat in _CAVEATS:
+            names.setdefault(column.caveat, []).append(column.name)
     for caveat, found in names.items():
         what, types = _CAVEATS[caveat]
         first, _, other = types.partition(", or ")

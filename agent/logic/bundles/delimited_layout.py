@@ -121,7 +121,7 @@ def find_layout(lines: Sequence[str]) -> Layout | None:
     """Return the layout of the file that starts with ``lines``; None if no line has names for its cells."""
     if lines and (hint := HINT.fullmatch(lines[0])):
         return _layout(lines, hint[1])
-    found = [(_regular(lines, one), one) for one in map(partial(_layout, lines), SEPARATORS) if one]
+    found = [(_regular(lines, layout), layout) for layout in map(partial(_layout, lines), SEPARATORS) if layout]
     share, best = max(found, key=itemgetter(0), default=(0.0, None))
     if share >= REGULAR_SHARE_MIN:
         return best
@@ -137,7 +137,7 @@ def _layout(lines: Sequence[str], separator: str) -> Layout | None:
 
 def layout_of(first: Iterable[tuple[int, list[str]]], separator: str = NONE) -> Layout | None:
     """As ``find_layout``, for records that are divided into cells already, each with its number."""
-    rows = [one for one in first if any(map(str.strip, one[1]))]
+    rows = [row for row in first if any(map(str.strip, row[1]))]
     widths = Counter(len(cells) for _, cells in rows)
     if not rows or ((width := widths.most_common(1)[0][0]) < 2 and separator != NONE):  # noqa: PLR2004
         return None
@@ -178,4 +178,4 @@ def _are_names(names: Sequence[str], below: Sequence[Sequence[str]]) -> bool:
 
 def _is_number(cell: str) -> bool:
     text = plain(cell).strip()
-    return text not in MISSING and any(one.cell.fullmatch(text) for one in (POINT, COMMA))
+    return text not in MISSING and any(reading.cell.fullmatch(text) for reading in (POINT, COMMA))

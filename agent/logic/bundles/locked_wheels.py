@@ -37,12 +37,12 @@ def check_lock(wheels: Sequence[Wheel]) -> None:
     Raises:
         Malformed: a name is not that of a wheel, or the files are too large.
     """
-    for one in wheels:
+    for wheel in wheels:
         try:
-            parse_wheel_filename(one.file)
+            parse_wheel_filename(wheel.file)
         except ValueError:
-            raise Malformed(f"the code brings a file {one.file!r}, which is not a wheel") from None
-    if sum(one.size for one in wheels) > WHEELS_BYTES_MAX:
+            raise Malformed(f"the code brings a file {wheel.file!r}, which is not a wheel") from None
+    if sum(wheel.size for wheel in wheels) > WHEELS_BYTES_MAX:
         raise Malformed("the code's wheels are too large", why=f"the limit is {WHEELS_BYTES_MAX}")
 
 
@@ -64,21 +64,21 @@ def wheels_needed(
         return (), ""
     ranks = {tag: rank for rank, tag in enumerate(tags)}
     brought, chosen = dict[str, str](), dict[str, tuple[int, Wheel]]()
-    for one in wheels:
-        package, version, _, fits = parse_wheel_filename(one.file)
+    for wheel in wheels:
+        package, version, _, fits = parse_wheel_filename(wheel.file)
         brought[package] = str(version)
         rank = min((ranks[tag] for tag in fits if tag in ranks), default=None)
         if rank is not None and (package not in chosen or rank < chosen[package][0]):
-            chosen[package] = rank, one
+            chosen[package] = rank, wheel
     for name, wanted in brought.items():
         if name not in chosen and version_of(name) != wanted:
-            named = next(one.file for one in wheels if parse_wheel_filename(one.file)[0] == name)
+            named = next(wheel.file for wheel in wheels if parse_wheel_filename(wheel.file)[0] == name)
             python = tags[0] if tags else "unknown"
             return (), (
                 f"this site lacks the package {lacks}, and {named}, which the code brings, does not fit its Python"
                 f" ({python}); the author can add a wheel that does"
             )
-    others = [one for one in needs if lacking([one], lambda name: brought.get(canonicalize_name(name)))]
+    others = [need for need in needs if lacking([need], lambda name: brought.get(canonicalize_name(name)))]
     if lacks := lacking(others, version_of):
         return (), f"this site lacks the package {lacks}"
-    return tuple(one for _, one in chosen.values()), ""
+    return tuple(wheel for _, wheel in chosen.values()), ""

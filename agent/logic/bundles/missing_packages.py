@@ -9,7 +9,7 @@ def lacking(needs: Iterable[str], version_of: Callable[[str], str | None]) -> st
     ``version_of`` returns the installed version of a package, or None.
     """
     found = (_lacking(need, version_of) for need in needs)
-    return ", ".join(one for one in found if one)
+    return ", ".join(name for name in found if name)
 
 
 def _lacking(need: str, version_of: Callable[[str], str | None]) -> str:

@@ -50,7 +50,7 @@ _LEFT_OUT: Mapping[str, str | int | None] = dict.fromkeys(" \t'$€£¥") | {"%"
 def _number_pattern(point: str, separator: str) -> str:
     """Return the pattern of numbers with this decimal point and thousands separator."""
     point, separators = re.escape(point), (re.escape(separator), " ", "'")
-    grouped = "|".join(rf"[1-9]\d{{0,2}}(?:{one}\d{{3}})+" for one in separators)
+    grouped = "|".join(rf"[1-9]\d{{0,2}}(?:{mark}\d{{3}})+" for mark in separators)
     bare = rf"(?:\d+(?:{point}\d*)?|{point}\d+)"
     sign = rf"(?:{_CURRENCY}{_GAP}[-+]|[-+]?(?:{_CURRENCY}{_GAP})?)"
     unit = rf"(?:{_GAP}(?:%|{_CURRENCY}))?"
@@ -177,4 +177,4 @@ def find_readings(parts: Iterable[str]) -> list[Reading]:
 
 def is_value(text: str) -> bool:
     """Whether a text is a number, a date or a missing value in some reading."""
-    return any(one.cell.fullmatch(plain(text)) for one in (*READINGS, SHORT_YEARS))
+    return any(reading.cell.fullmatch(plain(text)) for reading in (*READINGS, SHORT_YEARS))

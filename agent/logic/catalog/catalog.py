@@ -183,7 +183,7 @@ class Catalog:
     def forget(self, wall_ms: int) -> list[Key]:
         """Remove documents that ended long ago (``is_forgotten``); return their keys."""
         entries = self._entries.values()
-        gone = [one.head.key for one in entries if is_forgotten(one.document, one.body, wall_ms)]
+        gone = [entry.head.key for entry in entries if is_forgotten(entry.document, entry.body, wall_ms)]
         self.remove(gone)
         return gone
 
@@ -275,7 +275,7 @@ class Catalog:
             for entry in self._entries.values():
                 sums[entry.print8[0]] += int.from_bytes(entry.print8, "big")
             limit = 256**PRINT_BYTES
-            self._parts = b"".join((one % limit).to_bytes(PRINT_BYTES, "big") for one in sums)
+            self._parts = b"".join((total % limit).to_bytes(PRINT_BYTES, "big") for total in sums)
         return self._parts
 
     def differing(self, parts: bytes) -> bytes:
@@ -293,7 +293,7 @@ class Catalog:
         for before, pair in reversed(self._changes):
             pairs.add(pair)
             if before == digest8:
-                documents = _oldest_that_fit([self._entries[one] for one in pairs])
+                documents = _oldest_that_fit([self._entries[key] for key in pairs])
                 return documents if len(documents) == len(pairs) else None
         return None
 
@@ -414,7 +414,7 @@ def _oldest_that_fit(entries: list[CatalogEntry]) -> tuple[Document, ...]:
     """
     chosen: list[Document] = []
     room = SYNC_BYTES_MAX
-    for entry in sorted(entries, key=lambda one: (one.needs, one.order)):
+    for entry in sorted(entries, key=lambda kept: (kept.needs, kept.order)):
         room -= len(entry.document.body) + 256  # stamp, author, signature and framing
         if room < 0:
             break

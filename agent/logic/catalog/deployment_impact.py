@@ -44,7 +44,7 @@ def lose(
         sites: all known ones, including dead ones.
         groups: groups of jurisdictions.
     """
-    having = {one.site for one in sites if one.serves or _should_have(present, one, groups)}
+    having = {holder.site for holder in sites if holder.serves or _should_have(present, holder, groups)}
     deployment, version = wanted
     if present is not None and deployment.is_active:
         # A site that is handing the model over has lost it by an earlier change, unless this one stops it at once.
@@ -55,12 +55,14 @@ def lose(
             if not selects(present[0], present[1].residency, holder.place, groups)
             and all(is_within(holder.place.jurisdiction, label, groups) for label in labels)
         }
-    selected = [one for one in sites if selects(deployment, version.residency, one.place, groups)]
-    kept = {one.site for one in selected}
+    selected = [holder for holder in sites if selects(deployment, version.residency, holder.place, groups)]
+    kept = {holder.site for holder in selected}
     if deployment.replicas and not deployment.replicas_max and len(having & kept) > deployment.replicas:
-        candidates = [ReplicaCandidate(one.site, one.place.tier, one.capacity, one.is_spared) for one in selected]
+        candidates = [
+            ReplicaCandidate(holder.site, holder.place.tier, holder.capacity, holder.is_spared) for holder in selected
+        ]
         kept = set(holders(deployment.model, deployment.replicas, candidates))
-    return sorted(one.place.name for one in sites if one.site in having - kept)
+    return sorted(holder.place.name for holder in sites if holder.site in having - kept)
 
 
 def list_label_conflicts(

@@ -38,7 +38,7 @@ class SiteProperties:
     def is_among(self, sites: tuple[str, ...]) -> bool:
         """As ``Claims.is_among``."""
         names = as_set(sites)
-        return not names or self.name in names or any(one in names for one in self.aliases)
+        return not names or self.name in names or any(alias in names for alias in self.aliases)
 
 
 def place_of(claims: Claims) -> SiteProperties:
@@ -139,9 +139,9 @@ def placements(
 def unable(placed: Sequence[Placement]) -> dict[bytes, str]:
     """Return the models that this site should but cannot serve, with the reason."""
     return {
-        model_key(one.model.name, one.model.version): one.unable
-        for one in placed
-        if one.model is not None and one.unable
+        model_key(placement.model.name, placement.model.version): placement.unable
+        for placement in placed
+        if placement.model is not None and placement.unable
     }
 
 
@@ -240,9 +240,9 @@ def chosen_among(
     """Choose the sites for the replicas. A chosen site that lacks resources reports a refusal and is skipped."""
     key = model_key(model.name, model.version)
     candidates = [
-        ReplicaCandidate(one.site, one.place.tier, one.capacity, one.is_spared)
-        for one in sites
-        if one.is_taking and not one.declines(key) and selects(deployment, model.residency, one.place, groups)
+        ReplicaCandidate(site.site, site.place.tier, site.capacity, site.is_spared)
+        for site in sites
+        if site.is_taking and not site.declines(key) and selects(deployment, model.residency, site.place, groups)
     ]
     return holders(deployment.model, deployment.replicas, candidates)
 

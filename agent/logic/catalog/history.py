@@ -30,7 +30,7 @@ class DocumentHistory:
         """Return the row that stores a replaced document, in place of the oldest if all slots are used."""
         key, stamp = key_of(former.body), former.document.stamp
         slots = self._slots.setdefault(key, {})
-        slot = len(slots) if len(slots) < FORMER_MAX else min(slots, key=lambda one: slots[one])
+        slot = len(slots) if len(slots) < FORMER_MAX else min(slots, key=lambda position: slots[position])
         slots[slot] = stamp
         return Put(
             TABLE,

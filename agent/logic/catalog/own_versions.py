@@ -67,10 +67,12 @@ class OwnVersions:
 
     def __init__(self, stored: Iterable[OwnVersion]) -> None:
         """A comparison that was running waits until it is reported again: the consent may have been withdrawn."""
-        self._stored = {one.served.name: one for one in stored}
+        self._stored = {version.served.name: version for version in stored}
         self.by_model = {
-            model: one if one.comparison in DECIDED else replace(one, comparison=Comparison.UNABLE, reason="")
-            for model, one in self._stored.items()
+            model: version
+            if version.comparison in DECIDED
+            else replace(version, comparison=Comparison.UNABLE, reason="")
+            for model, version in self._stored.items()
         }
 
     def of(self, deployment: Deployment) -> OwnVersion | None:
@@ -167,9 +169,11 @@ class OwnVersions:
 
     def take_writes(self, running: Collection[str]) -> list[Write]:
         """Return the changed rows. Models that are not in ``running`` have one version at all sites again."""
-        self.by_model = {model: one for model, one in self.by_model.items() if model in running}
+        self.by_model = {model: version for model, version in self.by_model.items() if model in running}
         before, self._stored = self._stored, dict(self.by_model)
-        writes: list[Write] = [Delete("meta", (OWN_VERSION_KEY + one,)) for one in before if one not in self.by_model]
+        writes: list[Write] = [
+            Delete("meta", (OWN_VERSION_KEY + name,)) for name in before if name not in self.by_model
+        ]
         for model, own in self.by_model.items():
             if before.get(model) != own:
                 writes.append(Put("meta", {"key": OWN_VERSION_KEY + model, "value": pack(own)}))

@@ -373,8 +373,8 @@ class SiteRollout:
         if state.stage in FAILED_HERE:
             counts = state.counts
         requests, errors, p99_ms = (
-            min(round(one), REPORTED_MAX) if is_final else rounded(one)
-            for one in (counts.requests, counts.errors, counts.p99_ms)
+            min(round(figure), REPORTED_MAX) if is_final else rounded(figure)
+            for figure in (counts.requests, counts.errors, counts.p99_ms)
         )
         return replace(trial, requests=requests, errors=errors, p99_ms=p99_ms, gate=state.gate)
 
@@ -636,10 +636,10 @@ class SiteRollout:
         answered = rounded(self._reported.requests)
         if self.state.stage is not Stage.PASSED or answered >= terms.requests_min:
             return False
-        able = [site for site, one in peers.items() if one.stage is not Stage.UNABLE]
-        mine = next(one for one in waves(terms, self.version, [self.me, *able]) if self.me in one)
+        able = [site for site, peer in peers.items() if peer.stage is not Stage.UNABLE]
+        mine = next(sites for sites in waves(terms, self.version, [self.me, *able]) if self.me in sites)
         trials = (peers[site].trial for site in mine if site != self.me)
-        return answered + sum(one.requests for one in trials if one) < terms.requests_min
+        return answered + sum(trial.requests for trial in trials if trial) < terms.requests_min
 
     def _gate(self, terms: Rollout, here: LocalVersion) -> tuple[Gate, str]:
         if here.state == "refused":
@@ -664,14 +664,14 @@ class SiteRollout:
             self._deadlines.clear()
             return "the rollout is paused"
         me = self.as_peer("this site")
-        sites = {site: one for site, one in peers.items() if one.stage is not Stage.UNABLE}
+        sites = {site: peer for site, peer in peers.items() if peer.stage is not Stage.UNABLE}
         sites[self.me] = me
         planned = [[sites[site] for site in wave] for wave in waves(terms, self.version, sites)]
         is_before_start = me.stage is not Stage.PASSED
-        mine = next(at for at, wave in enumerate(planned) if any(one is me for one in wave))
+        mine = next(at for at, wave in enumerate(planned) if any(peer is me for peer in wave))
         named = f"wave {mine + 1} of {len(planned)}" if is_before_start else "the rollout"
         for number, wave in enumerate(planned):
-            is_mine = is_before_start and any(one is me for one in wave)
+            is_mine = is_before_start and any(peer is me for peer in wave)
             why = "" if is_mine else self._why_unfinished(terms, planned, number, now)
             if is_mine or (is_before_start and wave[-1] is me):  # it has become the stand-in
                 return self._lacking_evidence(terms, planned, number)
@@ -681,11 +681,11 @@ class SiteRollout:
 
     def _why_unfinished(self, terms: Rollout, planned: list[list[RolloutPeer]], number: int, now: float) -> str:
         """Return for whom a wave waits; empty if the next may follow. Adds a stand-in to ``planned`` if one is due."""
-        awaited = [one for one in planned[number] if _is_awaited(one)]
-        slow = [one for one in awaited if one.stage not in GONE_ON]
+        awaited = [peer for peer in planned[number] if _is_awaited(peer)]
+        slow = [peer for peer in awaited if peer.stage not in GONE_ON]
         if not slow:
             return ""
-        has_begun = any(one.stage is not Stage.WAITING for one in planned[number])
+        has_begun = any(peer.stage is not Stage.WAITING for peer in planned[number])
         if terms.patience_s and (has_begun or not self._lacking_evidence(terms, planned, number)):
             deadline = self._deadline(terms, number, len(awaited) - len(slow), now)
             is_tolerable = len(slow) <= max(1, (len(awaited) - 1) // 2)
@@ -697,7 +697,7 @@ class SiteRollout:
             elif is_tolerable:
                 return ""
         more = f" and {len(slow) - NAMES_SHOWN} more" if len(slow) > NAMES_SHOWN else ""
-        return f"waits for {', '.join(one.name for one in slow[:NAMES_SHOWN])}{more}"
+        return f"waits for {', '.join(peer.name for peer in slow[:NAMES_SHOWN])}{more}"
 
     def _deadline(self, terms: Rollout, number: int, passed: int, now: float) -> float:
         """Return when the slow sites of a wave are late. Until then, each site that passes gives them more time."""
@@ -751,9 +751,9 @@ def _has_begun_in_turn(peer: RolloutPeer) -> bool:
 def _is_left_behind(planned: list[list[RolloutPeer]], number: int) -> bool:
     """Whether most other sites have stopped waiting for a wave, so that a later site need not wait either."""
     is_last = number + 1 == len(planned)
-    awaited = [one for one in planned[number if is_last else number + 1] if _is_awaited(one)]
+    awaited = [peer for peer in planned[number if is_last else number + 1] if _is_awaited(peer)]
     ahead = (Stage.ENDED,) if is_last else GONE_ON
-    return 2 * sum(one.stage in ahead for one in awaited) > len(awaited)
+    return 2 * sum(peer.stage in ahead for peer in awaited) > len(awaited)
 
 
 def _stand_in(planned: list[list[RolloutPeer]], number: int) -> bool:
@@ -771,7 +771,7 @@ def _stand_in(planned: list[list[RolloutPeer]], number: int) -> bool:
 def late_sites(planned: Sequence[Sequence[RolloutPeer]]) -> list[RolloutPeer]:
     """The living sites that have not passed although a later wave has begun or the rollout has ended."""
     begun = [at for at, wave in enumerate(planned) if any(map(_has_begun_in_turn, wave))]
-    has_ended = any(one.stage is Stage.ENDED for wave in planned for one in wave)
+    has_ended = any(peer.stage is Stage.ENDED for wave in planned for peer in wave)
     overtaken = planned if has_ended else planned[: max(begun, default=0)]
     unfinished = (peer for wave in overtaken for peer in wave if peer.stage in _UNFINISHED)
     return [peer for peer in unfinished if _is_awaited(peer) and not (peer.has_window or peer.is_held)]

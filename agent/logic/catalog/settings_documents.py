@@ -49,7 +49,7 @@ def _is_deeper(value: object, levels: int) -> bool:
     if not isinstance(value, dict | list):
         return False
     inner = value.values() if isinstance(value, dict) else value
-    return levels == 0 or any(_is_deeper(one, levels - 1) for one in inner)
+    return levels == 0 or any(_is_deeper(child, levels - 1) for child in inner)
 
 
 def selects_place(body: FleetSettings, place: SiteProperties, groups: Sequence[Group]) -> bool:
@@ -64,28 +64,28 @@ def selects_place(body: FleetSettings, place: SiteProperties, groups: Sequence[G
 
 def selects_labels(body: FleetSettings, labels: Collection[str]) -> bool:
     """Whether the document is for a site with these labels, if that is in the right place."""
-    return not body.labels or any(one in labels for one in body.labels)
+    return not body.labels or any(label in labels for label in body.labels)
 
 
 def unmatched_places(body: FleetSettings, places: Sequence[SiteProperties], groups: Sequence[Group]) -> list[str]:
     """Return a warning for each list with entries that no site has, or one warning if no site matches all lists."""
-    countries = {one.jurisdiction for one in places}
-    used = {name for name in body.jurisdictions if any(is_within(one, (name,), groups) for one in countries)}
+    countries = {place.jurisdiction for place in places}
+    used = {name for name in body.jurisdictions if any(is_within(country, (name,), groups) for country in countries)}
     lists = (
-        ("no site is named", body.sites, {name for one in places for name in (one.name, *one.aliases)}),
-        ("no site is in the region", body.regions, {one.region for one in places}),
-        ("no site has the tier", body.tiers, {one.tier for one in places}),
+        ("no site is named", body.sites, {name for place in places for name in (place.name, *place.aliases)}),
+        ("no site is in the region", body.regions, {place.region for place in places}),
+        ("no site has the tier", body.tiers, {place.tier for place in places}),
         ("no site is in the jurisdiction", body.jurisdictions, used),
     )
     found = [f"{words} {names}" for words, given, known in lists if (names := unmatched(given, known))]
-    if not found and not any(selects_place(body, one, groups) for one in places):
+    if not found and not any(selects_place(body, place, groups) for place in places):
         return ["no site matches all of its lists together"]
     return found
 
 
 def unmatched(given: Sequence[str], known: Collection[str]) -> str:
     """Return the names that are not known, each with a similar one that is not given; empty if all are known."""
-    missing, others = [one for one in given if one not in known], set(known).difference(given)
+    missing, others = [name for name in given if name not in known], set(known).difference(given)
     shown = [
         f"{name!r} (did you mean {near[0]!r}?)" if (near := get_close_matches(name, others, 1)) else repr(name)
         for name in missing[:UNMATCHED_SHOWN_MAX]

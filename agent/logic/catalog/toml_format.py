@@ -191,7 +191,7 @@ def _stored(wanted: Any, value: Any) -> Any:
     """Convert a table's value to a field's type: hexadecimal text to bytes, and an inner table to its dataclass."""
     inner = next(iter(get_args(wanted)), wanted)  # of ``tuple[X, ...]`` and ``X | None``
     if isinstance(value, tuple):
-        return tuple(_stored(inner, one) for one in value)
+        return tuple(_stored(inner, child) for child in value)
     if is_dataclass(value):
         return inner(**_fields(inner, value))
     return bytes.fromhex(value) if wanted in (bytes, Digest) else value
@@ -281,11 +281,11 @@ def dotted_items(table: Mapping[str, object], above: str = "") -> Iterator[tuple
 
 def _job_table(body: Job) -> dict[str, object]:
     found: dict[str, object] = {}
-    for one in fields(body):
-        value = getattr(body, one.name)
-        if one.name == "origin" or (one.name in _JOB_KEYS_ADDED and value == one.default):
+    for spec in fields(body):
+        value = getattr(body, spec.name)
+        if spec.name == "origin" or (spec.name in _JOB_KEYS_ADDED and value == spec.default):
             continue
-        found[one.name] = _text_and_numbers(value)
+        found[spec.name] = _text_and_numbers(value)
     return found
 
 
@@ -294,11 +294,11 @@ def _text_and_numbers(value: object) -> object:
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, tuple):
-        return tuple(_text_and_numbers(one) for one in value)
+        return tuple(_text_and_numbers(child) for child in value)
     if isinstance(value, Privacy):
-        return {key: one for key, one in asdict(value).items() if key != "rounds" and one != ""}
+        return {key: setting for key, setting in asdict(value).items() if key != "rounds" and setting != ""}
     if is_dataclass(value):
-        return {one.name: _text_and_numbers(getattr(value, one.name)) for one in fields(value)}
+        return {field.name: _text_and_numbers(getattr(value, field.name)) for field in fields(value)}
     return value
 
 
@@ -314,7 +314,7 @@ def changes(former: Body | None, body: Body) -> list[str]:
 
 def _change(before: object, after: object) -> str:
     """Return both values; of a long list, only what is added and removed."""
-    old, new = (one if isinstance(one, tuple) else () for one in (before, after))
+    old, new = (side if isinstance(side, tuple) else () for side in (before, after))
     if max(len(old), len(new)) <= LIST_SHOWN_MAX:
         return f"{_shown(before)} -> {_shown(after)}"
     text = f"{len(old) or '-'} -> {len(new) or '-'} names"
@@ -327,7 +327,7 @@ def _change(before: object, after: object) -> str:
 
 def _values(source: object, table: type, **given: object) -> dict[str, Any]:
     """Return a value for each field of ``table``: the given one, else that of ``source``."""
-    names = (one.name for one in fields(table))
+    names = (field.name for field in fields(table))
     return {name: given[name] if name in given else getattr(source, name) for name in names}
 
 
@@ -351,10 +351,10 @@ def _toml(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, dict):
-        inner = ", ".join(f"{name} = {_toml(one)}" for name, one in value.items())
+        inner = ", ".join(f"{name} = {_toml(child)}" for name, child in value.items())
         return f"{{{inner}}}"
     if isinstance(value, tuple):
-        return f"[{', '.join(_toml(one) for one in value)}]"
+        return f"[{', '.join(_toml(child) for child in value)}]"
     if isinstance(value, str):
         return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
     return str(value)

@@ -356,7 +356,7 @@ class Fetch:
             return [FetchFailed(self._why())]
         effects: list[FetchEffect] = []
         # Partial sources first, to spare those with the complete blob; among equals the least busy.
-        for source in sorted(usable, key=lambda one: (one.is_whole, len(one.in_flight))):
+        for source in sorted(usable, key=lambda candidate: (candidate.is_whole, len(candidate.in_flight))):
             if source.retry_at <= now and not self._missing & self._allowed(source, now):
                 source.retry_at = now + RETRY.first_s  # even the question about its chunks costs money
             if source.retry_at <= now:

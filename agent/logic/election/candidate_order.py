@@ -41,7 +41,7 @@ def claim_order(job: JobId, epoch: int, candidates: Sequence[Candidate]) -> list
     Returns:
         Every candidate's site; the same for every caller with the same arguments in any order.
     """
-    return [candidate.site for candidate in sorted(candidates, key=lambda one: _place(job, epoch, one))]
+    return [candidate.site for candidate in sorted(candidates, key=lambda candidate: _place(job, epoch, candidate))]
 
 
 def _place(job: JobId, epoch: int, candidate: Candidate) -> tuple[float, bytes]:

@@ -187,7 +187,7 @@ def _spread(job: JobId, seats: Sequence[Seat]) -> list[Seat]:
     """All seats, ordered so that every prefix is spread evenly over as many regions as possible."""
     taken: dict[str, int] = defaultdict(int)
     rounds: list[tuple[int, tuple[int, bytes], Seat]] = []
-    for seat in sorted(seats, key=lambda one: _preference(job, one)):
+    for seat in sorted(seats, key=lambda candidate: _preference(job, candidate)):
         rounds.append((taken[seat.region], _preference(job, seat), seat))
         taken[seat.region] += 1
     return [seat for *_, seat in sorted(rounds, key=lambda entry: entry[:2])]

@@ -212,11 +212,11 @@ class CommitteeChange:
         self, members: tuple[SiteId, ...], value: JobValue | None, answers: tuple[ReadReply, ...], now: float
     ) -> None:
         try:
-            found = [value, self._register.accepted(), *(decode(one.value) for one in answers)]
+            found = [value, self._register.accepted(), *(decode(answer.value) for answer in answers)]
         except Malformed as error:
             self.trouble = f"a survivor holds a value of another version: {error.what}"
             return
-        values = [one for one in found if one is not None]
+        values = [decoded for decoded in found if decoded is not None]
         if not values:
             self.trouble = "no survivor has any state of the job: submit the job again"
             return
@@ -234,8 +234,8 @@ class CommitteeChange:
         values = remains.values
         # A secure sum without survivors is given up, as the lost members may have named some. One with survivors may
         # have been opened, and a second one could be subtracted from it: it goes on unless its blobs are lost.
-        known = [replace(one, sum=None) for one in values]
-        newest = max(values, key=lambda one: one.progress)
+        known = [replace(value, sum=None) for value in values]
+        newest = max(values, key=lambda value: value.progress)
         known += [newest] if newest.sum is not None and newest.sum.survivors else []
         seen = max(remains.ballot, newest.recoveries * BALLOTS_PER_RECOVERY)
         best = self._best(known)
@@ -263,8 +263,8 @@ class CommitteeChange:
 
     def _best(self, known: list[JobValue]) -> JobValue | None:
         """The newest value whose blobs can still be fetched; a value without its blobs is lost."""
-        reachable = [one for one in known if not one.blobs & self._nowhere]
-        return max(reachable, key=lambda one: one.progress, default=None)
+        reachable = [value for value in known if not value.blobs & self._nowhere]
+        return max(reachable, key=lambda value: value.progress, default=None)
 
     def blob_arrived(self, digest: Digest, now: float) -> None:
         """Go on with a recovery once all its blobs are here."""

@@ -84,7 +84,7 @@ def verify(
     decided = committed - staleness_max if is_training else committed
     rows = tuple(
         _row(update, counted.get(update.digest, 0), chain, decided)
-        for update in sorted(updates, key=lambda one: one.round)
+        for update in sorted(updates, key=lambda own_update: own_update.round)
     )
     findings += [
         f"update {update.hex()[:16]} was counted {times} times" for (_, update), times in seen.items() if times > 1
@@ -121,10 +121,10 @@ def verify_region(
         for entry in content.entries:
             if entry.region != name:
                 continue
-            for one in range(entry.after + 1, min(entry.until, max(made, default=0)) + 1):
-                if one in counted_in and not was_recovered:
-                    findings += [f"round {one} of the region was counted twice"]
-                counted_in[one] = number
+            for round_ in range(entry.after + 1, min(entry.until, max(made, default=0)) + 1):
+                if round_ in counted_in and not was_recovered:
+                    findings += [f"round {round_} of the region was counted twice"]
+                counted_in[round_] = number
             last = made.get(entry.until)
             if last is not None and last.parameters != entry.update and not was_recovered:
                 findings += [f"round {number} counts an update that the region has not made"]

@@ -244,7 +244,7 @@ class JobSpec:
         Raises:
             UsageError: ``code``, ``base``, ``wheels`` or ``start`` is still a path.
         """
-        values = {one.name: getattr(self, one.name) for one in fields(Job) if one.name in _KEYS}
+        values = {field.name: getattr(self, field.name) for field in fields(Job) if field.name in _KEYS}
         values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0}
         values["trees"] = trees = self.trees_document
         if trees and trees.target_classes and not self.best:
@@ -345,10 +345,10 @@ def _keys() -> dict[str, DeclaredKey]:
     document = keys_of(Job)
     bounds: dict[str, list[Rule]] = {
         name: [
-            Between(one.low, one.high) if isinstance(one, messagepack_codec.Range) else LengthLimit(one.most)
-            for one in key.notes
-            if isinstance(one, messagepack_codec.Range)
-            or (isinstance(one, messagepack_codec.AtMost) and key.kind not in {str, bytes})
+            Between(note.low, note.high) if isinstance(note, messagepack_codec.Range) else LengthLimit(note.most)
+            for note in key.notes
+            if isinstance(note, messagepack_codec.Range)
+            or (isinstance(note, messagepack_codec.AtMost) and key.kind not in {str, bytes})
         ]
         for name, key in document.items()
     }

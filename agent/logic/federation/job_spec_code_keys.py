@@ -91,7 +91,7 @@ def with_classes_as_text(raw: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _problem_of_classes(column: str, names: object) -> str:
-    if not isinstance(names, list) or not all(isinstance(one, str) for one in names):
+    if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
         return 'must be a list of texts, for example ["no", "yes"]'
     if len(set(names)) < len(names):
         return "names a class twice"

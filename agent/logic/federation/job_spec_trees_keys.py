@@ -64,7 +64,7 @@ class TreesTable:
         target, *features = used = [*map(column_name, (self.target, *self.features))]
         typed = {*used, column_name(time_column), column_name(group_column)}
         listed = _by_name(classes).get(target, ()) if self.class_weights else ()
-        weights = tuple(float(self.class_weights.get(one, 1)) for one in listed)
+        weights = tuple(float(self.class_weights.get(label, 1)) for label in listed)
         return Trees(
             target,
             tuple(features),
@@ -73,7 +73,7 @@ class TreesTable:
             self.leaf_rows_min,
             self.l2,
             tuple((name, tuple(some)) for name, some in _by_name(classes).items() if name in used),
-            tuple((name, one) for name, one in _by_name(types).items() if name in typed),
+            tuple((name, kind) for name, kind in _by_name(types).items() if name in typed),
             time_column,
             group_column,
             has_fine_bins=True,
@@ -161,11 +161,11 @@ def _problems_of_columns(trees: Trees) -> Iterator[Problem]:
         if kind in ("text", "grey", "rgb") and name in (trees.target, *trees.features):
             text = "but trees take numbers, dates and columns that are listed under classes"
             yield Problem(("types",), f"types makes {name!r} {kind}, {text}")
-    names = [*trees.features, *trees.features, *(one for _, some in trees.classes for one in some)]
-    if sum(len(repr(one).encode()) + 12 for one in names) + 40 * len(trees.features) > NAMES_BYTES_MAX:
+    names = [*trees.features, *trees.features, *(class_name for _, some in trees.classes for class_name in some)]
+    if sum(len(repr(class_name).encode()) + 12 for class_name in names) + 40 * len(trees.features) > NAMES_BYTES_MAX:
         text = "the names of the features and classes do not fit into the model's file"
         yield Problem(place, f"{text}; use fewer or shorter ones")
 
 
 def _by_name(table: Mapping[str, Any]) -> dict[str, Any]:
-    return {column_name(name): one for name, one in table.items()}
+    return {column_name(name): setting for name, setting in table.items()}

@@ -271,17 +271,17 @@ class JobMachine:
     def _restore(self, restored: Restored) -> None:
         """Continue from what the last process stored; effects go out with the first step."""
         value, update = restored.value, restored.update
-        for one in restored.rounds:
-            self.history.restore(one)
+        for committed in restored.rounds:
+            self.history.restore(committed)
         self.sums.restore(restored.sums, is_barred=bool(restored.barred_because))
         if update is not None and isinstance(self.participant, Participant):
             self.participant.restore(update)
         # Other sites may still fetch these; labels are not stored.
-        blobs = [one.contributions for one in restored.rounds]
+        blobs = [committed.contributions for committed in restored.rounds]
         if value is not None:
             blobs += sorted(value.named)
         self._outbox.emit(*(Label(blob, self.job.residency) for blob in blobs))
-        contents = (one.content for one in restored.rounds if isinstance(one, CommittedRound))
+        contents = (committed.content for committed in restored.rounds if isinstance(committed, CommittedRound))
         self._blob_pins.restore(value, contents)
         if value is not None:
             self.range_worker.moved(value, self._began_at)
@@ -294,8 +294,8 @@ class JobMachine:
         self._seek_submitted(self._began_at)
 
     def _seek_submitted(self, now: float) -> None:
-        for one in self._submitted:
-            one.seek(now)
+        for copy in self._submitted:
+            copy.seek(now)
 
     # --- the machine -----------------------------------------------------------------------------
     def step(self, event: JobEvent, now: float) -> list[JobEffect]:  # noqa: C901, PLR0912, PLR0915 - one case an event
@@ -456,7 +456,7 @@ class JobMachine:
         participant = self.participant
         return (
             self._blob_pins.needs(digest)
-            or (not self.is_over and any(digest == one.digest for one in self._submitted))
+            or (not self.is_over and any(digest == copy.digest for copy in self._submitted))
             or self.range_worker.needs(digest)
             or digest in participant.kept
             or digest in self.sums.kept
@@ -482,14 +482,14 @@ class JobMachine:
         """
         needed = self._blob_pins.kept() | self.participant.kept | self.range_worker.kept | self.sums.kept
         needed |= set() if self.is_over else self.participant.training_from | self.standby.kept
-        named = {one.digest for one in self._submitted}
+        named = {copy.digest for copy in self._submitted}
         keepers = () if self.value is None else (self.value.aggregator, *self.holders)
         if self.is_over and self._me not in keepers:
             # These files can be large, and only a later export needs them.
             named -= {Digest(self.job.base), Digest(self.job.wheels)}
         if self.is_over:
             named.discard(Digest(self.job.start))
-        named |= {one.contributions for one in self.history.rounds.values()} | self.history.sought()
+        named |= {committed.contributions for committed in self.history.rounds.values()} | self.history.sought()
         for value in (self.value, self.register.accepted()):
             if value is not None:
                 named |= value.named
@@ -515,7 +515,7 @@ class JobMachine:
             self._upkeep.wake_at(),
             self._volunteering.wake_at(),
         ]
-        due += [one.wake_at() for one in self._submitted]
+        due += [copy.wake_at() for copy in self._submitted]
         if self.aggregation is not None:
             due.append(self.aggregation.wake_at())
         return min(due)
@@ -526,8 +526,8 @@ class JobMachine:
             return
         self.register.woke(now)
         self.participant.woke(now)
-        for one in self._submitted:
-            one.woke(now)
+        for copy in self._submitted:
+            copy.woke(now)
         if self.aggregation is not None:
             self.aggregation.woke(now)
             self._tell_if_resigned(now)
@@ -593,7 +593,7 @@ class JobMachine:
         others = [site for site in self._context.alive() if site != self._me]
         if not others:
             return
-        asked = {self._rng.choice([one for one in others if self._context.is_callable(one)] or others)}
+        asked = {self._rng.choice([other for other in others if self._context.is_callable(other)] or others)}
         if self._informant in others:
             asked.add(self._informant)
         for site in sorted(asked):
@@ -748,8 +748,8 @@ class JobMachine:
         self.range_worker.end(now)
         self.sums.end(now)
         self._evaluator.end()
-        for one in self._submitted:
-            one.end()
+        for copy in self._submitted:
+            copy.end()
         self.participant.end(self.value)
         self.history.end(tries_max(self.job, is_region=self.whole is not None))
 

@@ -50,10 +50,10 @@ def read_report(site: str, hardware: object) -> SiteHardware:
 def differences(sites: Sequence[SiteHardware]) -> dict[str, list[str]]:
     """For each site, what deviates from the baseline, or from most machines of the same model."""
     usual: dict[tuple[str, str], Counter[str]] = {}
-    for one in sites:
-        for name, found in one.versions.items():
-            usual.setdefault((one.machine, name), Counter())[found] += 1
-    return {one.site: [*one.deviations, *_unlike_others(one, usual)] for one in sites}
+    for site in sites:
+        for name, found in site.versions.items():
+            usual.setdefault((site.machine, name), Counter())[found] += 1
+    return {site.site: [*site.deviations, *_unlike_others(site, usual)] for site in sites}
 
 
 def _unlike_others(one: SiteHardware, usual: Mapping[tuple[str, str], Counter[str]]) -> Iterable[str]:

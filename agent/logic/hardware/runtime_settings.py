@@ -71,7 +71,7 @@ class Hardware:
             "findings": list(self.findings),
             "machine": self.machine,
             "versions": dict(self.versions),
-            "drift": [asdict(one) for one in self.drift],
+            "drift": [asdict(drift) for drift in self.drift],
         }
 
 
@@ -109,7 +109,9 @@ def judge_hardware(
         title=profile.title,
         why=recognised.why,
         cores=cores,
-        providers=tuple(one for one in profile.inference.providers if gpus or one not in NVIDIA_PROVIDERS),
+        providers=tuple(
+            provider for provider in profile.inference.providers if gpus or provider not in NVIDIA_PROVIDERS
+        ),
         capacity=_capacity(profile, cores, gpus),
         inference_threads=profile.inference.threads or max(1, cores - 1),
         run_threads=min(cores, profile.inference.threads or int(facts.number("cpu.cores") or cores)),
@@ -119,7 +121,7 @@ def judge_hardware(
         thermal=profile.thermal,
         machine=facts.text("dt.model") or facts.text("dmi.product_name") or "",
         versions={name: found for name, fact in VERSIONS.items() if (found := facts.text(fact))}
-        | {one.name: one.found for one in drifted if one.found},
+        | {deviation.name: deviation.found for deviation in drifted if deviation.found},
         drift=drifted,
         findings=(*findings, *deviations),
     )

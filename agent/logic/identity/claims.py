@@ -56,11 +56,11 @@ class Claims:
 
     def is_among(self, sites: Collection[str]) -> bool:
         """Whether a document's list of sites selects this one; an empty list selects all."""
-        return not sites or any(one in sites for one in self.names)
+        return not sites or any(name in sites for name in self.names)
 
     def is_only(self, sites: Collection[str]) -> bool:
         """Whether a document's list of sites names this one and no other."""
-        return bool(sites) and all(one in self.names for one in sites)
+        return bool(sites) and all(name in self.names for name in sites)
 
 
 def is_name(text: str) -> bool:

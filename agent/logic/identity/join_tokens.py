@@ -341,7 +341,7 @@ def decode_token(text: str) -> Token:
 
 def compacted(text: str) -> str:
     """Return the text without the white space and invisible characters that mail programs and terminals add."""
-    return "".join(one for one in text if one.isprintable() and not one.isspace())
+    return "".join(char for char in text if char.isprintable() and not char.isspace())
 
 
 def encode_checked(prefix: str, value: object) -> str:

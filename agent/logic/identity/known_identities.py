@@ -71,7 +71,7 @@ class KnownIdentities:
 
     def issuer_sites(self) -> list[SiteId]:
         """The sites that keep an issuer's key."""
-        return [SiteId(one.site) for one in self._trust.holders().values() if one.site]
+        return [SiteId(holder.site) for holder in self._trust.holders().values() if holder.site]
 
     def admit(self, passport: Passport, now: datetime) -> Identity:
         """Verify a passport and add it; returns the identity that is valid from now on.

@@ -31,4 +31,4 @@ def candidates(given: str) -> tuple[str, ...]:
     apart = unicodedata.normalize("NFD", text)  # accents as macOS writes them
     unmarked = "".join(f"{letter}\0" for letter in text)  # UTF-16 without a mark, read as UTF-8
     tried = (text, given, *kept, apart, unmarked)
-    return tuple(dict.fromkeys(one[:PASSPHRASE_CHARS_MAX] for one in tried))
+    return tuple(dict.fromkeys(form[:PASSPHRASE_CHARS_MAX] for form in tried))

@@ -28,7 +28,7 @@ def check_release(
     """
     log = TrustLog(cluster_id(root))
     log.learn(trust)
-    admins = {key: one for key, one in log.signers().items() if key not in removed}
+    admins = {key: signer for key, signer in log.signers().items() if key not in removed}
     release = check_document(document, admins)
     if not isinstance(release, Release) or release.name != PROGRAM:
         raise Refused("the signed resource is not for a version of the agent")

@@ -224,9 +224,9 @@ class RenewalPlan:
             return [CertifyMyself()]
         found = list(self._candidates())
         self._rng.shuffle(found)
-        found.sort(key=lambda one: (not one.is_issuer, not one.is_alive, is_private(one.endpoint.host)))
-        issuers = [one for one in found if one.is_issuer]
-        others = [one for one in found if not one.is_issuer]
+        found.sort(key=lambda address: (not address.is_issuer, not address.is_alive, is_private(address.endpoint.host)))
+        issuers = [address for address in found if address.is_issuer]
+        others = [address for address in found if not address.is_issuer]
         self._queue = [*issuers, *others[:OTHERS_MAX]]
         return self._next(now)
 

@@ -199,7 +199,7 @@ def check_renewed(former: Identity, chain: tuple[bytes, ...], log: TrustLog, now
     identity = verify_passport(Passport(chain), log.root, now, log.revoked())
     if (identity.site, identity.claims.gossip_key) != (former.site, former.claims.gossip_key):
         raise Refused("the issuer certified another key than asked for")
-    dates, present = ((one.not_before, one.not_after) for one in (identity, former))
+    dates, present = ((compared.not_before, compared.not_after) for compared in (identity, former))
     # Members keep the later of two certificates, so one with other claims must be later.
     is_same = dates == present and identity.claims == former.claims
     if not is_same and (dates[0] < present[0] or dates[1] <= present[1]):

@@ -81,10 +81,10 @@ def predecessors(name: str, known: Iterable[Identity], joiner: SiteId) -> tuple[
     in between. The latest first, at most ``REPLACES_MAX``.
     """
     namesakes = sorted(
-        (one for one in known if one.claims.name == name and one.site != joiner),
-        key=lambda one: (one.not_before, one.site),
+        (identity for identity in known if identity.claims.name == name and identity.site != joiner),
+        key=lambda identity: (identity.not_before, identity.site),
         reverse=True,
     )
-    found = [one.site for one in namesakes]
-    found += [former for one in namesakes for former in one.claims.replaces if former != joiner]
+    found = [namesake.site for namesake in namesakes]
+    found += [former for namesake in namesakes for former in namesake.claims.replaces if former != joiner]
     return tuple(dict.fromkeys(found))[:REPLACES_MAX]

@@ -76,36 +76,36 @@ class ReviewKeys:
 
     def counting(self) -> dict[bytes, str]:
         """The keys whose signatures may count now, each with a name for display."""
-        found = {one: f"admin {short(one)}" for one in self.admins}
-        for one in self.reviewers:
-            author = bytes.fromhex(one.name)
-            if one.is_active and author not in self.removed_admins:
-                found[author] = one.owner
+        found = {admin: f"admin {short(admin)}" for admin in self.admins}
+        for reviewer in self.reviewers:
+            author = bytes.fromhex(reviewer.name)
+            if reviewer.is_active and author not in self.removed_admins:
+                found[author] = reviewer.owner
             else:
                 found.pop(author, None)
         return found
 
     def owners(self) -> dict[bytes, str]:
         """As ``counting``, with the removed keys of which some signatures were kept."""
-        kept = {bytes.fromhex(one.name): one.owner for one in self.reviewers if one.kept}
+        kept = {bytes.fromhex(reviewer.name): reviewer.owner for reviewer in self.reviewers if reviewer.kept}
         return kept | self.counting()
 
     def signatures(self, reviews: Iterable[Review]) -> dict[Digest, list[Review]]:
         """The reviews that approve and count, by code."""
         found: dict[Digest, list[Review]] = {}
         counting, counts = self.counting(), dict[bytes, bool]()
-        kept = {(one.key, code) for one in self.reviewers for code in one.kept}
-        for one in reviews:
-            if one.key not in counts:
-                counts[one.key] = id_of(one.key) in counting
-            if one.is_approved and (counts[one.key] or (one.key, one.code) in kept):
-                found.setdefault(one.code, []).append(one)
+        kept = {(reviewer.key, code) for reviewer in self.reviewers for code in reviewer.kept}
+        for review in reviews:
+            if review.key not in counts:
+                counts[review.key] = id_of(review.key) in counting
+            if review.is_approved and (counts[review.key] or (review.key, review.code) in kept):
+                found.setdefault(review.code, []).append(review)
         return found
 
     def require_known(self, author: bytes) -> None:
         """Raise ``Refused`` unless the key may sign reviews, or once could."""
         is_admin = author in self.admins or author in self.removed_admins
-        if not is_admin and all(one.name != author.hex() for one in self.reviewers):
+        if not is_admin and all(reviewer.name != author.hex() for reviewer in self.reviewers):
             raise Refused(f"{short(author)} is neither a reviewer nor an admin", mend=_MEND)
 
     def require_counting(self, author: bytes) -> None:
@@ -120,7 +120,7 @@ class ReviewKeys:
         Raises:
             Refused: the key was removed, has reached ``REVIEWS_MAX``, or has nothing to withdraw.
         """
-        own = {one.code for one in known if one.key == body.key}
+        own = {review.code for review in known if review.key == body.key}
         if body.is_approved:
             self.require_counting(id_of(body.key))
         if body.code in own:

@@ -40,13 +40,18 @@ def with_former_names(claims: Claims, sites: Sequence[Identity], moves: Iterable
 
     ``sites`` lacks revoked sites, of which only the last order is left.
     """
-    found = [(one.claims.moves, one.claims.aliases) for one in sites if one.claims.name == claims.name]
+    found = [
+        (identity.claims.moves, identity.claims.aliases) for identity in sites if identity.claims.name == claims.name
+    ]
     if not found:
-        keys, taken = {move_name(one.site) for one in sites}, {name for one in sites for name in one.claims.names}
+        keys, taken = (
+            {move_name(identity.site) for identity in sites},
+            {name for identity in sites for name in identity.claims.names},
+        )
         found = [
-            (one.number, tuple(name for name in one.aliases if name not in taken and name != claims.name))
-            for one in moves
-            if one.site_name == claims.name and one.name not in keys
+            (move.number, tuple(name for name in move.aliases if name not in taken and name != claims.name))
+            for move in moves
+            if move.site_name == claims.name and move.name not in keys
         ]
     number, aliases = max(found, default=(0, ()))
     return replace(claims, moves=number, aliases=aliases)
@@ -55,13 +60,13 @@ def with_former_names(claims: Claims, sites: Sequence[Identity], moves: Iterable
 def common_sites(these: Sequence[str], those: Sequence[str], moves: Iterable[SiteMove]) -> tuple[str, ...]:
     """Return the names in ``those`` whose sites ``these`` names too, also by a former or a newer name."""
     given = set(these)
-    names = ({one.site_name, *one.aliases} for one in moves)
-    return tuple(sorted(given.union(*(one for one in names if one & given)).intersection(those)))
+    names = ({move.site_name, *move.aliases} for move in moves)
+    return tuple(sorted(given.union(*(site_names for site_names in names if site_names & given)).intersection(those)))
 
 
 def name_clash(move: SiteMove, sites: Iterable[Identity], moves: Iterable[SiteMove]) -> str:
     """Return why the site cannot have the name that ``move`` gives it; empty if it can."""
-    name, by_site = move.site_name, {one.name: one for one in moves}
+    name, by_site = move.site_name, {site_move.name: site_move for site_move in moves}
     for other in sites:
         if (key := move_name(other.site)) == move.name:
             continue

@@ -25,9 +25,9 @@ def author_of(one: Submitter) -> bytes:
 
 def key_of_submitter(author: bytes, submitters: Iterable[Submitter]) -> Ed25519PublicKey | None:
     """The public key of ``author``, if it may submit jobs now."""
-    for one in submitters:
-        if one.is_active and author_of(one) == author:
-            return Ed25519PublicKey.from_public_bytes(one.key)
+    for submitter in submitters:
+        if submitter.is_active and author_of(submitter) == author:
+            return Ed25519PublicKey.from_public_bytes(submitter.key)
     return None
 
 

@@ -147,7 +147,7 @@ class TrustLog:
         for data in founding:
             with suppress(AtollError):  # a damaged one
                 log._admit(data)
-        for row in sorted(readable, key=lambda one: (one.entry.content.height, one.number)):
+        for row in sorted(readable, key=lambda stored: (stored.entry.content.height, stored.number)):
             try:
                 log._add(row.data, is_stored=True)
             except (RemoteFault, UsageError) as error:
@@ -208,12 +208,12 @@ class TrustLog:
 
     def issuers(self) -> Mapping[bytes, bytes]:
         """Certificates (DER) by id, of the issuers that may admit and renew."""
-        return MappingProxyType({key: one.certificate for key, one in self.holders().items()})
+        return MappingProxyType({key: holder.certificate for key, holder in self.holders().items()})
 
     def holders(self) -> Mapping[bytes, Issuer]:
         """As ``issuers``, with the sites that keep the keys."""
         now = self._conclusion
-        found = {key: one for key, one in now.state.issuers.items() if key not in now.revoked}
+        found = {key: issuer for key, issuer in now.state.issuers.items() if key not in now.revoked}
         return MappingProxyType(found)
 
     def removed_admins(self) -> frozenset[bytes]:
@@ -226,7 +226,7 @@ class TrustLog:
         admins = self._conclusion.state.admins
         if not removed:
             return admins
-        return MappingProxyType({key: one for key, one in admins.items() if key not in removed})
+        return MappingProxyType({key: admin for key, admin in admins.items() if key not in removed})
 
     def signers(self) -> Mapping[bytes, Ed25519PublicKey]:
         """As ``admins``, plus the root.
@@ -253,8 +253,8 @@ class TrustLog:
 
         The removal did not know of these revocations.
         """
-        actions = (one.action for one in self._tree.void())
-        return [one for one in actions if isinstance(one, RevokeSite) and one.site not in self.revoked()]
+        actions = (node.action for node in self._tree.void())
+        return [action for action in actions if isinstance(action, RevokeSite) and action.site not in self.revoked()]
 
     def revoked(self) -> frozenset[bytes]:
         """Ids (SHA-256 of SPKI) of revoked sites and removed issuers."""
@@ -275,7 +275,7 @@ class TrustLog:
 
     def entries(self) -> tuple[bytes, ...]:
         """All packed entries of every branch, in an order in which to append them."""
-        return tuple(one.data for one in self._tree.to_share())
+        return tuple(node.data for node in self._tree.to_share())
 
     def trunk_entries(self) -> tuple[tuple[TrustEntry, Action], ...]:
         """The entries of the log without other branches, oldest first."""
@@ -402,11 +402,11 @@ class TrustLog:
     def confirm(self) -> tuple[Write, ...]:
         """A member has no more entries than this site, so none is missing: clear the doubt, delete useless rows."""
         self.trouble = ""
-        lost = [one for one in self._orphans if not self._is_trusted(one)]
-        self._orphans = [one for one in self._orphans if one not in lost]
+        lost = [orphan for orphan in self._orphans if not self._is_trusted(orphan)]
+        self._orphans = [orphan for orphan in self._orphans if orphan not in lost]
         self._hold_orphans()
-        self._rows.difference_update(one.number for one in lost)
-        gone = [*self._garbage, *(one.number for one in lost)]
+        self._rows.difference_update(row.number for row in lost)
+        gone = [*self._garbage, *(row.number for row in lost)]
         self._garbage = []
         return tuple(Delete("trust", (number,)) for number in gone if number not in self._rows)
 
@@ -486,7 +486,7 @@ class TrustLog:
 
     def _hold_orphans(self) -> None:
         """Keep revocations of orphans in force: this site had verified them once."""
-        held = (revocation_of(one.action) for one in self._orphans if self._is_trusted(one) is not False)
+        held = (revocation_of(orphan.action) for orphan in self._orphans if self._is_trusted(orphan) is not False)
         self._held, self._cached = frozenset().union(*held), None
 
     def _is_trusted(self, orphan: _Row) -> bool | None:
@@ -503,10 +503,10 @@ class TrustLog:
     def heads(self) -> TrustHeads:
         """A summary of the known entries, for ``lacking`` at another site."""
         nodes = self._tree.to_share()
-        parents = {one.parent.digest for one in nodes if one.parent is not None}
-        tips = [one for one in nodes if one.digest not in parents]
+        parents = {node.parent.digest for node in nodes if node.parent is not None}
+        tips = [node for node in nodes if node.digest not in parents]
         if len(tips) <= TIPS_LISTED_MAX:
-            nodes = [*tips, *(one for one in nodes if one.height % MARK_EVERY == 0)]
+            nodes = [*tips, *(node for node in nodes if node.height % MARK_EVERY == 0)]
         known = {node.digest for node in nodes}
         is_full = len(self._tree.nodes) >= TRUST_ENTRIES_MAX
         return TrustHeads(self.height, self.head, tuple(sorted(known)), is_full)
@@ -529,7 +529,7 @@ class TrustLog:
 
     def covers(self, theirs: TrustHeads) -> bool:
         """Whether this site has all entries of the owner of ``theirs``."""
-        return all(one in self._tree.nodes for one in (*theirs.known, theirs.head))
+        return all(digest in self._tree.nodes for digest in (*theirs.known, theirs.head))
 
     # --- the conclusion --------------------------------------------------------------------------
     @property
@@ -546,7 +546,7 @@ class TrustLog:
             for key in revocation_of(node.action):
                 reasons[key] = reasons.get(key) or reason
         first = trunk[0] if trunk else None
-        total = sum(int.from_bytes(one.digest) for one in self._tree.to_share() if one is not first)
+        total = sum(int.from_bytes(log_node.digest) for log_node in self._tree.to_share() if log_node is not first)
         # The sum of the hashes (Bellare and Micciancio 1997, AdHash), as of the catalog.
         packed = (total % _SUM_LIMIT).to_bytes(32, "big")
         digest8 = hashlib.sha256(packed).digest()[:DIGEST_BYTES] if total else bytes(DIGEST_BYTES)
@@ -555,4 +555,4 @@ class TrustLog:
 
     def revoked_by(self, digest: bytes) -> frozenset[bytes]:
         """What the entries from the genesis up to this one revoke."""
-        return frozenset().union(*(revocation_of(one.action) for one in self._tree.path(digest)))
+        return frozenset().union(*(revocation_of(node.action) for node in self._tree.path(digest)))

@@ -66,7 +66,7 @@ def sign_mend(log: TrustLog, *, keep: bytes, root: Ed25519PrivateKey, now: datet
     fork = log.fork
     if fork is None or key_id(root.public_key()) != log.cluster:
         raise Refused("nothing to mend" if fork is None else "only the root key mends a fork")
-    branch = next((one for one in fork.branches if keep in (one.first, one.tip)), None)
+    branch = next((candidate for candidate in fork.branches if keep in (candidate.first, candidate.tip)), None)
     if branch is None:
         raise Refused("the log is not forked into such a branch", mend="see atoll trust")
     revoked = sorted(log.revoked() - log.revoked_by(branch.tip))

@@ -135,12 +135,12 @@ def _public(raw: bytes) -> Ed25519PublicKey:
 
 def _with_group(groups: tuple[Group, ...], action: SetGroup) -> tuple[Group, ...]:
     _check_vocabulary((action.name, *action.members))
-    found = [one for one in groups if one.name != action.name]
+    found = [group for group in groups if group.name != action.name]
     if action.members:
         found.append(Group(action.name, tuple(sorted(set(action.members)))))
     if len(found) > GROUPS_MAX:
         raise Refused("the trust log has too many groups", why=f"the limit is {GROUPS_MAX}")
-    return tuple(sorted(found, key=lambda one: one.name))
+    return tuple(sorted(found, key=lambda group: group.name))
 
 
 def _check_vocabulary(labels: tuple[str, ...]) -> None:

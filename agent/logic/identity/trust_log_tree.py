@@ -90,14 +90,14 @@ class Tree:
         if isinstance(node.action, RemoveAdmin):
             if node.action.is_taken_over:
                 self.taken_over |= {node.action.admin}
-            path = {one.digest for one in _path(node)}
+            path = {log_node.digest for log_node in _path(node)}
             self._removals.setdefault(node.action.admin, set()).update(path)
             self._update_void()
 
     def _update_void(self) -> None:
         """Compute again which entries are void."""
         self._void = set()
-        for node in sorted(self.nodes.values(), key=lambda one: one.height):
+        for node in sorted(self.nodes.values(), key=lambda log_node: log_node.height):
             paths = self._removals.get(node.author)
             lacks_removal = paths is not None and node.digest not in paths
             if lacks_removal or (node.parent is not None and node.parent.digest in self._void):
@@ -116,7 +116,7 @@ class Tree:
         if self._shared is None:
             before_removals = frozenset[bytes]().union(*self._removals.values())
             left_out = self._void - before_removals
-            found = (one for one in self.nodes.values() if one.digest not in left_out)
+            found = (node for node in self.nodes.values() if node.digest not in left_out)
             self._shared = sorted(found, key=by_height)
         return self._shared
 
@@ -160,7 +160,7 @@ class Tree:
     def _ranks(self) -> dict[LogNode, tuple[int, int, bytes]]:
         """For each entry, the rank of the best path that starts with it; smaller is better."""
         found: dict[LogNode, tuple[int, int, bytes]] = {}
-        for node in sorted(self.valid(), key=lambda one: -one.height):
+        for node in sorted(self.valid(), key=lambda log_node: -log_node.height):
             best = min((found[child][:2] for child in self._valid_children(node)), default=(0, -node.height))
             found[node] = (best[0] - node.is_by_root, best[1], node.digest)
         return found

@@ -50,12 +50,12 @@ def gain(served: Label | None, candidate: Label | None, label: Label) -> int:
 def unmatched(some: Sequence[LabelledBox], others: Sequence[LabelledBox]) -> tuple[list[LabelledBox], ...]:
     """Pair the boxes off greedily; returns those of either side that are left."""
     left, free = [], list(others)
-    for one in some:
-        best, at = max(((_likeness(one, other), at) for at, other in enumerate(free)), default=(0.0, 0))
+    for box in some:
+        best, at = max(((_likeness(box, other), at) for at, other in enumerate(free)), default=(0.0, 0))
         if best >= OVERLAP_MIN:
             del free[at]
         else:
-            left.append(one)
+            left.append(box)
     return left, free
 
 
@@ -77,7 +77,7 @@ class Repeats:
         if source and isinstance(served, list) and isinstance(candidate, list):
             boxes = [box for side in unmatched(served, candidate) for box in side]
             earlier = [box for frame in self._boxes[source] for box in frame]
-            if 2 * sum(any(_likeness(one, other) >= OVERLAP_MIN for other in earlier) for one in boxes) >= len(boxes):
+            if 2 * sum(any(_likeness(box, other) >= OVERLAP_MIN for other in earlier) for box in boxes) >= len(boxes):
                 return False
             self._boxes[source].append(boxes)
         self._thumbnails.append(thumbnail)

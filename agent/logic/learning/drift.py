@@ -97,7 +97,7 @@ class Drift:
         deviation -= max(-allowance, min(allowance, deviation))
         sums = _step(self.fall, self.rise, deviation)
         # Without a ceiling, an alarm would outlast its cause by as long as that has lasted.
-        self.fall, self.rise = (min(one, LEVEL_MAX * self.limit) for one in sums)
+        self.fall, self.rise = (min(total, LEVEL_MAX * self.limit) for total in sums)
         if self.level >= 1:
             self.since_s = self.since_s or now_s
         elif not self.level:

@@ -48,7 +48,7 @@ def read_export(text: str, task: Task, *, has_empty: bool = False) -> Export:
                 found.foreign += 1
             elif not labels:
                 found.unlabelled += 1
-            elif any(found.labels.setdefault(sample[0], one) != one for one in labels):
+            elif any(found.labels.setdefault(sample[0], label) != label for label in labels):
                 mend = "keep one class or one annotation; in Label Studio, you can mark one as ground truth"
                 raise UsageError(f"sample {sample[0]} has several labels that differ", mend=mend)
     except (
@@ -70,9 +70,9 @@ def read_export(text: str, task: Task, *, has_empty: bool = False) -> Export:
 def _of_label_studio(text: str, task: Task, *, has_empty: bool) -> Iterator[tuple[str, Sequence[Label]]]:
     """Predictions are left out: they are a model's, and no person's."""
     tasks = json.loads(text)
-    for one in tasks if isinstance(tasks, list) else [tasks]:
-        name = str(one["data"].get("sample") or one["data"])
-        made = one["completions" if "completions" in one else "annotations"]
+    for exported in tasks if isinstance(tasks, list) else [tasks]:
+        name = str(exported["data"].get("sample") or exported["data"])
+        made = exported["completions" if "completions" in exported else "annotations"]
         made = [each for each in made if not (each.get("was_cancelled") or each.get("skipped"))]
         results = [each["result"] for each in [each for each in made if each.get("ground_truth")] or made]
         if task == "boxes":
@@ -91,19 +91,19 @@ def _studio_values(value: dict[str, Any], task: Task) -> list[Label]:
 
 def _studio_boxes(result: list[dict[str, Any]]) -> list[LabelledBox]:
     """A shape has its class itself, or in a further entry with the same id."""
-    named = {one["id"]: one["value"]["labels"] for one in result if one["type"] == "labels"}
+    named = {region["id"]: region["value"]["labels"] for region in result if region["type"] == "labels"}
     boxes = []
-    for one in result:
-        if (kind := one["type"].removesuffix("labels")) in ("brush", "bitmask"):
+    for region in result:
+        if (kind := region["type"].removesuffix("labels")) in ("brush", "bitmask"):
             raise _no_box(kind)
         if kind not in ("rectangle", "polygon", "ellipse"):
             continue
-        value = one["value"]
-        if len(names := value.get(f"{kind}labels") or named.get(one.get("id"), ())) != 1:
-            raise UsageError(f"region {one.get('id')} has {len(names)} classes", mend="give each box one class")
+        value = region["value"]
+        if len(names := value.get(f"{kind}labels") or named.get(region.get("id"), ())) != 1:
+            raise UsageError(f"region {region.get('id')} has {len(names)} classes", mend="give each box one class")
         # Lengths are in percent of the width or the height, so only pixels can be rotated.
         angle = value.get("rotation") or 0
-        size = (one["original_width"], one["original_height"]) if angle else (100, 100)
+        size = (region["original_width"], region["original_height"]) if angle else (100, 100)
         across, down = size[0] / 100, size[1] / 100
         if kind == "polygon":
             points = [complex(x * across, y * down) for x, y in value["points"]]
@@ -125,11 +125,11 @@ def _of_cvat(text: str, task: Task, *, has_empty: bool) -> Iterator[tuple[str, S
         raise ValueError("it is for video, or not from CVAT")
     for image in root.findall("image"):
         if task != "boxes":
-            yield image.attrib["name"], [one.attrib["label"] for one in image.findall("tag")]
+            yield image.attrib["name"], [tag.attrib["label"] for tag in image.findall("tag")]
             continue
         size = float(image.attrib["width"]), float(image.attrib["height"])
-        shapes = (one for one in image if one.tag not in ("tag", "points", "polyline", "skeleton"))
-        boxes = [_around(one.attrib["label"], _cvat_points(one), size) for one in shapes]
+        shapes = (shape for shape in image if shape.tag not in ("tag", "points", "polyline", "skeleton"))
+        boxes = [_around(shape.attrib["label"], _cvat_points(shape), size) for shape in shapes]
         yield image.attrib["name"], [boxes] if boxes or has_empty else []
 
 
@@ -143,7 +143,7 @@ def _cvat_points(shape: ET.Element) -> list[complex]:
             start, end = point("xtl", "ytl"), point("xbr", "ybr")
             return _corners(start, end, (start + end) / 2, angle)
         case "polygon":
-            return [complex(*map(float, one.split(","))) for one in shape.attrib["points"].split(";")]
+            return [complex(*map(float, pair.split(","))) for pair in shape.attrib["points"].split(";")]
         case "ellipse":
             return _ellipse(point("cx", "cy"), float(shape.attrib["rx"]), float(shape.attrib["ry"]), angle)
         case "mask":
@@ -158,7 +158,7 @@ def _no_box(shape: str) -> UsageError:
 
 def _corners(start: complex, end: complex, pivot: complex, degrees: float) -> list[complex]:
     corners = (start, end, complex(start.real, end.imag), complex(end.real, start.imag))
-    return [pivot + (one - pivot) * cmath.rect(1, math.radians(degrees)) for one in corners]
+    return [pivot + (corner - pivot) * cmath.rect(1, math.radians(degrees)) for corner in corners]
 
 
 def _ellipse(centre: complex, across: float, down: float, degrees: float) -> list[complex]:
@@ -170,5 +170,5 @@ def _ellipse(centre: complex, across: float, down: float, degrees: float) -> lis
 def _around(label: str, points: Sequence[complex], size: tuple[float, float]) -> LabelledBox:
     if not all(map(cmath.isfinite, points)):
         raise ValueError("a coordinate is not a finite number")
-    across, down = [one.real / size[0] for one in points], [one.imag / size[1] for one in points]
+    across, down = [point.real / size[0] for point in points], [point.imag / size[1] for point in points]
     return {"label": label, "box": [round(edge, 6) for edge in (min(across), min(down), max(across), max(down))]}

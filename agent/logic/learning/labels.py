@@ -56,9 +56,9 @@ def label_of(result: Result, classes: Sequence[str] = (), score_min: float = SCO
     """Return an answer as a label, without weak boxes and those of other classes; None if it has another form."""
     if result.detections is not None:
         return [
-            {"label": name, "box": [round(edge, 1) for edge in one.box]}
-            for one in result.detections
-            if one.score >= score_min and (name := declared_class(one.label, classes)) is not None
+            {"label": name, "box": [round(edge, 1) for edge in detection.box]}
+            for detection in result.detections
+            if detection.score >= score_min and (name := declared_class(detection.label, classes)) is not None
         ]
     if result.label is not None:
         return declared_class(result.label, classes) or result.label
@@ -74,7 +74,7 @@ def checked_label(given: Any, task: Task, classes: Sequence[str], size: tuple[in
     if task == "boxes" and size is not None:
         if not isinstance(given, list) or len(given) > DETECTIONS_MAX:
             raise UsageError(f"the label is not a list of at most {DETECTIONS_MAX} boxes", mend=_BOXES)
-        return [_box(one, classes, size) for one in given]
+        return [_box(box, classes, size) for box in given]
     if task == "value" and size is None and not classes:
         if isinstance(given, bool) or not _is_number(given):
             mend = "send it without quotes, such as 15.4; if the model gives classes, set the dataset's `classes`"

@@ -112,5 +112,5 @@ class Sampler:
 
 def _is_doubtful(result: Result) -> bool:
     if result.detections and result.detections[0].score >= SCORE_MIN:
-        return any(UNSURE_BOX_MIN <= one.score < SURE for one in result.detections)
+        return any(UNSURE_BOX_MIN <= detection.score < SURE for detection in result.detections)
     return (result.confidence or 0.0) < SURE

@@ -93,7 +93,7 @@ class GossipPaths:
         self._is_confirmed = (
             self._is_confirmed
             or len(self._members) < SMALL_SITES
-            or any(self._answers_calls_only(one) for at, one in self._silent if now >= at + BLOCKED_AFTER_S)
+            or any(self._answers_calls_only(member) for at, member in self._silent if now >= at + BLOCKED_AFTER_S)
         )
         return self._is_confirmed
 
@@ -122,7 +122,7 @@ class GossipPaths:
     def lacks_ipv4(self) -> bool:
         """Whether this site has IPv6 only and a member IPv4 only, so that only a home can pass their packets."""
         return _versions(self._own()) == {6} and any(
-            one.state in REACHABLE and _versions(one.record) == {4} for one in self._members.values()
+            member.state in REACHABLE and _versions(member.record) == {4} for member in self._members.values()
         )
 
     def last_hop(self, site: SiteId) -> Hop | None:
@@ -199,7 +199,7 @@ class GossipPaths:
         member = self._members.get(target)
         if sender not in self.links or member is None or not has_one_port(member.record):
             return None
-        homes = [one for one in self._its_homes(member.record, now) if one.site != sender]
+        homes = [home for home in self._its_homes(member.record, now) if home.site != sender]
         if self._has_udp(target, now) or not homes:
             return next(iter(self._direct(target, now)), None)
         guest = self._members.get(sender)
@@ -207,7 +207,7 @@ class GossipPaths:
         if its[1:] == (self.me,):
             homes.reverse()
         # The two homes of a guest choose different ones, so that its two ways share no site.
-        return min(homes, key=lambda one: (not self._is_alive(one.site), one.site in its))
+        return min(homes, key=lambda hop: (not self._is_alive(hop.site), hop.site in its))
 
     def _path(self, site: SiteId) -> _Path | None:
         if (here := self._own().endpoint) is not self._here:
@@ -246,16 +246,16 @@ class GossipPaths:
         if record.addresses and listed:  # the endpoint has the IP address of an announced name
             listed = (Address(record.endpoint.host, record.endpoint.mesh_port), *listed)
         announced = [
-            one
-            for one in listed
-            if one not in addresses_of(own)
-            and not (is_hidden(record) and is_private(one.host) and not is_private(own.endpoint.host))
+            address
+            for address in listed
+            if address not in addresses_of(own)
+            and not (is_hidden(record) and is_private(address.host) and not is_private(own.endpoint.host))
         ]
         source = path.source if now < path.source_at + MAPPING_S else None
         return [
-            Hop(site, one)
-            for one in dict.fromkeys((source, path.connected, *announced))
-            if one is not None and (ip := ip_of(one.host)) and ip.version in self.versions
+            Hop(site, address)
+            for address in dict.fromkeys((source, path.connected, *announced))
+            if address is not None and (ip := ip_of(address.host)) and ip.version in self.versions
         ]
 
     def _its_homes(self, record: SiteRecord, now: float) -> list[Hop]:
@@ -283,15 +283,15 @@ class GossipPaths:
         mine = [Hop(home, None) for home in own.homes if home in self.links]
         hops = self._living_first(list(dict.fromkeys((*self._its_homes(record, now), *mine))))
         if site in self.links:
-            return [Hop(site, None), *(one for one in hops if one.site != site)]
+            return [Hop(site, None), *(hop for hop in hops if hop.site != site)]
         if (self.me[-1] ^ site[-1]) & 1:  # half of all pairs use the other home
             count = len(record.homes) or len(hops)
             hops[:count] = reversed(hops[:count])
         last = self._paths[site].last
-        return sorted(hops, key=lambda one: (not self._is_alive(one.site), one != last))
+        return sorted(hops, key=lambda hop: (not self._is_alive(hop.site), hop != last))
 
     def _living_first(self, hops: list[Hop]) -> list[Hop]:
-        return sorted(hops, key=lambda one: not self._is_alive(one.site))
+        return sorted(hops, key=lambda hop: not self._is_alive(hop.site))
 
     def _is_alive(self, site: SiteId) -> bool:
         member = self._members.get(site)
@@ -300,5 +300,5 @@ class GossipPaths:
 
 def _versions(record: SiteRecord) -> set[int]:
     """The IP versions of a site's own addresses."""
-    hosts = (record.endpoint.host, *(one.host for one in record.addresses))
+    hosts = (record.endpoint.host, *(address.host for address in record.addresses))
     return {ip.version for host in hosts if (ip := ip_of(host)) is not None}

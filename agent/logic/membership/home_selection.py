@@ -113,7 +113,7 @@ class HomeSelection:
             self._blocked_at = now
         needs_homes = is_hidden(record) or now < self._blocked_at + KEEP_S or paths.lacks_ipv4()
         chosen = self.choose(self._shortlist(candidates, now) if needs_homes else (), connected, now)
-        homes = tuple(sorted(one for one in chosen if one in connected))
+        homes = tuple(sorted(site for site in chosen if site in connected))
         # While no home answers, the record keeps the last ones: the site probably returns to them.
         return chosen, record.homes if needs_homes and not homes else homes
 
@@ -121,7 +121,7 @@ class HomeSelection:
         """All candidates in a small fleet; in a large one the homes and the best others."""
         if self._count > NEAREST + ELSEWHERE:
             watched = candidates(self._watched)
-            usable = sum(one.is_alive and one.site not in self._retries for one in watched)
+            usable = sum(candidate.is_alive and candidate.site not in self._retries for candidate in watched)
             pause_s = READ_ALL_S if usable > HOMES_MAX else READ_ALL_SOON_S
             if now < self._read_all_at + pause_s * self._count:
                 return watched
@@ -131,10 +131,10 @@ class HomeSelection:
             return found
         ranked = sorted(
             self._rng.sample(found, len(found)),
-            key=lambda one: (not one.is_alive, one.site in self._retries, _badness(one)),
+            key=lambda candidate: (not candidate.is_alive, candidate.site in self._retries, _badness(candidate)),
         )
-        elsewhere = [one for one in ranked[NEAREST:] if one.region != ranked[0].region]
-        best = (one.site for one in (*ranked[:NEAREST], *elsewhere[:ELSEWHERE]))
+        elsewhere = [candidate for candidate in ranked[NEAREST:] if candidate.region != ranked[0].region]
+        best = (candidate.site for candidate in (*ranked[:NEAREST], *elsewhere[:ELSEWHERE]))
         self._watched = tuple(dict.fromkeys((*self._chosen, *best)))
         return candidates(self._watched)
 
@@ -202,8 +202,8 @@ class HomeSelection:
     ) -> HomeCandidate | None:
         """The relay that is to replace the worst home now."""
         worst = max(homes, key=_badness)
-        kept = [one for one in homes if one != worst]
-        best = _best([one for one in ready if one.is_alive], kept)
+        kept = [home for home in homes if home != worst]
+        best = _best([candidate for candidate in ready if candidate.is_alive], kept)
         if best is None or best == worst or not _is_clearly_better(best, worst, kept):
             self._better_since = NEVER
             return None
@@ -225,8 +225,8 @@ def _rank(one: HomeCandidate, homes: Sequence[HomeCandidate]) -> tuple[bool, ...
 
 def _best(ready: Sequence[HomeCandidate], homes: Sequence[HomeCandidate]) -> HomeCandidate | None:
     return min(
-        (one for one in ready if one not in homes),
-        key=lambda one: (not one.is_alive, _rank(one, homes), one.rtt_s),
+        (candidate for candidate in ready if candidate not in homes),
+        key=lambda candidate: (not candidate.is_alive, _rank(candidate, homes), candidate.rtt_s),
         default=None,
     )
 

@@ -65,7 +65,7 @@ class Member:
         """The entry of one model, or None."""
         if self.inventory:
             return find_model(self.inventory, key)
-        return next((one for one in self.record.serving if one.key == key), None)
+        return next((served for served in self.record.serving if served.key == key), None)
 
 
 @dataclass(slots=True)

@@ -79,8 +79,8 @@ def callable_endpoints(record: SiteRecord) -> list[Endpoint]:
     if record.closed & Closed.BY_CHOICE:
         return []
     last = record.endpoint
-    every = [*(Endpoint(one.host, one.port, last.data_port) for one in record.addresses), last]
-    return [one for one in every if not (is_hidden(record) and is_private(one.host))]
+    every = [*(Endpoint(address.host, address.port, last.data_port) for address in record.addresses), last]
+    return [endpoint for endpoint in every if not (is_hidden(record) and is_private(endpoint.host))]
 
 
 def can_relay(record: SiteRecord) -> bool:
@@ -100,4 +100,4 @@ def is_reachable(record: SiteRecord) -> bool:
 
 def has_older(members: Iterable[Member]) -> bool:
     """Whether a living member knows neither homes nor one port."""
-    return any(one.state in REACHABLE and not has_one_port(one.record) for one in members)
+    return any(member.state in REACHABLE and not has_one_port(member.record) for member in members)

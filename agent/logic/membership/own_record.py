@@ -21,7 +21,7 @@ from agent.wire.model_inventory import is_long
 SEQUENCE_MAX = 2**63 - 1
 LENGTH_BYTES = 1
 """MessagePack needs one more byte for the length if it exceeds 255."""
-_CONTENT = attrgetter(*(one.name for one in fields(SiteRecord) if one.name not in ("sequence", "coordinate")))
+_CONTENT = attrgetter(*(field.name for field in fields(SiteRecord) if field.name not in ("sequence", "coordinate")))
 """Everything in a record except its sequence and coordinate."""
 _NO_CHANGES = InventoryHead(bytes(INVENTORY_DIGEST_BYTES), b"")
 
@@ -150,7 +150,7 @@ class OwnRecord:
             minor=minor,
         )
         if len(STATEMENTS.pack(record)) > RUMOR_BYTES_MAX:  # a few dozen language models
-            plain = [Served(one.key, one.service_us, one.is_refused) for one in record.serving]
+            plain = [Served(served.key, served.service_us, served.is_refused) for served in record.serving]
             record = replace(record, serving=tuple(plain))
         is_cut = is_long(self._serving) or len(STATEMENTS.pack(record)) > RUMOR_BYTES_MAX
         self.inventory.update(self._serving if is_cut else ())

@@ -381,7 +381,9 @@ class Roster:
         """The earliest deadline of a suspicion."""
         if self._due is None:
             needed, floor_s = self.accusers_needed(), self.floor_s
-            deadlines = [one.deadline(self._settings, needed, floor_s) for _, one in self._suspects.values()]
+            deadlines = [
+                suspicion.deadline(self._settings, needed, floor_s) for _, suspicion in self._suspects.values()
+            ]
             self._due = min(deadlines, default=NEVER)
         return max(self._due, self._scan_at)
 

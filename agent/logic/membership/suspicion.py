@@ -57,7 +57,7 @@ class Suspicion:
 
     def evidence(self, count: int) -> tuple[Signed, ...]:
         """The accusations of the first ``count`` accusers."""
-        return tuple(one.signed for one in self.accusers.values())[:count]
+        return tuple(accusation.signed for accusation in self.accusers.values())[:count]
 
     def remove_accusers(self, accusers: Iterable[SiteId]) -> None:
         """Remove the accusations of these members."""

@@ -308,7 +308,7 @@ class Swim:
         peer = self._roster.get(site)
         if peer is None or peer.suspicion is None:
             return []
-        pairs = [(accuser, one.signed) for accuser, one in peer.suspicion.accusers.items()]
+        pairs = [(accuser, accusation.signed) for accuser, accusation in peer.suspicion.accusers.items()]
         return pairs[: self._settings.accusers_needed]
 
     def is_condemned(self, site: SiteId) -> bool:

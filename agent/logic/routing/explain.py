@@ -86,17 +86,19 @@ class Explanation:
             "answer_tokens": None if self.text is None else self.text.answer,
             "candidates": [
                 {
-                    **_site_fields(one.eligibility),
-                    "predicted_ms": round(one.prediction.total_ms, 3),
-                    "rtt_ms": round(one.prediction.rtt_ms, 3),
-                    "queue_ms": round(one.prediction.queue_ms, 3),
-                    "service_ms": round(one.prediction.service_ms, 3),
-                    "penalty_ms": round(one.prediction.penalty_ms, 3),
-                    "known_tokens": known.get(one.eligibility.site, 0),
-                    "breaker": one.breaker,
-                    "held": f"asked last for {one.rest_s:.1f} s" if one.rest_s else _metered_note(one.eligibility),
+                    **_site_fields(candidate.eligibility),
+                    "predicted_ms": round(candidate.prediction.total_ms, 3),
+                    "rtt_ms": round(candidate.prediction.rtt_ms, 3),
+                    "queue_ms": round(candidate.prediction.queue_ms, 3),
+                    "service_ms": round(candidate.prediction.service_ms, 3),
+                    "penalty_ms": round(candidate.prediction.penalty_ms, 3),
+                    "known_tokens": known.get(candidate.eligibility.site, 0),
+                    "breaker": candidate.breaker,
+                    "held": f"asked last for {candidate.rest_s:.1f} s"
+                    if candidate.rest_s
+                    else _metered_note(candidate.eligibility),
                 }
-                for one in self.candidates
+                for candidate in self.candidates
             ],
             "removed": [{**_site_fields(site), "removed_by": site.removed.reason} for site in self.removed],
         }
@@ -213,17 +215,21 @@ def _metered_note(site: Eligibility) -> str:
 def _text(model: KnownModel, texts: Sequence[TextAsked]) -> TextLength | None:
     if not model.kind.takes_text:
         return None
-    last = next((one for one in texts if one.key == model.key), None)
+    last = next((text for text in texts if text.key == model.key), None)
     return TextLength() if last is None else TextLength(last.prompt, last.answer, dict(last.known))
 
 
 def _with_best_for_text(found: Sequence[SiteExplanation]) -> list[SiteExplanation]:
     """Move to the front the other site that a text request would go to (as ``SiteLatency.order``)."""
-    by_site = {one.eligibility.site: one for one in found}
-    others = [(one.eligibility, one.prediction) for one in found if not (one.eligibility.is_local or one.rest_s)]
+    by_site = {explanation.eligibility.site: explanation for explanation in found}
+    others = [
+        (explanation.eligibility, explanation.prediction)
+        for explanation in found
+        if not (explanation.eligibility.is_local or explanation.rest_s)
+    ]
     prefer_site_with_prefix(others)
     best = [by_site[site.site] for site, _ in others[:1]]
-    return best + [one for one in found if one not in best]
+    return best + [explanation for explanation in found if explanation not in best]
 
 
 def _candidate(

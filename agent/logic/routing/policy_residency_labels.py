@@ -45,12 +45,12 @@ def applicable_policies(
     policies: Iterable[Policy], groups: Sequence[Group], model: str, origin: RequestOrigin
 ) -> tuple[Policy, ...]:
     """Return the policies that apply to a request for ``model``."""
-    return tuple(one for one in policies if _applies(one, groups, model, origin))
+    return tuple(policy for policy in policies if _applies(policy, groups, model, origin))
 
 
 def policy_labels(policies: Iterable[Policy]) -> tuple[PolicyLabel, ...]:
     """Return the residency labels of the policies."""
-    return tuple(PolicyLabel(one.name, one.answer_in) for one in policies if one.answer_in)
+    return tuple(PolicyLabel(policy.name, policy.answer_in) for policy in policies if policy.answer_in)
 
 
 def application_labels(entry: ApplicationEntry | None) -> tuple[PolicyLabel, ...]:
@@ -81,11 +81,11 @@ def forwarded_label(label: tuple[str, ...], bounds: Sequence[PolicyLabel], group
     Raises:
         Refused: there are none. An empty label would mean "anywhere".
     """
-    labels = [one for one in (label, *(bound.label for bound in bounds)) if one]
+    labels = [residency for residency in (label, *(bound.label for bound in bounds)) if residency]
     if not bounds:
         return label
-    names = dict.fromkeys(name for one in labels for name in _with_members(one, groups))
-    common = tuple(name for name in names if all(covers(one, name, groups) for one in labels))
+    names = dict.fromkeys(name for residency in labels for name in _with_members(residency, groups))
+    common = tuple(name for name in names if all(covers(residency, name, groups) for residency in labels))
     if not common:
         names_text = ", ".join(bound.policy for bound in bounds)
         raise Refused(
@@ -111,7 +111,7 @@ def _applies(policy: Policy, groups: Sequence[Group], model: str, origin: Reques
 
 
 def _matches(patterns: Sequence[str], name: str) -> bool:
-    return not patterns or any(_compiled(one).fullmatch(name) for one in patterns)
+    return not patterns or any(_compiled(pattern).fullmatch(name) for pattern in patterns)
 
 
 @lru_cache(PATTERNS_CACHED_MAX)

@@ -74,7 +74,7 @@ class CaseFile:
     @property
     def groups(self) -> tuple[Group, ...]:
         """The groups in the form of the trust log."""
-        return tuple(Group(name, one.members) for name, one in sorted(self.group.items()))
+        return tuple(Group(name, group.members) for name, group in sorted(self.group.items()))
 
 
 @dataclass(frozen=True, slots=True)

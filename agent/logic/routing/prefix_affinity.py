@@ -75,7 +75,7 @@ class PrefixAffinity:
     def add(self, beginnings: Sequence[Beginning], site: SiteId) -> None:
         """Record that a site has read a prompt."""
         for _, digest in beginnings:
-            others = [one for one in self._sites.pop(digest, ()) if one != site]
+            others = [other for other in self._sites.pop(digest, ()) if other != site]
             self._sites[digest] = (site, *others[: SITES_MAX - 1])
         while len(self._sites) > BEGINNINGS_MAX:
             del self._sites[next(iter(self._sites))]

@@ -102,7 +102,7 @@ class Router:
         if change.groups != self.view.groups:
             self._allowed.clear()
         self._rankings.clear()
-        self._restarting = {site: one for site, one in self._restarting.items() if now_s < one[1]}
+        self._restarting = {site: entry for site, entry in self._restarting.items() if now_s < entry[1]}
         self._expected.clear()
         for site in change.sites_restarting:
             self._expect(site, now_s + RESTART_S)
@@ -118,10 +118,10 @@ class Router:
         """Expect a restarting site back, and its guests, which may be out of reach without it."""
         if (before := self.view.sites.get(site)) is None:
             return
-        guests = () if before.homes else (one for one in self.view.sites.values() if site in one.homes)
-        for one in (before, *guests):
-            if not one.is_draining:
-                self._restarting[one.site] = self._with_expected_models(one), until
+        guests = () if before.homes else (guest for guest in self.view.sites.values() if site in guest.homes)
+        for remote in (before, *guests):
+            if not remote.is_draining:
+                self._restarting[remote.site] = self._with_expected_models(remote), until
 
     def _with_expected_models(self, remote: RemoteSite) -> RemoteSite:
         """A site that has just restarted may not have announced all its models again; then its former lists count."""
@@ -169,8 +169,8 @@ class Router:
         found = self.latency.order(
             request.model.key, others, in_flight, now_s, familiar, application, is_retry=is_retry
         )
-        for one, _ in found[:WATCHED]:
-            self.checks.use(one.site, now_s)
+        for eligibility, _ in found[:WATCHED]:
+            self.checks.use(eligibility.site, now_s)
         return found
 
     def run_times_reported(self, site: SiteId, key: bytes, report: str, runners: int, now_s: float) -> None:
@@ -214,9 +214,9 @@ class Router:
         """Note that a request leaves for the first of its candidates."""
         if request.text is None or len(self.view.sites) < GOSSIPED_LOAD_SITES_MAX:
             return
-        for one in islice(candidates, POLLED):
-            if one.remote is not None and not (one.remote.is_metered or one.remote.needs_relay):
-                self.polls.want(one.site, request.model, now_s)
+        for eligibility in islice(candidates, POLLED):
+            if eligibility.remote is not None and not (eligibility.remote.is_metered or eligibility.remote.needs_relay):
+                self.polls.want(eligibility.site, request.model, now_s)
 
     def can_answer(self, request: RoutingRequest, now_s: float) -> bool:
         """Whether any other site may answer."""
@@ -249,7 +249,7 @@ class Router:
     def expects_server(self, request: RoutingRequest, now_s: float) -> bool:
         """Whether a site that could have answered the request is about to be reachable again."""
         if (key := request.model.key) not in self._expected:
-            self._expected[key] = [one for one in self._restarting.values() if one[0].served(key) is not None]
+            self._expected[key] = [entry for entry in self._restarting.values() if entry[0].served(key) is not None]
         return any(
             now_s < until and not evaluate_remote(self.view, request, remote).removed
             for remote, until in self._expected[key]
@@ -285,8 +285,8 @@ class Router:
         kinds = (allowed & serving, forbidden & serving, forbidden & ~serving, allowed & ~serving)
         sites = [hide_details(view, request, evaluate_local(view, request, is_worker_up=is_worker_up))]
         for kind in kinds:
-            some = sorted(islice(index.members(kind), REMOVED_IN_TEXT_MAX), key=lambda one: one.site)
-            sites += (evaluate_remote(view, request, one, self.checks.obstacle(one)) for one in some)
+            some = sorted(islice(index.members(kind), REMOVED_IN_TEXT_MAX), key=lambda site: site.site)
+            sites += (evaluate_remote(view, request, site, self.checks.obstacle(site)) for site in some)
         known = view.known.get(request.model.key, request.model)  # the request may have waited
         down_in = [place for place in known.down_in if is_allowed_in(view, place, request) and not request.stays_here]
         is_served = bool(serving) or request.model.key in view.local

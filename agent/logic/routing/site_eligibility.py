@@ -305,7 +305,7 @@ def evaluate_remote(view: View, request: RoutingRequest, remote: RemoteSite, obs
 
 def is_allowed_in(view: View, jurisdiction: str, request: RoutingRequest) -> bool:
     """Whether all labels allow the request to be answered in a jurisdiction."""
-    labels = request.model.residency, request.residency, *(one.label for one in request.bounds)
+    labels = request.model.residency, request.residency, *(bound.label for bound in request.bounds)
     return all(is_within(jurisdiction, label, view.groups) for label in labels)
 
 

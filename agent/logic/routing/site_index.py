@@ -61,12 +61,12 @@ class SiteIndex:
     def _replace(self, slot: int, remote: RemoteSite | None) -> None:
         former, self._sites[slot] = self._sites[slot], remote
         bit = 1 << slot
-        for one in filter(None, (former, remote)):
-            _toggle(self.by_jurisdiction, one.jurisdiction, bit)
-            _toggle(self._by_rtt, _rtt_step_ms(one.rtt_ms), bit)
-            self.draining ^= bit * one.is_draining
-            self.suspect ^= bit * (one.status == "suspect")
-            self.metered ^= bit * one.pays_for_traffic
+        for site in filter(None, (former, remote)):
+            _toggle(self.by_jurisdiction, site.jurisdiction, bit)
+            _toggle(self._by_rtt, _rtt_step_ms(site.rtt_ms), bit)
+            self.draining ^= bit * site.is_draining
+            self.suspect ^= bit * (site.status == "suspect")
+            self.metered ^= bit * site.pays_for_traffic
         for entry in _differing(_models(former), _models(remote)):
             key, pace = entry[:KEY_BYTES], entry[KEY_BYTES]
             if pace != REFUSED:
@@ -152,8 +152,8 @@ def _models(remote: RemoteSite | None) -> bytes:
     if remote is None:
         return b""
     packed = bytearray(remote.inventory)
-    for one in remote.serving:
-        packed += one.key + bytes((pace_of(one),))
+    for served in remote.serving:
+        packed += served.key + bytes((pace_of(served),))
     paces = slice(KEY_BYTES, None, INVENTORY_ENTRY_BYTES)
     packed[paces] = packed[paces].translate(_STEP_OF_PACE)
     return bytes(packed)

@@ -54,9 +54,9 @@ class View:
         self.throttled_because, self.refuses_all = change.throttled_because, change.refuses_all
         self.revoked.difference_update(change.revoked_gone)
         self.revoked.update(change.revoked)
-        self.moved.update((one.site, one.jurisdiction) for one in change.moved)
+        self.moved.update((site.site, site.jurisdiction) for site in change.moved)
         if change.policies or change.policies_gone:
-            policies = {one.name: one for one in (*self.policies, *change.policies)}
+            policies = {policy.name: policy for policy in (*self.policies, *change.policies)}
             names = sorted(policies.keys() - change.policies_gone)
             self.policies = tuple(policies[name] for name in names)
         for key in change.local_gone:
@@ -82,7 +82,7 @@ class View:
         for model in models:
             self.known[model.key] = changed[model.name][model.version] = model
         for name, changes in changed.items():
-            versions = {one.version: one for one in self.versions(name)} | changes
+            versions = {version.version: version for version in self.versions(name)} | changes
             found = tuple(filter(None, map(versions.get, sorted(versions))))
             if name not in self._versions:
                 insort(self._names, name)
@@ -118,8 +118,8 @@ class View:
 
     def upstream_models(self) -> list[KnownModel]:
         """Return the versions that stand for a model at an upstream server, sorted."""
-        found = (one for one in self.known.values() if one.name_at_upstream)
-        return sorted(found, key=lambda one: (one.name, one.version))
+        found = (model for model in self.known.values() if model.name_at_upstream)
+        return sorted(found, key=lambda model: (model.name, model.version))
 
     def site_named(self, name: str) -> SiteId | None:
         """Return the id of this site or a member; None if none has the name."""

@@ -43,8 +43,8 @@ class WaitPollSchedule:
 
     def due(self, now_s: float) -> list[tuple[SiteId, KnownModel]]:
         """Return the polls to make now; the caller reports each with ``ended``."""
-        self._polls = {queue: one for queue, one in self._polls.items() if now_s < one.until_s}
-        found = [queue for queue, one in self._polls.items() if one.next_at <= now_s]
+        self._polls = {queue: poll for queue, poll in self._polls.items() if now_s < poll.until_s}
+        found = [queue for queue, poll in self._polls.items() if poll.next_at <= now_s]
         for queue in found:
             self._polls[queue].next_at = NEVER
         return found

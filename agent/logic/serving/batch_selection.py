@@ -53,7 +53,7 @@ class BatchSettings:
 
     def is_enough(self, waiting: int, best: int) -> bool:
         """Whether to stop waiting for more requests."""
-        return waiting >= best or any(one <= waiting for one in self.preferred)
+        return waiting >= best or any(size <= waiting for size in self.preferred)
 
 
 class BatchSizes:

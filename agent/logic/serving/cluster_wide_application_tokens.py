@@ -36,11 +36,16 @@ def valid_elsewhere(
 def _list_tokens(scopes: Iterable[Scope]) -> tuple[ApplicationToken, ...]:
     found = [
         ApplicationToken(
-            one.name, digest, one.scopes, float(one.expires_at_s), is_fleet=True, jurisdictions=one.jurisdictions
+            scope.name,
+            digest,
+            scope.scopes,
+            float(scope.expires_at_s),
+            is_fleet=True,
+            jurisdictions=scope.jurisdictions,
         )
-        for one in sorted(scopes, key=lambda scope: scope.name)
-        if one.is_active and one.name not in RESERVED
-        for digest in one.tokens
+        for scope in sorted(scopes, key=lambda scope: scope.name)
+        if scope.is_active and scope.name not in RESERVED
+        for digest in scope.tokens
     ]
     return tuple(found[:FLEET_TOKENS_MAX])
 

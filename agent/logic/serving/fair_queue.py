@@ -63,8 +63,8 @@ them in Python for each request.)"""
 _WORDS = {
     "": Priority.NORMAL,
     "0": Priority.NORMAL,
-    **{str(int(one)): one for one in Priority},
-    **{one.name.lower(): one for one in Priority},
+    **{str(int(priority)): priority for priority in Priority},
+    **{priority.name.lower(): priority for priority in Priority},
 }
 
 

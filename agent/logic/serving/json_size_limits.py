@@ -42,9 +42,9 @@ def check_json_size(*texts: bytes) -> None:
     if sum(map(len, texts)) <= JSON_ITEMS_MAX:
         return
     counts = [_count(text) for text in texts]
-    if sum(one.items for one in counts) > JSON_ITEMS_MAX:
+    if sum(count.items for count in counts) > JSON_ITEMS_MAX:
         raise _too_many("objects, lists and strings", JSON_ITEMS_MAX, "send less per request")
-    if sum(one.commas for one in counts) > JSON_VALUES_MAX:
+    if sum(count.commas for count in counts) > JSON_VALUES_MAX:
         raise _too_many("values", JSON_VALUES_MAX, "send less per request")
 
 

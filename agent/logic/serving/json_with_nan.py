@@ -84,6 +84,6 @@ def _spelled(text: bytes) -> bytes:
     """
     parts = _STRING.split(text)
     parts[::2] = (
-        one.replace(b"Infinity", b"Inf").replace(b"Inf", b"Infinity").replace(b"-NaN", b"NaN") for one in parts[::2]
+        part.replace(b"Infinity", b"Inf").replace(b"Inf", b"Infinity").replace(b"-NaN", b"NaN") for part in parts[::2]
     )
     return b"".join(parts)

@@ -81,11 +81,11 @@ class _Worker:
     def has(self, key: bytes, wanted: _Wanted) -> bool:
         """Whether it holds or is loading the latest version of the model."""
         return (wanted.is_tried and key in self.holds) or any(
-            (one.key, one.number) == (key, wanted.number) for one in self.loading
+            (loading.key, loading.number) == (key, wanted.number) for loading in self.loading
         )
 
     def forget_unsent(self, key: bytes) -> None:
-        self.loading = [one for one in self.loading if one.key != key or one.is_sent]
+        self.loading = [loading for loading in self.loading if loading.key != key or loading.is_sent]
 
 
 class Pool:
@@ -194,12 +194,12 @@ class Pool:
     def sent(self, load: LoadInWorker) -> None:
         """Record that the model was sent to the worker."""
         worker = self._workers.get(load.worker)
-        found = next((one for one in self._unsent(worker) if one.key == load.key), None)
+        found = next((loading for loading in self._unsent(worker) if loading.key == load.key), None)
         if worker is None or found is None:
             return
         found.is_sent = True
         worker.loading.remove(found)
-        worker.loading.insert(sum(one.is_sent for one in worker.loading), found)
+        worker.loading.insert(sum(loading.is_sent for loading in worker.loading), found)
 
     def loaded(self, index: int, key: bytes) -> tuple[bool, list[LoadInWorker]]:
         """Record a finished load; return whether it is the model's first, and the loads of the other workers."""
@@ -227,7 +227,7 @@ class Pool:
         worker = self._workers.pop(index, None)
         if worker is None:
             return WorkerLoss(None, frozenset())
-        was_loading = next((one.key for one in worker.loading if one.is_sent), None)
+        was_loading = next((loading.key for loading in worker.loading if loading.is_sent), None)
         lost = (key for key, wanted in self._wanted.items() if worker.has(key, wanted) and not self._is_held(key))
         return WorkerLoss(was_loading, frozenset(lost))
 
@@ -242,13 +242,13 @@ class Pool:
         self._postponed.discard(key)
         if key not in self._suspects or self._count == 1:
             # The worker with the fewest loads, so that models load in parallel.
-            return self._assigned((min(self.up, key=lambda one: len(workers[one].loading)),), key)
+            return self._assigned((min(self.up, key=lambda index: len(workers[index].loading)),), key)
         if len(workers) == 1:
             self._postponed.add(key)
             return []
         # One worker tries all suspects in turn; those that hold more models keep serving.
-        trying = (one for one in self.up if self._suspects & {i.key for i in workers[one].loading})
-        least = min(self.up, key=lambda one: len(workers[one].holds))
+        trying = (index for index in self.up if self._suspects & {i.key for i in workers[index].loading})
+        least = min(self.up, key=lambda index: len(workers[index].holds))
         return self._assigned((next(trying, least),), key)
 
     def _assigned(self, indices: Iterable[int], key: bytes) -> list[LoadInWorker]:
@@ -259,14 +259,14 @@ class Pool:
         return loads
 
     def _unsent(self, worker: _Worker | None) -> list[_Loading]:
-        return [] if worker is None else [one for one in worker.loading if not one.is_sent]
+        return [] if worker is None else [loading for loading in worker.loading if not loading.is_sent]
 
     def _answered(self, index: int, key: bytes) -> _Wanted | None:
         """Remove the answered load; None if the model was dropped or requested again since."""
         worker, wanted = self._workers.get(index), self._wanted.get(key)
         if worker is None:
             return None
-        found = next((one for one in worker.loading if one.key == key), None)
+        found = next((loading for loading in worker.loading if loading.key == key), None)
         if found is None:
             return None
         worker.loading.remove(found)

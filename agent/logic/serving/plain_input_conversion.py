@@ -134,9 +134,9 @@ def _request(
     for name in given:
         if name not in inputs:
             raise UsageError(f"unknown field {name!r:.80}", why=taken)
-    for one in inputs.values():
-        if one.name not in given and not one.is_optional:
-            raise one.wrong("nothing", taken)
+    for spec in inputs.values():
+        if spec.name not in given and not spec.is_optional:
+            raise spec.wrong("nothing", taken)
     tensors = {name: _converted(inputs[name], values) for name, values in given.items()}
     header = {
         "inputs": [_describe(inputs[name].spec, tensor) for name, tensor in tensors.items()],
@@ -272,7 +272,7 @@ def _grouped(fields: Sequence[FormField]) -> dict[str, list[_Given]]:
 
 def _only(inputs: Mapping[str, _Input]) -> _Input | None:
     """Return the input that a body without names is for."""
-    required = [one for one in inputs.values() if not one.is_optional]
+    required = [spec for spec in inputs.values() if not spec.is_optional]
     candidates = required or list(inputs.values())
     return candidates[0] if len(candidates) == 1 else None
 
@@ -494,4 +494,4 @@ def _half_floats(values: list[Any], spec: TensorSpec) -> bytes:
     except OverflowError:
         raise UsageError(f"value of input {spec.name!r} is out of range", why=f"it is {spec.datatype.name}") from None
     # BF16 is the upper half of FP32, rounded to the nearest, and to even in the middle
-    return array("H", (one + 0x7FFF + (one >> 16 & 1) >> 16 for one in bits)).tobytes()
+    return array("H", (word + 0x7FFF + (word >> 16 & 1) >> 16 for word in bits)).tobytes()

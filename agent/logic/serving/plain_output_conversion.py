@@ -115,7 +115,7 @@ def _as_json(kind: Kind, content: bytes) -> bytes:
 
 def accepts(accept: str, content_type: str) -> bool:
     """Whether a client takes the type; True if it does not take JSON either, as there is nothing better."""
-    ranges = {one.partition(";")[0].strip().lower() for one in accept.split(",")} - {""}
+    ranges = {entry.partition(";")[0].strip().lower() for entry in accept.split(",")} - {""}
     plain = content_type.partition(";")[0]
     wanted = {plain, plain.partition("/")[0] + "/*", "*/*"}
     return not ranges or not ranges.isdisjoint(wanted) or JSON not in ranges

@@ -119,7 +119,7 @@ def value_types_of(signature: Signature) -> dict[str, str]:
 def with_lists(signature: Signature) -> Signature:
     """Return the signature by which requests are parsed: ``list_length`` checks the shapes of lists."""
     lists = kinds_of(signature).lists
-    inputs = (replace(one, is_any_shape=True) if one.name in lists else one for one in signature.inputs)
+    inputs = (replace(spec, is_any_shape=True) if spec.name in lists else spec for spec in signature.inputs)
     return replace(signature, inputs=tuple(inputs)) if lists else signature
 
 
@@ -174,20 +174,20 @@ def read_signature(answer: Callable[..., Any], name: str, version: str) -> CodeS
             mend="import the types that they name, also at run time",
         ) from None
     inputs, kinds, optional = [], {}, []
-    for one in found.parameters.values():
-        if one.name == MODELS:
+    for parameter in found.parameters.values():
+        if parameter.name == MODELS:
             continue
-        if one.kind not in (one.POSITIONAL_OR_KEYWORD, one.KEYWORD_ONLY):
+        if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
             raise UsageError(
-                f"{FUNCTION} has a parameter {one}",
+                f"{FUNCTION} has a parameter {parameter}",
                 why="each input of a model has a name",
                 mend="name the inputs, such as image: Image",
             )
-        spec, kinds[one.name] = _field(one.name, one.annotation, f"parameter {one.name}")
-        is_optional = one.default is not one.empty
+        spec, kinds[parameter.name] = _field(parameter.name, parameter.annotation, f"parameter {parameter.name}")
+        is_optional = parameter.default is not parameter.empty
         inputs.append(replace(spec, is_optional=is_optional))
         if is_optional:
-            optional.append(one.name)
+            optional.append(parameter.name)
     returned, is_stream = _answers(answer, found.return_annotation)
     outputs = [_field(key, kind, f"output {key}") for key, kind in _outputs(returned).items()]
     all_kinds = Kinds(kinds, {spec.name: kind for spec, kind in outputs}, frozenset(optional), is_stream)
@@ -254,7 +254,7 @@ def _plain(annotation: Any) -> Any:
     if get_origin(annotation) is typing.Annotated:
         return _plain(get_args(annotation)[0])
     if get_origin(annotation) in (typing.Union, types.UnionType):
-        others = [one for one in get_args(annotation) if one is not types.NoneType]
+        others = [arg for arg in get_args(annotation) if arg is not types.NoneType]
         return _plain(others[0]) if len(others) == 1 else annotation
     return annotation
 
@@ -271,7 +271,7 @@ def _json_type(annotation: Any) -> type | None:
     """Return what JSON becomes in Python for this annotation; None: anything."""
     plain = _plain(annotation)
     plain = dict if typing.is_typeddict(plain) else get_origin(plain) or plain
-    return next((one for one in (bool, int, float, list, dict) if one is plain), None)
+    return next((kind for kind in (bool, int, float, list, dict) if kind is plain), None)
 
 
 def _value_types_note(parameters: Iterable[inspect.Parameter]) -> dict[str, str]:
@@ -294,7 +294,7 @@ def _shape(dimensions: Any) -> tuple[int, ...] | None:
     if get_origin(dimensions) is not tuple or Ellipsis in sizes:
         return None
     return tuple(
-        given[0] if (given := get_args(one)) and type(given[0]) is int and given[0] > 0 else FREE for one in sizes
+        given[0] if (given := get_args(size)) and type(given[0]) is int and given[0] > 0 else FREE for size in sizes
     )
 
 

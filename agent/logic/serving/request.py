@@ -165,7 +165,9 @@ def _checked(text: bytes | memoryview, binary_bytes: int, signature: Signature) 
         parameters = _parameters(content, "request")
         _refuse_unsupported(parameters)
         items = content.get("inputs")
-        if isinstance(items, list) and any(isinstance(one, dict) and one.get("name") == PICTURE.name for one in items):
+        if isinstance(items, list) and any(
+            isinstance(entry, dict) and entry.get("name") == PICTURE.name for entry in items
+        ):
             signature = picture_signature(signature) or signature
         inputs = _inputs(items, signature, len(text), binary_bytes)
         return InferRequest(

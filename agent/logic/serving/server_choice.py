@@ -71,8 +71,10 @@ class ServerChoice(Generic[S]):
             self._list()
 
     def _list(self) -> None:
-        self.listed = {one: self.states.get(one, ServerState()) for some in self.by_url.values() for one in some}
-        self.states = {one: state for one, state in self.states.items() if state.running} | self.listed
+        self.listed = {
+            server: self.states.get(server, ServerState()) for some in self.by_url.values() for server in some
+        }
+        self.states = {server: state for server, state in self.states.items() if state.running} | self.listed
 
     def checked(self, server: S, fault: str, *, lacks_model: bool = False) -> None:
         """Take the result of asking a server for its models."""
@@ -89,7 +91,7 @@ class ServerChoice(Generic[S]):
 
     def usable(self, tried: Collection[S] = ()) -> list[S]:
         """Return the servers that list the model. The others might answer with another model, as llama.cpp does."""
-        return [one for one, state in self.listed.items() if state.fault == "" and one not in tried]
+        return [server for server, state in self.listed.items() if state.fault == "" and server not in tried]
 
     def take(
         self,

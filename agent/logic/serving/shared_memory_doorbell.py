@@ -20,7 +20,7 @@ from agent.logic.serving.called_models import CalledModel
 from agent.logic.serving.fair_queue import Priority, QueueTurn
 
 _INFER = struct.Struct("<BBHII q Q 8s d d QHI 16s ???")
-_PRIORITIES = {int(one): one for one in Priority}
+_PRIORITIES = {int(priority): priority for priority in Priority}
 _ANSWER = struct.Struct("<BBHHH q Q Q I I I I I I I I I I I ? H")
 """The name of a model server may follow."""
 _MORE = struct.Struct("<BxxxxxxxQd")

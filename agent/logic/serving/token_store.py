@@ -106,14 +106,14 @@ class TokenStore:
             )
         if former is not None or len(self._tokens) < TOKENS_MAX:
             return TokenChange(token)
-        over = [one for one in self._tokens.values() if one.state(now) != "valid"]
+        over = [kept for kept in self._tokens.values() if kept.state(now) != "valid"]
         if not over:
             raise UsageError(
                 f"{TOKENS_MAX} applications have a valid token",
                 why="that is the limit for one site",
                 mend="revoke those that are not used (atoll app token list)",
             )
-        return TokenChange(token, min(over, key=lambda one: (one.over_at, one.name)).name)
+        return TokenChange(token, min(over, key=lambda kept: (kept.over_at, kept.name)).name)
 
     def revoke(self, name: str, now: float) -> TokenChange:
         """Revoke the token of ``name``; an expired one may be revoked too.

@@ -82,7 +82,7 @@ def read_trace(headers: Headers) -> Trace | None:
 
 def _state(given: Sequence[str]) -> str:
     """Join several headers into one list (section 3.3.1); empty if invalid."""
-    members = [part for one in given for text in one.split(",") if (part := text.strip(" \t"))]
+    members = [part for header in given for text in header.split(",") if (part := text.strip(" \t"))]
     keys = {member.partition("=")[0] for member in members}
     state = ",".join(members)
     is_valid = (

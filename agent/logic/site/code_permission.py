@@ -139,10 +139,10 @@ class CodePermission:
         before, self.reviewed = self.reviewed, {}
         self._reviews_needed = needed if reviewers else 0
         for digest, reviews in signed.items():
-            names = {one.key: reviewers[one.key] for one in reviews if one.key in reviewers}
+            names = {review.key: reviewers[review.key] for review in reviews if review.key in reviewers}
             if names and len(names) >= needed:
                 self.reviewed[digest] = names
-        return sorted(one for one in before | self.reviewed if before.get(one) != self.reviewed.get(one))
+        return sorted(code for code in before | self.reviewed if before.get(code) != self.reviewed.get(code))
 
     def lacks_approval(self, digest: Digest, allowed: str) -> bool:
         """Whether a person's decision is what keeps code from running; ``allowed``: none, approved or signers."""

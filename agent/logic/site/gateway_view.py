@@ -106,14 +106,16 @@ def _find_previous_keys(site: Site) -> dict[bytes, bytes]:
 
 def revoked_sites(site: Site) -> tuple[SiteId, ...]:
     """Sites whose requests the gateway refuses."""
-    return tuple(SiteId(one) for one in sorted(site.trust.revoked() | site.identities.retired()))
+    return tuple(SiteId(site_id) for site_id in sorted(site.trust.revoked() | site.identities.retired()))
 
 
 def policies(site: Site) -> tuple[Policy, ...]:
     """The active policies; one does not lapse because its author has gone."""
     # An older version may be valid too, and the gateway keeps one policy of each name.
-    orphaned = (replace(one, name=f"{one.name[:57]}.orphan") for _, one in site.removed_keys.orphans.of_kind(Policy))
-    return tuple(one for one in (*site.catalog.of_kind(Policy), *orphaned) if one.is_active)
+    orphaned = (
+        replace(policy, name=f"{policy.name[:57]}.orphan") for _, policy in site.removed_keys.orphans.of_kind(Policy)
+    )
+    return tuple(policy for policy in (*site.catalog.of_kind(Policy), *orphaned) if policy.is_active)
 
 
 def _rounded_rtt_ms(rtt_ms: float) -> float:
@@ -197,7 +199,7 @@ def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
     is_load_fresh = len(site.swim.members()) < GOSSIPED_LOAD_SITES_MAX
     # Packed, the models of thousands of sites are no work for the garbage collector.
     listed = () if member.inventory else record.serving
-    paces = {one.key: pace_of(one) for one in listed if not one.answer_token_us}
+    paces = {served.key: pace_of(served) for served in listed if not served.answer_token_us}
     return RemoteSite(
         other,
         claims.name,
@@ -210,7 +212,7 @@ def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
         record.status != "alive",
         rtt_ms,
         member.load if is_load_fresh else 0.0,
-        tuple(one for one in listed if one.key not in paces),
+        tuple(served for served in listed if served.key not in paces),
         member.inventory or pack_inventory(paces),
         _closed(record),
         record.is_metered or site.swim.is_metered,

@@ -114,9 +114,9 @@ class ViewChanges:
         site, gone = self._site, list[_Entry]()
         is_own_stale, self._is_own_stale = self._is_own_stale, False
         if is_own_stale:
-            yield from self._compare("revoked", {one: one for one in revoked_sites(site)}, gone)
-            yield from self._compare("policies", {one.name: one for one in policies(site)}, gone)
-            yield from self._compare("local", {one.key: one for one in local_models(site)}, gone)
+            yield from self._compare("revoked", {site_id: site_id for site_id in revoked_sites(site)}, gone)
+            yield from self._compare("policies", {policy.name: policy for policy in policies(site)}, gone)
+            yield from self._compare("local", {model.key: model for model in local_models(site)}, gone)
         yield from self._member_entries()
         # Default versions depend on whether any member serves a version, not on who does.
         ready_changes = site.site_blobs.index.ready_changes, self._missing.changes
@@ -147,7 +147,7 @@ class ViewChanges:
         if basis != self._told_basis:
             self._told_basis = basis
             # For a moment, a model may have two default versions, but never none.
-            known = sorted(known_models(self._site), key=lambda one: not one.is_default)
+            known = sorted(known_models(self._site), key=lambda model: not model.is_default)
             table = {model.key: model for model in known}
             for key, jurisdictions in self._missing.jurisdictions().items():
                 if key in table:
@@ -187,7 +187,7 @@ def _in_steps(before: RemoteSite | None, after: RemoteSite | None) -> Iterator[_
     """Yield the change of a member; the gateway indexes a long list of models one part at a time."""
     remote = after or before
     assert remote is not None, "they differ"
-    old, new = (b"" if one is None else one.inventory for one in (before, after))
+    old, new = (b"" if state is None else state.inventory for state in (before, after))
     models = max(len(old), len(new)) // INVENTORY_ENTRY_BYTES
     cost, steps = 40 + 5 * len(remote.serving) + models, math.ceil(models / PIECE_COST_MAX)
     told = old

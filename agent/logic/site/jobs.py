@@ -158,7 +158,7 @@ class SiteJobContext:
     def is_anyone_away(self) -> bool:
         """Whether a dead member may come back; those that left or were revoked do not count."""
         members = self._swim.members().items()
-        return any(one.state == "dead" and not self._identities.is_gone(site) for site, one in members)
+        return any(member.state == "dead" and not self._identities.is_gone(site) for site, member in members)
 
     def is_held(self, digest: Digest) -> bool:
         """Whether the blob is complete here."""
@@ -172,7 +172,7 @@ class SiteJobContext:
         reason = self.code.refusal(job, allowed) or self._label_refusal(job)
         if reason == NOT_ARRIVED and self.is_held(Digest(job.code)):
             return STILL_READING
-        missing = [] if reason else [one for one in self.needed(job) if not self.is_held(one)]
+        missing = [] if reason else [digest for digest in self.needed(job) if not self.is_held(digest)]
         if missing:
             names = {
                 job.base: "the fixed part of the job's model",
@@ -289,7 +289,7 @@ class SiteJobContext:
     def needed(self, job: Job) -> tuple[Digest, ...]:
         """See ``JobContext``."""
         wheels = job.wheels if self.code.needs_wheels(Digest(job.code)) else b""
-        return tuple(Digest(one) for one in (job.base, wheels, job.start) if one)
+        return tuple(Digest(blob) for blob in (job.base, wheels, job.start) if blob)
 
     def awaits_code(self, job: Job) -> bool:
         """See ``JobContext``."""
@@ -446,7 +446,7 @@ class SiteJobs:
         if (first := self._stored.get(job.id, Restored()).first) is not None:
             job = with_terms(job, first)
         committees = (job.committee, *(region.committee for region in job.regions))
-        if not all(0 < len(one) == len(set(one)) for one in committees):
+        if not all(0 < len(committee) == len(set(committee)) for committee in committees):
             return  # no Atoll writes such a job, but a submitter can sign one
         is_new = is_new and job.id not in self._missed
         own = region_of(job, self._context.region(self._me))
@@ -472,8 +472,8 @@ class SiteJobs:
     def pause(self, job: Job, now: float) -> list[JobEffect]:
         """Pause or continue the job, and its region's job here, as its document says."""
         event = job_events.Paused(job.is_paused, job.begin_by_s)
-        parts = [one for one in (job.id, self._regions.get(job.id)) if one is not None]
-        return [effect for one in parts for effect in self.step(one, event, now)]
+        parts = [job_id for job_id in (job.id, self._regions.get(job.id)) if job_id is not None]
+        return [effect for job_id in parts for effect in self.step(job_id, event, now)]
 
     def _remove(self, job: JobId) -> JobMachine:
         self._wakes.pop(job, None)
@@ -486,7 +486,7 @@ class SiteJobs:
 
     def whole_of(self, job: Job) -> Job:
         """The job from the catalog of which this is a region's part; any other job itself."""
-        whole = next((one for one, part in self._regions.items() if part == job.id), None)
+        whole = next((job_id for job_id, part in self._regions.items() if part == job.id), None)
         return job if whole is None else self.machines[whole].job
 
     def cycle_of(self, job: Job) -> int:
@@ -563,8 +563,8 @@ class SiteJobs:
         """Give a job an event, and deliver what it tells other jobs of this site at once."""
         effects: list[JobEffect] = []
         events = [(job, event)]
-        for name, one in events:  # grows meanwhile
-            for effect in self._step(name, one, now):
+        for name, pending in events:  # grows meanwhile
+            for effect in self._step(name, pending, now):
                 if isinstance(effect, job_events.Tell):
                     events.append((effect.job, effect.event))
                 else:
@@ -615,7 +615,7 @@ class SiteJobs:
         writes += (Delete("meta", (TERMS_KEY + job,)), Delete("meta", (RECOVERY_KEY + job,)))
         if machine.job.privacy.secure_sum:
             names = (job, self._regions.get(job))
-            writes += tuple(Delete("meta", (SUM_KEY + one,)) for one in names if one is not None)
+            writes += tuple(Delete("meta", (SUM_KEY + name,)) for name in names if name is not None)
         if (region := self._regions.pop(job, None)) is not None:
             value = self._remove(region).value
             writes += (Delete("meta", (RECOVERY_KEY + region,)),)

@@ -48,9 +48,9 @@ def _older(swim: Swim, identities: KnownIdentities) -> str:
     return _abridged(
         [
             identity.claims.name
-            for site, one in swim.members().items()
-            if one.state in REACHABLE
-            and not supports(one.record, Capability.LONG_LISTS)
+            for site, member in swim.members().items()
+            if member.state in REACHABLE
+            and not supports(member.record, Capability.LONG_LISTS)
             and (identity := identities.get(site))
         ]
     )

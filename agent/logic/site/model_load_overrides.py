@@ -54,7 +54,7 @@ class ModelOverrides:
 
     def __init__(self, stored: Iterable[ModelOverride]) -> None:
         """``stored``: as read from the database."""
-        self._known = {(one.name, one.version): one for one in stored}
+        self._known = {(override.name, override.version): override for override in stored}
 
     def __len__(self) -> int:
         """Number of overrides."""
@@ -102,8 +102,8 @@ class ModelOverrides:
         """
         writes = self._forget(
             key
-            for key, one in self._known.items()
-            if key[0] == name and (key[1] == version or (version == ALL and not one.is_served))
+            for key, override in self._known.items()
+            if key[0] == name and (key[1] == version or (version == ALL and not override.is_served))
         )
         for target in targets:
             if (name, target) not in planned or self.is_unloaded(name, target):
@@ -113,7 +113,7 @@ class ModelOverrides:
     def require_room(self, name: str, version: str) -> None:
         """Raise ``Busy`` if there are too many overrides; replacing one is always possible."""
         is_replacing = (name, version) in self._known or (
-            version == ALL and any(key[0] == name and not one.is_served for key, one in self._known.items())
+            version == ALL and any(key[0] == name and not override.is_served for key, override in self._known.items())
         )
         if len(self._known) >= OVERRIDES_MAX and not is_replacing:
             raise Busy(
@@ -137,8 +137,8 @@ class ModelOverrides:
             place: this site's jurisdiction.
             groups: named groups of jurisdictions.
         """
-        served = [one for one in planned if not self.is_unloaded(one.name, one.version)]
-        present = {(one.name, one.version) for one in served}
+        served = [model for model in planned if not self.is_unloaded(model.name, model.version)]
+        present = {(model.name, model.version) for model in served}
         for key, decision in sorted(self._known.items()):
             version = every.get(key)
             if (
@@ -174,10 +174,10 @@ def find_versions(every: Mapping[NameAndVersion, ModelVersion], name: str, versi
     Raises:
         NotFound: the catalog has none of them.
     """
-    found = [one for _, one in sorted(every.items()) if one.name == name]
-    matching = [one for one in found if version in (ALL, one.version)]
+    found = [model for _, model in sorted(every.items()) if model.name == name]
+    matching = [model for model in found if version in (ALL, model.version)]
     if not matching:
-        known = ", ".join(one.version for one in found)
+        known = ", ".join(model.version for model in found)
         raise NotFound(
             f"the catalog has no model {name!r}" + (f" version {version!r}" if version else ""),
             why=f"known are {known}" if known else "",
@@ -192,7 +192,7 @@ def allowed_versions(versions: Sequence[ModelVersion], place: str, groups: Seque
     Raises:
         Refused: none may.
     """
-    allowed = [one for one in versions if is_within(place, one.residency, groups)]
+    allowed = [version for version in versions if is_within(place, version.residency, groups)]
     if not allowed:
         label = ", ".join(versions[0].residency)
         raise Refused(

@@ -792,7 +792,9 @@ class Site:
                 self.removed_keys.more_follows(now)
                 self.site_blobs.schedule_update(now)
             else:
-                self._members.step(swim_events.CatalogGrew(tuple(one for one, _ in changed)), now)
+                self._members.step(
+                    swim_events.CatalogGrew(tuple(changed_document for changed_document, _ in changed)), now
+                )
                 self.site_blobs.update_models(now)
         return errors
 
@@ -897,9 +899,9 @@ class Site:
     def _reconfigured(self, event: Reconfigured, now: float) -> None:
         """Let jobs and models begin or stop here as the new settings say."""
         settings, context = event.settings, self._job_context
-        jobs = [one.job for one in self.site_jobs.machines.values() if not one.is_over]
-        whole = [one for one in jobs if self.site_jobs.is_whole(one.id)]
-        before = [context.permissions(one) for one in whole]
+        jobs = [machine.job for machine in self.site_jobs.machines.values() if not machine.is_over]
+        whole = [spec for spec in jobs if self.site_jobs.is_whole(spec.id)]
+        before = [context.permissions(spec) for spec in whole]
         self.settings = context.settings = settings
         self.code_permission.of_models = settings.code_of_models
         self.upgrade.allow(settings.only_upgrade, now)
@@ -910,13 +912,13 @@ class Site:
         )
         self.site_models.check_hours_again(now)
         self.site_blobs.reconfigured(settings.abilities.upstreams, now)
-        for one, had in zip(whole, before, strict=True):
-            has, region = context.permissions(one), self.site_jobs.region(one.id)
-            if has == had and one.dataset not in event.renewed:
+        for spec, had in zip(whole, before, strict=True):
+            has, region = context.permissions(spec), self.site_jobs.region(spec.id)
+            if has == had and spec.dataset not in event.renewed:
                 continue
             if not had <= has:
-                self._outbox.append(Noted(f"job {one.id} stops here: {context.refusal(one)}"))
-            for part in (one,) if region is None else (one, region.job):
+                self._outbox.append(Noted(f"job {spec.id} stops here: {context.refusal(spec)}"))
+            for part in (spec,) if region is None else (spec, region.job):
                 if not had <= has:
                     self._outbox.append(job.ReleaseTrainer(part, is_paused=True))
                 again = job.LookAgain(has_new_settings=True)
@@ -1016,8 +1018,8 @@ class Site:
 def _is_unsaved(effect: Persist) -> bool:
     """Whether an effect of the start changes the database; the others only repeat what was just read from it."""
     return any(
-        isinstance(one, Delete) or one.table == ROLLOUTS or str(one.row.get("key")).startswith(OWN_VERSION_KEY)
-        for one in effect.writes
+        isinstance(write, Delete) or write.table == ROLLOUTS or str(write.row.get("key")).startswith(OWN_VERSION_KEY)
+        for write in effect.writes
     )
 
 

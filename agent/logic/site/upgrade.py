@@ -215,7 +215,7 @@ class SiteUpgrade:
     def fetch_failed(self, digest: Digest, now: float) -> None:
         """A blob could not be fetched; if it is the package, try again later."""
         release = self.newest()
-        if release is not None and any(one.manifest == digest for one in release.builds):
+        if release is not None and any(build.manifest == digest for build in release.builds):
             self._fetch_at = now + RETRY_S
 
     def wake_at(self) -> float:
@@ -233,7 +233,7 @@ class SiteUpgrade:
         self._report_trial(now)
         release, entry = self.newest(), self._catalog.get(_KEY)
         if release is not None:
-            self._site_blobs.offer([Digest(one.manifest) for one in release.builds])
+            self._site_blobs.offer([Digest(build.manifest) for build in release.builds])
         if release is None or entry is None or not self._claims.is_among(release.sites):
             self.part, self._peers, self._known_at = None, {}, now
             self._announce(now)
@@ -447,7 +447,7 @@ class SiteUpgrade:
     def _build(self, release: Release) -> Build | None:
         """The package for this machine."""
         machine = self._program.machine
-        return next((one for one in release.builds if one.machine == machine), None)
+        return next((build for build in release.builds if build.machine == machine), None)
 
     def _trial_of(self, member: Member, id_: bytes, now: float) -> RolloutProgress | None:
         """How far a member is with this release; None if it has never reported that, or has stopped for good.
@@ -484,7 +484,7 @@ def _restored(stored: bytes) -> UpgradeState:
 
 
 def _reported(member: Member, id_: bytes) -> RolloutProgress | None:
-    return next((one for one in member.record.trials if one.rollout == id_), None)
+    return next((trial for trial in member.record.trials if trial.rollout == id_), None)
 
 
 def _pause_s(stage: Stage) -> float:

@@ -93,7 +93,11 @@ class Result:
         """Return the result without weaker boxes, and without other classes if some are named."""
         if self.detections is None:
             return self
-        kept = (one for one in self.detections if one.score >= score_min and (not classes or one.label in classes))
+        kept = (
+            detection
+            for detection in self.detections
+            if detection.score >= score_min and (not classes or detection.label in classes)
+        )
         return replace(self, detections=tuple(kept))
 
 
@@ -136,7 +140,7 @@ def read_answer(
     value = field_of(value, field)
     if may_have_boxes:
         with suppress(*_OTHER_FORM):
-            found = sorted(_detections(value, labels or {}), key=lambda one: -one.score)[:DETECTIONS_MAX]
+            found = sorted(_detections(value, labels or {}), key=lambda detection: -detection.score)[:DETECTIONS_MAX]
             return Result(tuple(found), confidence=found[0].score if found else 0.0)
     with suppress(*_OTHER_FORM):
         label, score = _best_class(value, labels or {})
@@ -253,7 +257,7 @@ def _box_rows(value: Any) -> list[Any]:
             columns = [value.get("scores", [1.0] * len(boxes)), *([value["labels"]] if "labels" in value else [])]
             return [(*box, *rest) for box, *rest in zip(boxes, *columns, strict=True)]
         case {"boxes": list(rows)} | ([] | [dict(), *_] as rows):
-            return [_box_row(one) if isinstance(one, dict) else one for one in rows]
+            return [_box_row(row) if isinstance(row, dict) else row for row in rows]
         case _:
             raise ValueError
 
@@ -289,14 +293,16 @@ def _best_class(value: Any, labels: Mapping[int, str]) -> tuple[str | int, float
         case {"label": str() | int() as label} | {"class": str() | int() as label}:
             return label, value.get("score", value.get("confidence"))
         case [{"probabilities": dict(first)}, *_]:  # an answer for each row of a window
-            scores = {label: fmean(one["probabilities"][label] for one in value) for label in first}
+            scores = {label: fmean(entry["probabilities"][label] for entry in value) for label in first}
         case [{"label": _, "score": _}, *_]:
-            scores = {one["label"]: one["score"] for one in value}
+            scores = {entry["label"]: entry["score"] for entry in value}
         case [list(row)] if len(row) == len(labels) > 1:
             is_logits = min(row) < 0 or max(row) > 1
             named = named_answer(Prediction(0, tuple(map(str, range(len(row)))), is_logits), row)
             scores = {number: named["probabilities"][str(number)] for number in sorted(labels)}
-        case dict(scores) if len(scores) > 1 and all(isinstance(one, float) and one >= 0 for one in scores.values()):
+        case dict(scores) if len(scores) > 1 and all(
+            isinstance(score, float) and score >= 0 for score in scores.values()
+        ):
             if not math.isclose(sum(scores.values()), 1, abs_tol=1e-5):
                 raise ValueError
         case _:

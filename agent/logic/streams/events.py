@@ -82,9 +82,9 @@ class EventMachine(ABC):
     def _objects(self, result: Result) -> list[Event]:
         """Describe the boxes that count, with their zones if the source has any."""
         objects, zones = [], self._points(self.zones)
-        for one in result.only((), self.score_min or SCORE_MIN).detections or ():
-            inside = [name for name, corners in zones.items() if is_inside(self._foot(one.box), corners)]
-            objects.append(self._describe_detection(one) | ({"zones": inside} if zones else {}))
+        for detection in result.only((), self.score_min or SCORE_MIN).detections or ():
+            inside = [name for name, corners in zones.items() if is_inside(self._foot(detection.box), corners)]
+            objects.append(self._describe_detection(detection) | ({"zones": inside} if zones else {}))
         return objects
 
     def is_unsure(self, result: Result) -> bool:
@@ -155,9 +155,12 @@ class Changes(EventMachine):
     def _answers(self, result: Result) -> Iterator[Event]:
         if result.detections is not None:
             objects = self._objects(result)
-            yield {"answer": dict(Counter(one["class"] for one in objects))}
+            yield {"answer": dict(Counter(detection["class"] for detection in objects))}
             for zone in self.zones:
-                yield {"zone": zone, "answer": dict(Counter(one["class"] for one in objects if zone in one["zones"]))}
+                yield {
+                    "zone": zone,
+                    "answer": dict(Counter(detection["class"] for detection in objects if zone in detection["zones"])),
+                }
         elif result.label is None:
             # As the event will show it: NaN, which differs from itself, becomes null.
             yield {"answer": orjson.loads(orjson.dumps(_without_probabilities(result.value)))}
@@ -201,10 +204,10 @@ class Tracks(EventMachine):
             )
         confirmed, ended = self.tracker.step(result.detections, now)
         self.has_new_track = bool(confirmed)
-        self.is_settled = all(one.id and not one.misses for one in self.tracker.tracks)
-        yield from (self._event("entered", one) for one in confirmed)
+        self.is_settled = all(tracked.id and not tracked.misses for tracked in self.tracker.tracks)
+        yield from (self._event("entered", tracked) for tracked in confirmed)
         lines, zones = self._points(self.lines), self._points(self.zones)
-        for track in (one for one in self.tracker.tracks if not one.misses):
+        for track in (tracked for tracked in self.tracker.tracks if not tracked.misses):
             foot, margin = self._foot(track.last.box), MARGIN * size_of(track.last.box)
             for name, (start, end) in lines.items():
                 # A crossing takes three frames, so its track is confirmed.
@@ -220,7 +223,9 @@ class Tracks(EventMachine):
                 start, end = lines[name]
                 if (border := self._border(track, end - start)) and (direction := state.leave_by(border, start, end)):
                     yield self._crossed(track, name, direction)
-            yield from (self._left(track, one.entered_at, zone=name) for name, one in track.zones.items() if one.is_in)
+            yield from (
+                self._left(track, zone.entered_at, zone=name) for name, zone in track.zones.items() if zone.is_in
+            )
             yield self._left(track, track.began_at)
 
     def _in_zone(self, track: Track, name: str, *, has_changed: bool) -> Iterator[Event]:
@@ -273,4 +278,4 @@ def _without_probabilities(value: Any) -> Any:
         return value
     if value.keys() == {"class", "probabilities"}:
         return value["class"]
-    return {name: _without_probabilities(one) for name, one in value.items()}
+    return {name: _without_probabilities(child) for name, child in value.items()}

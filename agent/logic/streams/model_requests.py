@@ -56,7 +56,10 @@ class ModelRequest:
         if not found.detections or self.scale is None or self.scale == (1, 1):
             return found
         return replace(
-            found, detections=tuple(replace(one, box=scaled(one.box, *self.scale)) for one in found.detections)
+            found,
+            detections=tuple(
+                replace(detection, box=scaled(detection.box, *self.scale)) for detection in found.detections
+            ),
         )
 
 
@@ -112,7 +115,7 @@ def frame_request(
     signature = picture_signature(signature) or signature
     names, required = names_of(signature), _required(signature)
     if names is not None and names.columns:
-        if [one.type for one in names.columns] != [IMAGE]:
+        if [column.type for column in names.columns] != [IMAGE]:
             raise _no_frames(signature, RowReader(names).describe_columns())
         return ModelRequest(signature, _ppm(pixels), content_type=PPM)
     kind = kinds_of(signature).inputs[required[0].name] if len(required) == 1 else None
@@ -124,7 +127,7 @@ def frame_request(
         mend = """push it with --defaults '{"candidate_labels": ["a cat", "a dog"]}'"""
         raise _no_frames(signature, "it needs candidate_labels", mend)
     if kind not in ("image", "file"):
-        raise _no_frames(signature, f"it takes {', '.join(one.name for one in required)}, and not one image")
+        raise _no_frames(signature, f"it takes {', '.join(spec.name for spec in required)}, and not one image")
     file = _ppm(pixels)
     size = sum(map(len, file))
     inputs = [_binary_input(required[0], (1,), 4 + size)]
@@ -135,7 +138,7 @@ def frame_request(
 
 def _required(signature: Signature) -> list[TensorSpec]:
     optional = kinds_of(signature).optional
-    return [one for one in signature.inputs if one.name not in optional] or [*signature.inputs[:1]]
+    return [spec for spec in signature.inputs if spec.name not in optional] or [*signature.inputs[:1]]
 
 
 def _no_frames(signature: Signature, why: str, mend: str = "name a model for images") -> UsageError:

@@ -109,7 +109,9 @@ def _inner(value: Any, labels: Mapping[int, str], is_class: Callable[[str], bool
                 (other,) = {*labels.values()} - {key}  # {"fraud": 0.1} rates that class, wherever it is listed
                 if 0 <= inner <= 1:
                     return {other: 1.0 - inner, key: float(inner)}
-            case dict() if any(map(is_class, value)) and all(type(one) in (int, float, bool) for one in value.values()):
+            case dict() if any(map(is_class, value)) and all(
+                type(field) in (int, float, bool) for field in value.values()
+            ):
                 return max(value, key=value.__getitem__)
     raise _unclear()
 

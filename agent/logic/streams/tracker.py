@@ -104,13 +104,15 @@ class Tracker:
         for track in unmatched.values():
             track.missed_at = track.missed_at if track.misses else now
             track.misses += 1
-        ended = [one for one in self.tracks if one.id and one.is_lost(now)]
-        self.tracks = [one for one in self.tracks if not one.is_lost(now)]
+        ended = [tracked for tracked in self.tracks if tracked.id and tracked.is_lost(now)]
+        self.tracks = [tracked for tracked in self.tracks if not tracked.is_lost(now)]
         for found in free.values():
             may_begin = found.score >= self._score_min and len(self.tracks) < DETECTIONS_MAX
-            if may_begin and all(one.misses or overlap(one.last.box, found.box) < SAME_PLACE for one in self.tracks):
+            if may_begin and all(
+                tracked.misses or overlap(tracked.last.box, found.box) < SAME_PLACE for tracked in self.tracks
+            ):
                 self.tracks.append(Track(found.label, found, now, now, (found.box, now)))
-        confirmed = [one for one in self.tracks if not one.id and one.hits >= FRAMES_MIN]
+        confirmed = [tracked for tracked in self.tracks if not tracked.id and tracked.hits >= FRAMES_MIN]
         for track in confirmed:
             track.id = self.new_id()
         return confirmed, ended
@@ -122,7 +124,7 @@ class Tracker:
 
     def _pairs(self, detections: Sequence[Detection], now: float) -> list[tuple[float, int, int]]:
         """Return the cost of each possible match, and the indices of its track and its box."""
-        pairs, centres = [], [_centre(one.box) for one in detections]
+        pairs, centres = [], [_centre(detection.box) for detection in detections]
         for row, track in enumerate(self.tracks):
             box, elapsed_s = track.last.box, now - track.seen_at
             stays = elapsed_s > GAP_S or (track.misses > 0 and track.still_s > LOST_S)

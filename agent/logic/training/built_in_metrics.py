@@ -83,11 +83,11 @@ class CountsPool:
         """Return the sum of these sites' counts; None if a site has none, or they are of different models."""
         for site in [*self._parts, *parts]:
             self.put(site, parts.get(site))
-        known = [one for one in parts.values() if one is not None and one.rows]
-        if None in parts.values() or len({len(one.actual) for one in known}) != 1:
+        known = [counts for counts in parts.values() if counts is not None and counts.rows]
+        if None in parts.values() or len({len(counts.actual) for counts in known}) != 1:
             return None
-        rows, loss = sum(one.rows for one in known), sum(one.loss for one in known)
-        absolute = sum(one.absolute_error for one in known)
+        rows, loss = sum(counts.rows for counts in known), sum(counts.loss for counts in known)
+        absolute = sum(counts.absolute_error for counts in known)
         if rows > _SUM_MAX or not isfinite(loss + absolute):  # a site may report any numbers
             return None
         classes = range(len(known[0].actual))
@@ -118,7 +118,7 @@ def metrics_from(counts: MetricCounts | None) -> Metrics:
         found.append(("loss", loss))
     every = list(zip(counts.actual, counts.predicted, counts.correct, strict=True))
     if len(every) >= BINARY:
-        judged = every[1:] if len(every) == BINARY else [one for one in every if any(one)]
+        judged = every[1:] if len(every) == BINARY else [cell for cell in every if any(cell)]
         found += [
             ("precision", fmean(right / max(1, given) for _, given, right in judged)),
             ("recall", fmean(right / max(1, there) for there, _, right in judged)),

@@ -221,7 +221,7 @@ def _describe_fault(fault: CodeFault, bundle: CodeBundle, words: Words) -> str:
     text = fault.kind if is_known or fault.kind in words else "Exception"
     if fault.name in words:
         text += f" {fault.name!r}"
-    lines = {one.path: one.content.count(b"\n") + 1 for one in bundle.files}
+    lines = {file.path: file.content.count(b"\n") + 1 for file in bundle.files}
     if 0 < fault.line <= lines.get(fault.file, 0):
         text += f" at {fault.file}:{fault.line}"
     return text

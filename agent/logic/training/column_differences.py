@@ -28,8 +28,8 @@ class Difference:
 
 def difference(own: Sequence[ColumnInfo], usual: Sequence[ColumnInfo]) -> Difference | None:
     """Compare the columns of a site that has trained with those of the others; None if they are the same."""
-    passed = {one.name for one in (*own, *usual) if one.seems_unused or (one.kind == TEXT and not one.is_named)}
-    found = _compared(*([one for one in side if one.name not in passed] for side in (own, usual)))
+    passed = {info.name for info in (*own, *usual) if info.seems_unused or (info.kind == TEXT and not info.is_named)}
+    found = _compared(*([info for info in side if info.name not in passed] for side in (own, usual)))
     if found is None and (minor := _compared(own, usual)) is not None:
         return Difference(minor.text.partition("; ")[0], is_harmful=False)
     return found
@@ -38,28 +38,30 @@ def difference(own: Sequence[ColumnInfo], usual: Sequence[ColumnInfo]) -> Differ
 def cause_of_failure(own: Sequence[ColumnInfo], usual: Sequence[ColumnInfo]) -> str:
     """Describe how the columns differ at a site whose code has failed, perhaps before it had read all; empty if not."""
     reached, rest = usual[: len(own)], usual[len(own) :]
-    is_start = [one.name for one in own] == [one.name for one in reached]
+    is_start = [info.name for info in own] == [info.name for info in reached]
     has_stopped = is_start and (not own or not rest or rest[0].is_named)
     found = _compared(own, reached if has_stopped else usual)
     return "" if found is None else found.text
 
 
 def _compared(own: Sequence[ColumnInfo], usual: Sequence[ColumnInfo]) -> Difference | None:
-    here, there = ({one.name: one for one in side} for side in (own, usual))
+    here, there = ({info.name: info for info in side} for side in (own, usual))
     common = [name for name in here if name in there]
     found = [
         _of_names(own, usual),
         _of_order(common, [name for name in there if name in here]),
         *(_of_kinds(here[name], there[name]) for name in common),
     ]
-    return max((one for one in found if one), key=lambda one: one.is_harmful, default=None)
+    return max(
+        (difference for difference in found if difference), key=lambda difference: difference.is_harmful, default=None
+    )
 
 
 def _of_names(own: Sequence[ColumnInfo], usual: Sequence[ColumnInfo]) -> Difference | None:
-    here, there = ({one.name for one in side} for side in (own, usual))
-    more = [one for one in own if one.name not in there]
-    fewer = [one for one in usual if one.name not in here]
-    extra, missing = (listed_columns([one.name for one in side]) for side in (more, fewer))
+    here, there = ({info.name for info in side} for side in (own, usual))
+    more = [info for info in own if info.name not in there]
+    fewer = [info for info in usual if info.name not in here]
+    extra, missing = (listed_columns([info.name for info in side]) for side in (more, fewer))
     if not (more or fewer):
         return None
     if not fewer:
@@ -67,10 +69,10 @@ def _of_names(own: Sequence[ColumnInfo], usual: Sequence[ColumnInfo]) -> Differe
     if not more:
         return Difference(f"does not read {missing}, which other sites do", is_harmful=False)
     has_moved = len(own) == len(usual) and any(
-        one.name in there and one.name != other.name for one, other in zip(own, usual, strict=True)
+        info.name in there and info.name != other.name for info, other in zip(own, usual, strict=True)
     )
     text = f"reads {extra} where other sites read {missing}"
-    if has_moved or not all(one.is_named for one in (*more, *fewer)):
+    if has_moved or not all(info.is_named for info in (*more, *fewer)):
         return Difference(f"{text}; use one name, or list the features in load", is_harmful=True)
     return Difference(text, is_harmful=False)
 

@@ -46,8 +46,8 @@ def data_report(
         for at in unnamed:
             read[at] = replace(read[at], seems_unused=True)
     if rest := read[COLUMNS_MAX:]:
-        digest = sha256(repr([(one.name, one.kind) for one in rest]).encode()).hexdigest()[:16]
-        caveat = next((one.caveat for one in rest if one.caveat), "")
+        digest = sha256(repr([(info.name, info.kind) for info in rest]).encode()).hexdigest()[:16]
+        caveat = next((info.caveat for info in rest if info.caveat), "")
         read[COLUMNS_MAX:] = [ColumnInfo(f"{len(rest)} more, digest {digest}", "several", caveat)]
     return DataReport(tuple(read), use.gpu)
 
@@ -68,13 +68,13 @@ def told_columns(
     told = policy.told_names(columns, named)
     return tuple(
         ColumnInfo(
-            one.name if one.name in told else f"number {at + 1}",
-            one.kind,
-            "" if policy.has_noise else one.caveat,  # a single cell can cause a caveat
-            is_named=source is None or one.name in named,
-            notation=_told_notation(one, policy),
+            column.name if column.name in told else f"number {at + 1}",
+            column.kind,
+            "" if policy.has_noise else column.caveat,  # a single cell can cause a caveat
+            is_named=source is None or column.name in named,
+            notation=_told_notation(column, policy),
         )
-        for at, one in enumerate(columns)
+        for at, column in enumerate(columns)
     )
 
 

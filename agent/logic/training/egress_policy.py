@@ -79,18 +79,18 @@ class EgressPolicy:
             named: names that stand in the job's code, in the request or in the site's settings.
             are_all_allowed: the operator has opened the columns, so the asker need not name one.
         """
-        known = {one.name for one in columns if one.name in named or one.kind not in _FROM_CELLS}
-        headings = {one.name for one in columns if one.kind in (NUMBERS, DATES) and not one.is_like_cell}
+        known = {column.name for column in columns if column.name in named or column.kind not in _FROM_CELLS}
+        headings = {column.name for column in columns if column.kind in (NUMBERS, DATES) and not column.is_like_cell}
         # A text that the code names proves nothing: it may be a value, such as "male".
-        is_confirmed = bool(headings & known) or any(one.kind not in _FROM_CELLS for one in columns)
-        has_values = any(one.is_like_cell for one in columns)
+        is_confirmed = bool(headings & known) or any(column.kind not in _FROM_CELLS for column in columns)
+        has_values = any(column.is_like_cell for column in columns)
         is_header = is_confirmed or (bool(headings) and not has_values)
-        digits = {one.name for one in columns if one.name.isdigit()}
+        digits = {column.name for column in columns if column.name.isdigit()}
         if len(digits) > NUMBERED_MIN and digits == {*map(str, range(len(digits)))}:
             known |= digits  # as pandas numbers columns
         if not self.is_guarded:
             others = headings if are_all_allowed else set()
-            return {one.name for one in columns} if is_header else known | others
+            return {column.name for column in columns} if is_header else known | others
         return known | headings if is_header and (known or are_all_allowed) else known
 
 

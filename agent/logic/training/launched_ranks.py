@@ -101,7 +101,7 @@ def is_lost_peer(reason: str) -> bool:
 
 def host_names(states: Iterable[RankState]) -> str:
     """Return the hosts of these ranks, for a message."""
-    names = sorted({one.host for one in states})
+    names = sorted({state.host for state in states})
     more = f" and {len(names) - HOSTS_SHOWN} more" if len(names) > HOSTS_SHOWN else ""
     return ", ".join(names[:HOSTS_SHOWN]) + more
 
@@ -109,12 +109,12 @@ def host_names(states: Iterable[RankState]) -> str:
 def unfit_hosts(states: Collection[RankState], version: str) -> list[str]:
     """Return a sentence for each other version of Atoll on the hosts, and for each data set that some lack."""
     found = [
-        f"Atoll {other} instead of {version} is on {host_names(one for one in states if one.version == other)}"
-        for other in sorted({one.version for one in states} - {version})
+        f"Atoll {other} instead of {version} is on {host_names(state for state in states if state.version == other)}"
+        for other in sorted({state.version for state in states} - {version})
     ]
     return found + [
-        f"{path} cannot be read on {host_names(one for one in states if path in one.missing)}"
-        for path in sorted({path for one in states for path in one.missing})
+        f"{path} cannot be read on {host_names(state for state in states if path in state.missing)}"
+        for path in sorted({path for state in states for path in state.missing})
     ]
 
 
@@ -172,5 +172,5 @@ class RankWatch:
                 raise AttemptFailed(what, summary=failure.summary, fault=failure.fault)
             self._noticed_at = min(self._noticed_at, now)
         if self._noticed_at != NEVER and (is_ended or now - self._noticed_at >= CAUSE_S_MAX):
-            reason = next(one.failure.reason for one in self.states.values() if one.failure)
+            reason = next(rank.failure.reason for rank in self.states.values() if rank.failure)
             raise HostsFailed("a rank was killed, or the connection to its host is lost", why=reason)

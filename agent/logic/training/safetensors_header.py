@@ -58,7 +58,7 @@ class TensorFile:
         Raises:
             Malformed: it ends too early.
         """
-        if size < (wanted := max(one.end for one in self.tensors.values())):
+        if size < (wanted := max(tensor.end for tensor in self.tensors.values())):
             raise Malformed(f"the file is cut off after {size} of {wanted} bytes")
 
 
@@ -115,7 +115,7 @@ def _tensor(name: str, entry: Mapping[str, Any], start: int) -> StoredTensor:
         raise Malformed(
             f"tensor {name[:80]!r} is of type {str(dtype)[:20]}", why=f"models are trained in {', '.join(TYPE_BYTES)}"
         )
-    if not all(type(one) is int and 0 <= one <= FILE_BYTES_MAX for one in (*shape, begin, end)):
+    if not all(type(number) is int and 0 <= number <= FILE_BYTES_MAX for number in (*shape, begin, end)):
         raise ValueError(name)
     found = StoredTensor(dtype, shape, start + begin)
     if found.end != start + end:

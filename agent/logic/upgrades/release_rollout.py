@@ -200,7 +200,7 @@ def neighbours(
 ) -> list[Neighbour]:
     """Return all members, and last those that are ``ahead`` of this site in its wave."""
     before, found = dict.fromkeys(ahead), []
-    for site in (*(one for one in members if one not in before), *before):
+    for site in (*(site_id for site_id in members if site_id not in before), *before):
         member = members[site]
         if (identity := identity_of(site)) is None:
             continue
@@ -220,23 +220,29 @@ def why_needed(served: frozenset[bytes], others: Iterable[Neighbour]) -> str:
     if first := _in_the_way(sharing):
         verb = "restarts" if first[0].state == "restarting" else "has its turn first"
         return f"{first[0].name} {verb}"
-    alive = frozenset[bytes]().union(*{one.serves for one in sharing if one.state == "alive"})
-    for one in sharing:
-        if one.state == "away" and one.away_s < AWAY_S_MAX and one.serves & served - alive:
-            return f"{one.name} is unreachable, and no other site serves the same models"
+    alive = frozenset[bytes]().union(*{neighbour.serves for neighbour in sharing if neighbour.state == "alive"})
+    for neighbour in sharing:
+        if neighbour.state == "away" and neighbour.away_s < AWAY_S_MAX and neighbour.serves & served - alive:
+            return f"{neighbour.name} is unreachable, and no other site serves the same models"
     return ""
 
 
 def _sharing(served: frozenset[bytes], others: Iterable[Neighbour]) -> list[Neighbour]:
     # A site that has just started serves nothing yet.
     return [
-        one for one in others if not served.isdisjoint(one.serves) or (one.state == "restarting" and not one.serves)
+        neighbour
+        for neighbour in others
+        if not served.isdisjoint(neighbour.serves) or (neighbour.state == "restarting" and not neighbour.serves)
     ]
 
 
 def _in_the_way(sharing: Sequence[Neighbour]) -> list[Neighbour]:
     """Return the neighbours that restart or come first, if they are so many that no further site may restart."""
-    first = [one for one in sharing if one.state == "restarting" or (one.is_before and one.state == "alive")]
+    first = [
+        neighbour
+        for neighbour in sharing
+        if neighbour.state == "restarting" or (neighbour.is_before and neighbour.state == "alive")
+    ]
     return first if len(first) >= max(1, int(SHARE_DOWN_MAX * len(sharing))) else []
 
 
@@ -263,12 +269,12 @@ class Overtaking:
         ``passed``: the number of sites where the version works. If a site does not come back, the version may be at
         fault. So such sites are overtaken only while they are fewer than the sites that have passed.
         """
-        remaining = [self._as_counted(one) for one in others]
-        first = [(one.name, one.state) for one in _in_the_way(_sharing(served, remaining))]
+        remaining = [self._as_counted(neighbour) for neighbour in others]
+        first = [(neighbour.name, neighbour.state) for neighbour in _in_the_way(_sharing(served, remaining))]
         if first != self._in_the_way:
             self._in_the_way, self._since = first, now
         elif first and patience_s and now >= self._since + patience_s:
-            lost = sum(one.state == "restarting" for one in others)
+            lost = sum(neighbour.state == "restarting" for neighbour in others)
             if first[0][1] != "restarting" or passed > lost:
                 self._overtaken.add(first[0])
         return why_needed(served, remaining)

@@ -105,7 +105,7 @@ class SettingsState:
         """Return the documents that the site is to run with."""
         trial = self.trial
         found = self.kept if trial is None else self.kept_with(trial.name, trial.document)
-        return [body_of(one) for one in found]
+        return [body_of(document) for document in found]
 
     def kept_with(self, name: str, document: Document | None) -> tuple[Document, ...]:
         """Return ``kept`` with another document of this name, or with none."""
@@ -114,7 +114,7 @@ class SettingsState:
 
     def with_outcome(self, outcome: Outcome) -> "SettingsState":
         """Return the state with this outcome of its attempt."""
-        outcomes = {one.id: one for one in (*self.outcomes, outcome)}
+        outcomes = {known.id: known for known in (*self.outcomes, outcome)}
         return replace(self, outcomes=tuple(outcomes.values()))
 
 
@@ -133,7 +133,7 @@ def body_of(document: Document) -> FleetSettings:
 
 def without(documents: Iterable[Document], name: str) -> tuple[Document, ...]:
     """Return the documents with other names."""
-    return tuple(one for one in documents if body_of(one).name != name)
+    return tuple(document for document in documents if body_of(document).name != name)
 
 
 def gone_back(state: SettingsState, reason: str, gate: Gate = Gate.REFUSED) -> SettingsState:
@@ -167,16 +167,16 @@ def packed_progress(state: SettingsState, *, is_up: bool = False, parts: Sequenc
     """Return ``SiteRecord.settings``; ``is_up``: the site is healthy with the change under way."""
     entries, with_window = [], {part.rollout: part.stage for part in parts if part.has_window}
     held = {part.rollout for part in parts if part.is_held}
-    for one in state.outcomes[:SETTINGS_PER_SITE_MAX]:
-        up = is_up and one.stage is Stage.TRYING
-        flags = one.stage | one.gate << _GATE_SHIFT | up << _UP_SHIFT
-        if one.id in with_window and one.stage in (Stage.WAITING, Stage.TRYING):
-            flags = with_window[one.id] | up << _UP_SHIFT | 1 << _WINDOW_SHIFT
-        if one.stage is Stage.TRYING and one.id in held:
+    for outcome in state.outcomes[:SETTINGS_PER_SITE_MAX]:
+        up = is_up and outcome.stage is Stage.TRYING
+        flags = outcome.stage | outcome.gate << _GATE_SHIFT | up << _UP_SHIFT
+        if outcome.id in with_window and outcome.stage in (Stage.WAITING, Stage.TRYING):
+            flags = with_window[outcome.id] | up << _UP_SHIFT | 1 << _WINDOW_SHIFT
+        if outcome.stage is Stage.TRYING and outcome.id in held:
             flags |= _HELD
-        if one.stage in GONE_ON:
-            flags |= next((bits for bits, measured in _MEASURED.items() if measured == one.observation.measured), 0)
-        entries.append(one.id[:_ID_BYTES] + bytes([flags]))
+        if outcome.stage in GONE_ON:
+            flags |= next((bits for bits, measured in _MEASURED.items() if measured == outcome.observation.measured), 0)
+        entries.append(outcome.id[:_ID_BYTES] + bytes([flags]))
     return b"".join(entries)
 
 

@@ -88,9 +88,9 @@ class Calls:
 
     def break_silent(self) -> None:
         """Have TCP give up the connections that a cut or a power failure has silenced."""
-        for one in self._open:
-            if one.connection is not None and not self._is_whole(one.caller, one.connection):
-                self._clock.call_at(self._clock.now + SILENT_S, self._fail, one)
+        for exchange in self._open:
+            if exchange.connection is not None and not self._is_whole(exchange.caller, exchange.connection):
+                self._clock.call_at(self._clock.now + SILENT_S, self._fail, exchange)
         self._idle = {caller: pool for caller, pool in self._idle.items() if caller.is_running}
 
     def _is_whole(self, caller: Process, one: _Connection) -> bool:
@@ -134,7 +134,7 @@ class Calls:
         legs = [(caller.host, target)]
         if via is not None:
             legs += [(caller.host, via), (target, via)][: 1 + (way.kind == "relayed")]
-        for host in (one for leg in legs for one in leg):
+        for host in (hop for leg in legs for hop in leg):
             host.sent["relayed" if host is via and host is not target else exchange.purpose] += HANDSHAKE_BYTES
             host.received[exchange.purpose] += HANDSHAKE_BYTES
             if host.process is not None:

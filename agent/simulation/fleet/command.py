@@ -42,12 +42,12 @@ def run(args: Namespace) -> int:
     is_failed = False
     for name in ("start", *args.phases):
         began, calls = fleet.now, Counter(fleet.called)
-        before = sum((one.sent for one in fleet.hosts), Counter[str]())
+        before = sum((host.sent for host in fleet.hosts), Counter[str]())
         figures = run_phase(fleet, name)
         shown = ", ".join(f"{what} {value:.3g}" for what, value in figures.items())
         print(f"{name} ({fleet.now - began:.0f} s): {shown}", flush=True)
         if args.traffic:
-            sent = sum((one.sent for one in fleet.hosts), Counter[str]()) - before
+            sent = sum((host.sent for host in fleet.hosts), Counter[str]()) - before
             for unit, scale, counts in (("kB", 1e3, sent), ("calls", 1, fleet.called - calls)):
                 each = (f"{what} {n / scale / args.sites:.3g}" for what, n in counts.most_common())
                 print(f"    {unit} a site: {', '.join(each)}", flush=True)

@@ -42,9 +42,11 @@ class Gateways:
 
     def start_applications(self, model: str) -> None:
         """Have some sites forward requests for a model from now on."""
-        running = [one.process for one in self._links.hosts.values() if one.process is not None]
-        for one in running[:APPLICATIONS]:
-            self._applications[one] = Application(one, model, self._links, self._calls, self._serve, self.times_s)
+        running = [host.process for host in self._links.hosts.values() if host.process is not None]
+        for process in running[:APPLICATIONS]:
+            self._applications[process] = Application(
+                process, model, self._links, self._calls, self._serve, self.times_s
+            )
 
     def view_changed(self, process: Process, member: SiteId | None) -> None:
         """Send a change of the view soon."""
@@ -57,7 +59,7 @@ class Gateways:
     def _take_view(self, process: Process) -> None:
         self._outdated.discard(process)
         items = process.site.site_models.items.items()
-        view = GatewayViewInUse(frozenset(key for key, one in items if one.stage == "ready"), False)
+        view = GatewayViewInUse(frozenset(key for key, state in items if state.stage == "ready"), False)
         if view != self._in_use.get(process):
             self._in_use[process] = view
             process.feed(view)

@@ -64,7 +64,7 @@ class Gossip:
 
     def break_silent(self) -> None:
         """Have TCP give up the home connections that a cut or a power failure has silenced."""
-        self._ways = {one: ways for one, ways in self._ways.items() if one.is_running}
+        self._ways = {owner: ways for owner, ways in self._ways.items() if owner.is_running}
         for process, ways in self._ways.items():
             for other in (*ways.homes.values(), *ways.guests.values()):
                 if not other.is_running or not self._links.passes(process.host, other.host):
@@ -140,12 +140,12 @@ class Gossip:
         chosen, homes = ways.selection.update(
             site.swim.record, site.gossip_paths, candidates, ways.homes, self._clock.now
         )
-        for left in [one for one in ways.stays if one not in chosen]:
+        for left in [site_id for site_id in ways.stays if site_id not in chosen]:
             del ways.stays[left]
             if (home := ways.homes.pop(left, None)) is not None:
                 self._note_links(process)
                 home.later(self._links.one_way_s(process.host, home.host), self._closed, home, process)
-        for new in [one for one in chosen if one not in ways.stays]:
+        for new in [site_id for site_id in chosen if site_id not in ways.stays]:
             ways.stays[new] = attempt = object()
             ended = partial(self._moved_in, process, new, attempt)
             exchange = Exchange(process, self._links.hosts[new], "homes", 0, self._take_guest, ended)

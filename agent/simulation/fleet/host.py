@@ -202,8 +202,8 @@ class Process:
     # --- the disk --------------------------------------------------------------------------------
     def _write(self) -> None:
         self._is_writing = True
-        effects, self._unwritten = [one for some in self._unwritten for one in some], []
-        needs_disk = any(isinstance(one, job.Persist | job.StoreBytes) for one in effects)
+        effects, self._unwritten = [effect for some in self._unwritten for effect in some], []
+        needs_disk = any(isinstance(effect, job.Persist | job.StoreBytes) for effect in effects)
         takes_s = self._plan.commit_s * self._rng.uniform(0.5, 1.5) * needs_disk
         self.later(takes_s, self._finish_write, effects)
 

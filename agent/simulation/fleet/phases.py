@@ -40,26 +40,26 @@ class _Meter:
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet, self._began = fleet, fleet.now
-        self._before = {one: Counter(one.sent) for one in fleet.hosts}
-        self._cpu_s = sum(one.cpu_s for one in fleet.running())
+        self._before = {host: Counter(host.sent) for host in fleet.hosts}
+        self._cpu_s = sum(process.cpu_s for process in fleet.running())
 
     def kb(self, host: Host, only: str = "") -> float:
         sent = host.sent - self._before[host]
         return (sent[only] if only else sent.total() - sent["content"] - sent["requests"]) / 1e3
 
     def mean_kb(self) -> float:
-        return fmean(self.kb(one.host) for one in self._fleet.running())
+        return fmean(self.kb(process.host) for process in self._fleet.running())
 
     def rates(self) -> Figures:
         seconds = self._fleet.now - self._began
-        most = max(self.kb(one) for one in self._fleet.hosts)
+        most = max(self.kb(host) for host in self._fleet.hosts)
         running = self._fleet.running()
-        cpu_s = (sum(one.cpu_s for one in running) - self._cpu_s) / len(running)
+        cpu_s = (sum(process.cpu_s for process in running) - self._cpu_s) / len(running)
         return {
             "sent kB/s": self.mean_kb() / seconds,
             "busiest site kB/s": most / seconds,
             "CPU %": 100 * cpu_s / seconds,
-            "gossip kB/s": fmean(self.kb(one.host, "gossip") for one in running) / seconds,
+            "gossip kB/s": fmean(self.kb(process.host, "gossip") for process in running) / seconds,
         }
 
 
@@ -79,7 +79,7 @@ def _agrees(fleet: Fleet) -> Callable[[Process], bool]:
                 known, true = seen.record, other.site.swim.record
                 if known.sequence != true.sequence and (
                     known.boot_epoch != true.boot_epoch
-                    or {one.key for one in known.serving} != {one.key for one in true.serving}
+                    or {served.key for served in known.serving} != {served.key for served in true.serving}
                     or (true.homes and set(true.homes).isdisjoint(known.homes))
                 ):
                     return False
@@ -90,7 +90,7 @@ def _agrees(fleet: Fleet) -> Callable[[Process], bool]:
 
 def _serves(name: str, version: str) -> Callable[[Process], bool]:
     key = model_key(name, version)
-    return lambda one: any(served.key == key for served in one.site.swim.record.serving)
+    return lambda process: any(served.key == key for served in process.site.swim.record.serving)
 
 
 def _serves_all(process: Process) -> bool:
@@ -114,9 +114,9 @@ def _any_site(fleet: Fleet) -> Process:
 def start(fleet: Fleet) -> Figures:
     """All sites start, and are told of each other as if they had joined."""
     fleet.power_on(fleet.hosts, 1.0)
-    everybody = tuple(Introduction(one.host.keys.passport, one.site.swim.signed) for one in fleet.running())
-    for one in fleet.running():
-        one.do(EVENT_S, one.feed, CallReceived(0, one.host.id, Push(everybody, ())))
+    everybody = tuple(Introduction(process.host.keys.passport, process.site.swim.signed) for process in fleet.running())
+    for process in fleet.running():
+        process.do(EVENT_S, process.feed, CallReceived(0, process.host.id, Push(everybody, ())))
     fleet.run(2.0)
     return {"views agree s": 2.0 + fleet.wait(_agrees(fleet), PATIENCE_S)}
 
@@ -150,7 +150,7 @@ def load(fleet: Fleet) -> Figures:
     fleet.gateways.utilisation = 0.5
     figures = _traffic(fleet, REST_S)
     fleet.gateways.utilisation = 0.0
-    times_s = [one for one in fleet.gateways.times_s if one is not None]
+    times_s = [time_s for time_s in fleet.gateways.times_s if time_s is not None]
     return figures | ({"forwarded request, median ms": 1000 * median(times_s)} if times_s else {})
 
 
@@ -161,9 +161,9 @@ def change(fleet: Fleet) -> Figures:
         meter, origin = _Meter(fleet), _any_site(fleet)
         before = origin.site.catalog.digest8
         fleet.submit(origin, Deployment(f"other-{number}", "1", (), is_active=False))
-        times_s.append(fleet.wait(lambda one: one.site.catalog.digest8 != before, PATIENCE_S))  # noqa: B023 - called at once
+        times_s.append(fleet.wait(lambda process: process.site.catalog.digest8 != before, PATIENCE_S))  # noqa: B023 - called at once
         fleet.run(REST_S)
-        sent_kb.append(fmean(meter.kb(one.host, "catalog") for one in fleet.running()))
+        sent_kb.append(fmean(meter.kb(process.host, "catalog") for process in fleet.running()))
     return {"at all sites s": max(times_s), "sent kB": max(sent_kb)}
 
 
@@ -175,7 +175,7 @@ def push(fleet: Fleet) -> Figures:
         name = f"single-{number}"
         place = Deployment(name, "1", (target.site.identity.claims.name,))
         model, serves = _push(fleet, origin, name, "1", place), _serves(name, "1")
-        took_s = fleet.wait(lambda one: one is not target or serves(one), PATIENCE_S, 0.05)  # noqa: B023 - called at once
+        took_s = fleet.wait(lambda process: process is not target or serves(process), PATIENCE_S, 0.05)  # noqa: B023 - called at once
         times_s.append(took_s - fleet.work.transfer_s.get((target.host.id, model.manifest), 0.0))
     return {"served, without the transfer s": max(times_s)}
 
@@ -203,8 +203,8 @@ def deaths(fleet: Fleet) -> Figures:
 
 def partition(fleet: Fleet) -> Figures:
     """A third is cut off for a minute, and returns."""
-    public = [one for one in fleet.hosts if one.router is None]
-    hidden = [one for one in fleet.hosts if one.router is not None]
+    public = [host for host in fleet.hosts if host.router is None]
+    hidden = [host for host in fleet.hosts if host.router is not None]
     fleet.cut_off([*public[::3], *hidden[::3]])
     fleet.run(60.0)
     fleet.heal()
@@ -218,13 +218,13 @@ def power(fleet: Fleet) -> Figures:
     meter = _Meter(fleet)
     fleet.power_on(fleet.hosts, 5.0)
     agreed_s = 5.0 + fleet.wait(_serves_all, PATIENCE_S) + fleet.wait(_agrees(fleet), PATIENCE_S)
-    if agreed_s != NEVER and all(one.site.swim.record.serving for one in fleet.running()):
+    if agreed_s != NEVER and all(process.site.swim.record.serving for process in fleet.running()):
         fleet.gateways.start_applications("model")
     return {"views agree s": agreed_s, "sent kB": meter.mean_kb()}
 
 
 def _job(fleet: Fleet, rounds: int) -> Job:
-    public = [one.host.id for one in fleet.running() if one.host.router is None]
+    public = [process.host.id for process in fleet.running() if process.host.router is None]
     committee = tuple(fleet.rng.sample(public, 5 if len(public) >= 5 else 3))  # noqa: PLR2004 - the two sizes
     name = JobId(f"job-{fleet.rng.getrandbits(32):08x}")
     return Job(name, "mnist-2nn", DATASET, committee, rounds, 1, 8, 0.1, 1, 2, 60.0, "", ())
@@ -234,8 +234,8 @@ def _wait_for(fleet: Fleet, the_job: Job, rounds: int) -> float:
     """Seconds until an aggregator has committed so many rounds; 0: until one is elected."""
     began = fleet.now
     while fleet.now - began <= PATIENCE_S:
-        for one in fleet.running():
-            machine = one.site.site_jobs.machines.get(the_job.id)
+        for process in fleet.running():
+            machine = process.site.site_jobs.machines.get(the_job.id)
             if machine is None or machine.aggregation is None:
                 continue
             if rounds <= (0 if machine.value is None else machine.value.round):
@@ -251,18 +251,18 @@ def sampling(fleet: Fleet) -> Figures:
     fleet.submit(origin, the_job)
     first_s, meter = _wait_for(fleet, the_job, 1), _Meter(fleet)
     round_s = _wait_for(fleet, the_job, 2)
-    sent_kb = {one: meter.kb(one, "jobs") + meter.kb(one, "blobs") for one in fleet.hosts}
-    content_kb = max(meter.kb(one, "content") for one in fleet.hosts)
+    sent_kb = {host: meter.kb(host, "jobs") + meter.kb(host, "blobs") for host in fleet.hosts}
+    content_kb = max(meter.kb(host, "content") for host in fleet.hosts)
     _wait_for(fleet, the_job, 3)  # its invitations, like the end of the first, are in the measured time
     trained = fleet.work.trained
-    involved = {one.id for n in (1, 2, 3) for one in trained.get((the_job.id, n), ())}
-    others = [one for one in fleet.hosts if one.id not in {*involved, *the_job.committee}]
+    involved = {host.id for n in (1, 2, 3) for host in trained.get((the_job.id, n), ())}
+    others = [host for host in fleet.hosts if host.id not in {*involved, *the_job.committee}]
     figures = {
         "first round s": first_s,
         "round s": round_s,
         "sites that train": len(trained.get((the_job.id, 2), ())),
-        "sent by the others kB": sum(sent_kb[one] for one in others if one.has_data),
-        "sites without data that are asked": sum(sent_kb[one] > 0 for one in others if not one.has_data),
+        "sent by the others kB": sum(sent_kb[other] for other in others if other.has_data),
+        "sites without data that are asked": sum(sent_kb[other] > 0 for other in others if not other.has_data),
         "most content sent MB": content_kb / 1e3,
     }
     fleet.submit(origin, replace(the_job, is_cancelled=True))
@@ -283,8 +283,8 @@ def election(fleet: Fleet) -> Figures:
 
 
 PHASES: Final[dict[str, Callable[[Fleet], Figures]]] = {
-    one.__name__: one
-    for one in (start, deploy, idle, load, change, push, rollout, deaths, partition, power, sampling, election)
+    phase.__name__: phase
+    for phase in (start, deploy, idle, load, change, push, rollout, deaths, partition, power, sampling, election)
 }
 
 

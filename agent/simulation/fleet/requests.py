@@ -79,8 +79,8 @@ class Application:
     def _is_only_here(self, key: bytes) -> bool:
         """Whether no other site has this version, as in a rollout's first wave: then there is nothing to forward."""
         swim = self._process.site.swim
-        records = (swim.record, *(one.record for one in swim.members().values()))
-        servers = [one.site for one in records if any(key == served.key for served in one.serving)]
+        records = (swim.record, *(member.record for member in swim.members().values()))
+        servers = [record.site for record in records if any(key == served.key for served in record.serving)]
         return servers == [swim.record.site]
 
     def _ended(

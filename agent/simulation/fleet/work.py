@@ -150,7 +150,7 @@ class Work:
                 result = job.Checked(effect.model, "agrees")
             case _:
                 if isinstance(effect, job.Aggregate | job.AggregateRange):
-                    parts = {one.part for one in effect.updates}
+                    parts = {summand.part for summand in effect.updates}
                     assert parts <= process.host.blobs, "a site averages only what it has"
                 result = job.WorkDone(effect.token, self.make(process, effect), BLOB_BYTES)
         process.feed(JobEventReceived(effect.job.id, result))

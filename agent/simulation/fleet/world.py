@@ -53,8 +53,8 @@ class Fleet:
         self._unanswered: dict[int, Exchange] = {}
         centers = [(self.rng.random(), self.rng.random()) for _ in range(plan.regions)]
         self.hosts = [self._add_host(number, centers) for number in range(plan.sites)]
-        self._named = {one.keys.identity.claims.name: one for one in self.hosts}
-        self._at_endpoint = {one.endpoint.host: one for one in self.hosts}
+        self._named = {host.keys.identity.claims.name: host for host in self.hosts}
+        self._at_endpoint = {host.endpoint.host: host for host in self.hosts}
         self._sides: dict[Host, int] = {}
         self._healed_at = -NEVER
         self._missed: set[Host] = set()
@@ -66,7 +66,7 @@ class Fleet:
 
     def _add_host(self, number: int, centers: list[tuple[float, float]]) -> Host:
         rng, region = self.rng, number % len(centers)
-        x, y = (one * (1 - REGION_WIDTH) + REGION_WIDTH * rng.random() for one in centers[region])
+        x, y = (center * (1 - REGION_WIDTH) + REGION_WIDTH * rng.random() for center in centers[region])
         public = f"198.18.{number >> 8}.{number & 255}"
         router = Router(public) if _is_among(number, self.plan.hidden_share) else None
         address = public if router is None else f"10.{number >> 8}.{number & 255}.2"
@@ -100,7 +100,7 @@ class Fleet:
 
     def running(self) -> list[Process]:
         """The processes of all sites that have power."""
-        return [one.process for one in self.hosts if one.process is not None]
+        return [host.process for host in self.hosts if host.process is not None]
 
     # --- power and links -------------------------------------------------------------------------
     def power_on(self, hosts: Iterable[Host], within_s: float) -> None:
@@ -137,7 +137,7 @@ class Fleet:
 
     def power_off(self, hosts: Iterable[Host]) -> None:
         """Stop the sites without a word."""
-        hosts = [one for one in hosts if one.process is not None]
+        hosts = [other for other in hosts if other.process is not None]
 
         @cache
         def entry(site: SiteId, signed: Signed) -> Introduction:
@@ -146,7 +146,7 @@ class Fleet:
         for host in hosts:
             assert host.process is not None
             members = host.process.site.swim.members().values()
-            host.peers = tuple(entry(one.site, one.signed) for one in members)
+            host.peers = tuple(entry(member.site, member.signed) for member in members)
             self.gateways.stopped(host.process)
             host.process.is_running, host.process = False, None
         if self.running():
@@ -161,14 +161,16 @@ class Fleet:
 
     def heal(self) -> None:
         """End the cut."""
-        self._sides, self._healed_at = {one: one.side for one in self.hosts}, self.now
+        self._sides, self._healed_at = {other: other.side for other in self.hosts}, self.now
         for host in self.hosts:
             host.side = 0
 
     def _break_silent(self) -> None:
         self.calls.break_silent()
         self._gossip.break_silent()
-        self._unanswered = {number: one for number, one in self._unanswered.items() if one.caller.is_running}
+        self._unanswered = {
+            number: exchange for number, exchange in self._unanswered.items() if exchange.caller.is_running
+        }
 
     def submit(self, process: Process, *bodies: Body) -> None:
         """Sign documents, and hand them to a site."""
@@ -247,7 +249,7 @@ class Fleet:
             caller if caller.router is None else None,
             asked.purpose,
             0,
-            lambda _, one: self.calls.answer(one, True, 0),
+            lambda _, exchange: self.calls.answer(exchange, True, 0),
             ended,
             may_detour=False,
         )

@@ -43,7 +43,7 @@ class SimulatedSums:
         elif isinstance(effect, job_events.SendReply):
             message = effect.reply
         elif isinstance(effect, job_events.ReleaseTrainer) and not effect.is_paused:
-            site.secrets = {one for one in site.secrets if one[0] != effect.job.id}
+            site.secrets = {secret for secret in site.secrets if secret[0] != effect.job.id}
         is_of_region = isinstance(message, Offer) and message.until
         if isinstance(message, Offer | NoticeReply) and message.metrics and not is_of_region:
             self._fleet.evidence.leaks.append(f"site {site.index} tells its own metrics")
@@ -53,7 +53,7 @@ class SimulatedSums:
         """Do the work after a random time; it may fail."""
         job = effect.job
         if isinstance(effect, job_events.ForgetSecrets):
-            site.secrets = {one for one in site.secrets if one[0] != job.id or one[1] > effect.until}
+            site.secrets = {secret for secret in site.secrets if secret[0] != job.id or secret[1] > effect.until}
             return
         fleet, token = self._fleet, effect.token
         try:
@@ -92,11 +92,15 @@ class SimulatedSums:
     def _add(self, site: JobSite, effect: job_events.SumWork) -> tuple[JobEvent, list[bytes]]:
         token = effect.token
         if isinstance(effect, job_events.JoinMasked):
-            data = _blob([term for one in effect.ranges for term in self._read(site, one)])
+            data = _blob([term for digest in effect.ranges for term in self._read(site, digest)])
             return job_events.WorkDone(token, named(data)), [data]
-        inputs = effect.parts if isinstance(effect, job_events.AddMasked) else tuple(one for _, one in effect.envelopes)
-        terms = {one: self._read(site, one)[0] for one in inputs}
-        spoilt = tuple(one for one in inputs if self._effects.is_poisoned(named(terms[one][2][0])))
+        inputs = (
+            effect.parts
+            if isinstance(effect, job_events.AddMasked)
+            else tuple(digest for _, digest in effect.envelopes)
+        )
+        terms = {digest: self._read(site, digest)[0] for digest in inputs}
+        spoilt = tuple(digest for digest in inputs if self._effects.is_poisoned(named(terms[digest][2][0])))
         if spoilt:
             return job_events.WorkFailed(token, "it is spoilt", spoilt), []
         (kind, *others) = {term[:2] for term in terms.values()}
@@ -127,11 +131,11 @@ class SimulatedSums:
 
     def _unmask(self, site: JobSite, effect: job_events.Unmask) -> tuple[JobEvent, list[bytes]]:
         cohort, job = effect.cohort, effect.job
-        counted = [one for one in cohort.keys if one.site in effect.survivors]
+        counted = [key for key in cohort.keys if key.site in effect.survivors]
         found = [] if effect.masked is None else self._read(site, effect.masked)
         kinds = ["envelope", *range(parts_of(job) if found else 0)]
-        wanted = [(kind, _name(cohort), sorted(one.key for one in counted)) for kind in kinds]
-        right = {one for one, data in effect.shares if data == _shares(one, cohort, effect.survivors)}
+        wanted = [(kind, _name(cohort), sorted(key.key for key in counted)) for kind in kinds]
+        right = {sender for sender, data in effect.shares if data == _shares(sender, cohort, effect.survivors)}
         if self._read(site, effect.tally) + found != wanted or len(right) < cohort.threshold:
             self._fleet.evidence.unheld.append(f"the masks of round {cohort.round} do not cancel")
         metrics = summed_metrics(effect.survivors, cohort.base)
@@ -139,7 +143,7 @@ class SimulatedSums:
             return job_events.Unmasked(effect.token, None, metrics=metrics), []
         if not {cohort.base, effect.carried or cohort.base} <= site.blobs:
             raise _Unheld
-        weighted = [(named(one.key), one.weight, None) for one in counted]
+        weighted = [(named(key.key), key.weight, None) for key in counted]
         mean = mean_of(cohort.base, [*weighted], effect.carried)
         blobs = [mean, carried_of(mean)] if carries(job) else [mean]
         carried = named(blobs[1]) if carries(job) else None

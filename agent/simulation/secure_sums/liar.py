@@ -64,7 +64,7 @@ class Liar:
 
     def _lie(self, colluder: JobSite, call: SignatureWanted | SharesWanted) -> None:
         fleet, cohort, lie = self._fleet, call.cohort, self._fleet.scenario.lie
-        others = [fleet.sites[fleet.index[one]] for one in cohort.sites if one != colluder.id]
+        others = [fleet.sites[fleet.index[site_id]] for site_id in cohort.sites if site_id != colluder.id]
         # The honest machine would end the round before the lie is told.
         fleet.network.pause(colluder.index, fleet.network.now + 3 * ANSWER_S)
         for site in others:
@@ -92,14 +92,16 @@ class Liar:
         fleet, cohort = self._fleet, call.cohort
         context = SimulatedContext(fleet, colluder)
         self._call(sites, SignatureWanted(call.job, cohort, survivors, call.tally))
-        for own in (one for one in cohort.keys if one.site == colluder.id):
+        for own in (key for key in cohort.keys if key.site == colluder.id):
             memory = SumMemory(OwnVector(cohort.round, cohort.base, own.key, own.weight))
             member = SumMember(colluder.id, context, terms_of(fleet.job), memory)
             if isinstance(signed := member.sign(cohort, survivors), SurvivorsSigned):
                 self._signatures.append(signed)
 
         def ask_for_shares() -> None:
-            good = tuple(one for one in self._signatures if signers(context, cohort, survivors, (one,)))
+            good = tuple(
+                signature for signature in self._signatures if signers(context, cohort, survivors, (signature,))
+            )
             self._call(sites, SharesWanted(call.job, cohort, survivors, call.tally, good))
 
         fleet.network.call_at(fleet.network.now + ANSWER_S, ask_for_shares)

@@ -69,25 +69,28 @@ def count_right(predictions: Sequence[Prediction], expected: Sequence[str], clas
     Raises:
         Unmeasurable: the model gives numbers, the data have names, and nothing connects them.
     """
-    scores = [one.value for one in predictions if isinstance(one, Score)]
+    scores = [prediction.value for prediction in predictions if isinstance(prediction, Score)]
     # Single scores are class numbers, probabilities or logits; only all of them together tell which.
-    are_whole = all(one.is_integer() for one in scores)
-    threshold = 0.5 if all(0 <= one <= 1 for one in scores) else 0.0
+    are_whole = all(score.is_integer() for score in scores)
+    threshold = 0.5 if all(0 <= score <= 1 for score in scores) else 0.0
     found = [
-        (int(one.value) if are_whole else int(one.value > threshold)) if isinstance(one, Score) else one
-        for one in predictions
+        (int(prediction.value) if are_whole else int(prediction.value > threshold))
+        if isinstance(prediction, Score)
+        else prediction
+        for prediction in predictions
     ]
     wanted = [*map(_comparable, expected)]
-    has_numbers = any(isinstance(one, int) for one in found)
-    if has_numbers and not classes and all(isinstance(one, str) for one in wanted):
+    has_numbers = any(isinstance(answer, int) for answer in found)
+    if has_numbers and not classes and all(isinstance(target, str) for target in wanted):
         raise Unmeasurable(
             "it responds with class numbers, and the data have names",
             mend='list the names in the rollout table, in the order of the numbers: classes = ["no", "yes"]',
         )
     names = dict(enumerate(classes))
     return sum(
-        one is not None and _comparable(str(names.get(one, one) if isinstance(one, int) else one)) == want
-        for one, want in zip(found, wanted, strict=True)
+        answer is not None
+        and _comparable(str(names.get(answer, answer) if isinstance(answer, int) else answer)) == want
+        for answer, want in zip(found, wanted, strict=True)
     )
 
 

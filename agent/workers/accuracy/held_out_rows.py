@@ -41,10 +41,10 @@ class HeldOutRows:
         self._table = table = read_local_data(data, classes)[1]
         self.target, self.persons = target.casefold(), table.persons
         if not Path(data.path).is_dir() and target in table:
-            types = {one.name: _TYPES[one.kind] for one in table.infos if one.kind in _TYPES}
-            types |= {one.casefold(): "text" for one in (target, *texts) if one in table}
+            types = {info.name: _TYPES[info.kind] for info in table.infos if info.kind in _TYPES}
+            types |= {column.casefold(): "text" for column in (target, *texts) if column in table}
             self._table = read_local_data(data, {}, types=types)[1]
-        self._kinds = {one.name: one.kind for one in self._table.infos}
+        self._kinds = {info.name: info.kind for info in self._table.infos}
         self.require(target)
 
     @property

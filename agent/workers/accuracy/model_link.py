@@ -53,8 +53,8 @@ class ModelLink:
     def values(self, answers: list[tuple[bytes, int | None]]) -> list[Any]:
         """Convert what ``infer`` has returned to JSON values; raises ``RowFailed``."""
         try:
-            plain = [plain_response(*one, self.signature, JSON) for one in answers if one[0]]
-            return [read_json(one.body) for one in plain if not one.is_empty]
+            plain = [plain_response(*answer, self.signature, JSON) for answer in answers if answer[0]]
+            return [read_json(converted.body) for converted in plain if not converted.is_empty]
         except (AtollError, ValueError) as error:
             raise RowFailed(str(error)) from None
 

@@ -34,9 +34,9 @@ Question = Callable[[int], Any]
 def text_columns(model: ModelLink, inputs: Sequence[str]) -> list[str]:
     """The columns that the model takes as texts, even if they look like numbers."""
     if (names := names_of(model.signature)) is not None and names.columns:
-        return [one.name for one in names.columns if one.type in (TEXT, CLASS)]
+        return [column.name for column in names.columns if column.type in (TEXT, CLASS)]
     kinds, specs = model.kinds.inputs, model.signature.inputs
-    found = [one.name for one in specs if one.datatype.kind == "bytes" and kinds[one.name] != "json"]
+    found = [spec.name for spec in specs if spec.datatype.kind == "bytes" and kinds[spec.name] != "json"]
     is_only = len(inputs) == 1 and (specs[0].name in found or model.signature.platform == LANGUAGE)
     return [*found, *inputs] if is_only else found
 
@@ -65,22 +65,22 @@ def question_for(models: Sequence[ModelLink], rows: HeldOutRows, inputs: Sequenc
     model = models[0]
     _check_inputs(rows, inputs)
     if (trained := names_of(model.signature)) is not None and trained.columns:
-        return _for_trained(models, rows, [one.name for one in trained.columns])
+        return _for_trained(models, rows, [column.name for column in trained.columns])
     if model.signature.platform == LANGUAGE:
         if GENERATE not in dict(model.signature.notes).get("tasks", ""):
             raise Unmeasurable("it generates no text, so no response of it is right or wrong")
         return partial(_generated, model, rows, _only(inputs or rows.others))
-    needed = [one for one in model.signature.inputs if one.name not in model.kinds.optional]
+    needed = [spec for spec in model.signature.inputs if spec.name not in model.kinds.optional]
     columns = [*inputs] or rows.others
     known = {name.casefold() for name in columns}
     if len(needed) == 1 and (needed[0].name.casefold() not in known or len(columns) == 1):
         return _for_one_input(model, needed[0], rows, columns, is_ordered=bool(inputs))
-    if missing := [one.name for one in needed if one.name.casefold() not in known]:
+    if missing := [spec.name for spec in needed if spec.name.casefold() not in known]:
         raise Unmeasurable(
             f"it takes {', '.join(missing[:3])}, and the data have no such column",
             mend="give the model's inputs the names of the columns",
         )
-    names = [one.name for one in model.signature.inputs if one.name.casefold() in known]
+    names = [spec.name for spec in model.signature.inputs if spec.name.casefold() in known]
     return partial(_by_names, model, rows, {name: name for name in names})
 
 
@@ -105,7 +105,7 @@ def _for_trained(models: Sequence[ModelLink], rows: HeldOutRows, columns: list[s
             body, content_type = rows.file(columns[0], row), FILE
         else:
             # In a list, because a row's only key may be the name of a tensor.
-            cells = [{one: rows.cell(one, row) for one in columns}]
+            cells = [{column: rows.cell(column, row) for column in columns}]
             body, content_type = json.dumps(cells).encode(), JSON
         try:
             question = read_question(body, content_type, model.signature)
@@ -133,7 +133,7 @@ def _for_one_input(
     kind = model.kinds.inputs[spec.name]
     is_file = spec.datatype.name == "UINT8" and spec.shape[-1:] == (FREE,) and not spec.shape[2:]
     if kind == "json" and len(columns) > 1:
-        return lambda row: _ask(model, {spec.name: {one: rows.cell(one, row) for one in columns}})
+        return lambda row: _ask(model, {spec.name: {name: rows.cell(name, row) for name in columns}})
     if kind in ("image", "audio", "file") or is_file:
         column = _only(columns)
         return lambda row: _whole_answer(model, model.ask(rows.file(column, row), FILE))
@@ -143,7 +143,7 @@ def _for_one_input(
                 f"it takes one tensor, {spec.name}, and the order of its columns is not known",
                 mend='list them in the rollout table: inputs = ["age", "bmi"]',
             )
-        return lambda row: _ask(model, {spec.name: _batch(spec, [rows.element(one, row) for one in columns])})
+        return lambda row: _ask(model, {spec.name: _batch(spec, [rows.element(name, row) for name in columns])})
     column = _only(columns)
     if kind == "tensor" and rows.is_image(column):
         return lambda row: _of_pixels(model, spec, rows.pixels(row))
@@ -178,9 +178,9 @@ def _of_pixels(model: ModelLink, spec: TensorSpec, pixels: NDArray[np.uint8 | np
     last = pixels.transpose(1, 2, 0)
     layouts = (pixels, last, pixels.reshape(-1), *(pixels[:1] if len(pixels) == 1 else ()))
     fitting = (
-        one
-        for one in layouts
-        if one.ndim == len(shape) and all(a in (FREE, b) for a, b in zip(shape, one.shape, strict=True))
+        layout
+        for layout in layouts
+        if layout.ndim == len(shape) and all(a in (FREE, b) for a, b in zip(shape, layout.shape, strict=True))
     )
     found, dtype = next(fitting, None), _NUMPY.get(spec.datatype.name)
     if found is None or dtype is None:
@@ -194,15 +194,15 @@ def _of_pixels(model: ModelLink, spec: TensorSpec, pixels: NDArray[np.uint8 | np
         "parameters": {"binary_data_size": given.nbytes},
     }
     outputs = [
-        {"name": one.name, "parameters": {"binary_data": is_binary(one, model.kinds.outputs[one.name])}}
-        for one in model.signature.outputs
+        {"name": output.name, "parameters": {"binary_data": is_binary(output, model.kinds.outputs[output.name])}}
+        for output in model.signature.outputs
     ]
     header = json.dumps({"inputs": [tensor], "outputs": outputs}).encode()
     return _whole_answer(model, model.values(model.infer(header + given.tobytes(), len(header))))
 
 
 def _whole_answer(model: ModelLink, answers: list[Any]) -> Any:
-    if model.kinds.is_stream and all(isinstance(one, str) for one in answers):
+    if model.kinds.is_stream and all(isinstance(text, str) for text in answers):
         return "".join(answers)
     answer, size = answers[-1] if answers else None, model.signature.inputs[0].shape
     is_repeated = model.signature.platform == PLATFORM and size[1:] and size[0] > 1

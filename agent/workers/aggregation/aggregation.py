@@ -55,7 +55,7 @@ from agent.workers.sandbox.sandbox import confine
 from agent.workers.trees.growth import grow
 
 RULES: Final[Mapping[str, type[Rule]]] = {
-    one.name: import_module(f"{rules.__name__}.{one.name}").RULE for one in iter_modules(rules.__path__)
+    module.name: import_module(f"{rules.__name__}.{module.name}").RULE for module in iter_modules(rules.__path__)
 }
 """Every file of ``rules``, by name."""
 

@@ -23,12 +23,12 @@ class JoinedRanges(Rule):
         """
         super().__init__(Updates(like=like), job)
         head, size = head_of(like)
-        given = sum(len(one) for one in ranges)
-        if given != len(head) + size or any(len(one) % CHUNK_BYTES for one in ranges[:-1]):
+        given = sum(len(span) for span in ranges)
+        if given != len(head) + size or any(len(span) % CHUNK_BYTES for span in ranges[:-1]):
             raise Malformed(f"ranges of {given} bytes", why=f"they make a mean of {len(head) + size}")
         self._head, self._blocks = (
             len(head),
-            [one[at : at + CHUNK_BYTES] for one in ranges for at in range(0, len(one), CHUNK_BYTES)],
+            [span[at : at + CHUNK_BYTES] for span in ranges for at in range(0, len(span), CHUNK_BYTES)],
         )
         found = b"".join(bytes(self._blocks[n]) for n in range(-(-len(head) // CHUNK_BYTES)))
         if found[: len(head)] != head:

@@ -43,8 +43,8 @@ def add_words(out: int, *parts: int) -> None:
     Raises:
         Malformed: they differ in size.
     """
-    terms = [_words(one) for one in parts]
-    if len({len(one) for one in terms}) != 1:
+    terms = [_words(part) for part in parts]
+    if len({len(term) for term in terms}) != 1:
         raise Malformed("masked updates differ in size")
     masking.add(terms, masking.words_of(create_bytes(out, terms[0].nbytes)))
 

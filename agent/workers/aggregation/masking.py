@@ -35,7 +35,7 @@ _ZEROS: Final = memoryview(bytes(4 * BLOCK_WORDS))
 
 def wide_bytes(like: Parameters) -> int:
     """Return the size of the row of wide numbers."""
-    return WIDE_BYTES * sum(int(one.stop - one.start) for one in places_of(like, STATISTICS))
+    return WIDE_BYTES * sum(int(span.stop - span.start) for span in places_of(like, STATISTICS))
 
 
 def check_range(update: Stored, base: Stored, change_max: float) -> None:
@@ -118,7 +118,7 @@ class _Streams:
     """Applies masks to consecutive blocks."""
 
     def __init__(self, masks: Sequence[Mask]) -> None:
-        self._streams = [(key_stream(one.seed, Stream.WORDS), one.is_added) for one in masks]
+        self._streams = [(key_stream(mask.seed, Stream.WORDS), mask.is_added) for mask in masks]
         self._buffer = bytearray(len(_ZEROS) + 16)  # ``update_into`` wants a block to spare
         self._words = np.frombuffer(self._buffer, "<u4", BLOCK_WORDS)
 
@@ -153,7 +153,7 @@ def _wide_indices(like: Parameters) -> NDArray[np.intp]:
     if wide_bytes(like) > ROW_BYTES_MAX:
         what = f"secure aggregation takes at most {ROW_BYTES_MAX // WIDE_BYTES} running statistics"
         raise AttemptFailed(what, summary=what, cause="code")
-    ranges = (range(one.start, one.stop) for one in places_of(like, STATISTICS))
+    ranges = (range(span.start, span.stop) for span in places_of(like, STATISTICS))
     return np.fromiter(chain.from_iterable(ranges), np.intp)
 
 

@@ -107,7 +107,7 @@ class OuterOptimizer(Rule):
         moved += base
         # Other parts of the state may be squares, which exceed the limit of a parameter.
         is_bounded = max_magnitude(moved) < np.inf and max_magnitude(state[MOMENTUM]) < np.inf
-        if not (is_bounded and all(np.isfinite(one).all() for one in state.values())):
+        if not (is_bounded and all(np.isfinite(tensor).all() for tensor in state.values())):
             raise not_finite(name_at(self._base, at.start))
         for prefix, place in places.items():
             self._after.values[place] = state[prefix]

@@ -240,7 +240,7 @@ def create_bytes(descriptor: int, size: int) -> memoryview:
 
 def head_of(parameters: Parameters) -> tuple[bytes, int]:
     """Return the file's bytes before the tensors, and the tensors' size in bytes."""
-    assert all(one.dtype == np.float32 for one in parameters.tensors.values())
+    assert all(tensor.dtype == np.float32 for tensor in parameters.tensors.values())
     return header_of(parameters.label, parameters.outline())
 
 

@@ -64,7 +64,7 @@ class QuantizedChange:
     def block(self, at: slice) -> Floats:
         """Return the change of the values ``at``; it may be NaN."""
         found = np.empty(at.stop - at.start, np.float32)
-        number = bisect_right(self._tensors, at.start, key=lambda one: one.start) - 1
+        number = bisect_right(self._tensors, at.start, key=lambda tensor: tensor.start) - 1
         while number < len(self._tensors) and (one := self._tensors[number]).start < at.stop:
             first, end = max(at.start, one.start), min(at.stop, one.start + one.size)
             values = self._values(one, first - one.start, end - one.start)
@@ -124,9 +124,9 @@ def _layout(base: Stored, bits: int) -> tuple[list[_Tensor], int]:
 
 
 def _slices(tensors: list[_Tensor]) -> Iterator[tuple[_Tensor, int, int]]:
-    for one in tensors:
-        for first in range(0, one.size, SLICE):
-            yield one, first, min(first + SLICE, one.size)
+    for tensor in tensors:
+        for first in range(0, tensor.size, SLICE):
+            yield tensor, first, min(first + SLICE, tensor.size)
 
 
 def _parts(content: memoryview, tensor: _Tensor, bits: int) -> tuple[Floats, NDArray[np.int8]]:

@@ -72,13 +72,13 @@ class RobustRule(Rule):
         blocks, kept = self.updates.block(at), self.count - 2 * self.cut
         for start in range(0, out.size, PIECE_VALUES):
             piece = slice(start, start + PIECE_VALUES)
-            values = self.mixed(np.array([one[piece] for one in blocks], np.float64))
+            values = self.mixed(np.array([block[piece] for block in blocks], np.float64))
             values.sort(axis=0)
             out[piece] = sum(values[self.cut : self.cut + kept]) / kept
 
 
 def _squared_distances(updates: Updates) -> Reals:
-    count, size = len(updates.weights), sum(one.size for one in updates.like.tensors.values())
+    count, size = len(updates.weights), sum(tensor.size for tensor in updates.like.tensors.values())
     products, integers = np.zeros((count, count)), np.empty((count, PIECE_VALUES))
     units = np.empty(count)
     for start in range(0, size, PIECE_VALUES):

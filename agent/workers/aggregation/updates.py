@@ -54,9 +54,9 @@ class _Update:
             return change.astype(np.float32)
 
     def prefetch(self, at: slice) -> None:
-        for one in (self.update, self.started_from):
-            if one is not None:
-                one.prefetch(at)
+        for span in (self.update, self.started_from):
+            if span is not None:
+                span.prefetch(at)
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,12 +157,12 @@ class Updates:
 
     def prefetch(self, at: slice) -> None:
         """Prefetch values that are needed next."""
-        for one in self._updates:
-            one.prefetch(at)
+        for update in self._updates:
+            update.prefetch(at)
 
     def block(self, at: slice) -> list[Floats]:
         """Return the values ``at`` of each update, in the order of ``weights``; they are read-only and may be NaN."""
-        return [one.values(at) for one in self._updates]
+        return [update.values(at) for update in self._updates]
 
     def base_block(self, at: slice) -> Floats:
         """Return these values of the round's parameters; zeros if those are not known."""
@@ -181,7 +181,7 @@ class Updates:
     def not_finite(self, at: slice) -> Malformed:
         """Return the error for a block with NaN, infinity or diverged values; it names the updates that have some."""
         blocks = self.block(at)
-        bad = tuple(number for number, one in enumerate(blocks) if max_magnitude(one) == np.inf)
+        bad = tuple(number for number, block in enumerate(blocks) if max_magnitude(block) == np.inf)
         if not bad:
             return not_finite(name_at(self.like, at.start))
         first = at.start + int(np.argmax(~(np.abs(blocks[bad[0]]) <= VALUE_MAX)))

@@ -43,10 +43,10 @@ class BundleModule:
         self.fitted = dict(fitted or {})
         """The fitted models that the bundle does not name, and that are therefore not among its files."""
         self._folder, self.main = folder, bundle.main
-        for one in (*bundle.files, *take_named_files(bundle, self.fitted)):
-            path = folder / one.path
+        for file in (*bundle.files, *take_named_files(bundle, self.fitted)):
+            path = folder / file.path
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(one.content)
+            path.write_bytes(file.content)
         allow_missing_operators()
         importlib.invalidate_caches()  # these files are newer than its list of the folder
         # Data classes look for their module. Its own name could be that of a library.
@@ -72,7 +72,7 @@ class BundleModule:
         files = [frame.filename for frame in printed.stack]
         if own := [at for at, file in enumerate(files) if self._has(file)]:
             after = printed.stack[own[0] :]
-            printed.stack[:] = [one for one in after if not Path(one.filename).is_relative_to(PACKAGE_FOLDER)]
+            printed.stack[:] = [frame for frame in after if not Path(frame.filename).is_relative_to(PACKAGE_FOLDER)]
         sys.stderr.write("".join(printed.format()))
 
     def _has(self, file: str) -> bool:
@@ -90,7 +90,7 @@ class BundleModule:
 
     def fault(self, error: BaseException) -> CodeFault:
         """Find the last line of the bundle's files that the exception has passed."""
-        places = [(one.filename, one.lineno) for one in traceback.extract_tb(error.__traceback__)]
+        places = [(frame.filename, frame.lineno) for frame in traceback.extract_tb(error.__traceback__)]
         if isinstance(error, SyntaxError):
             places.append((error.filename or "", error.lineno))
         own = [(Path(file).relative_to(self._folder), line) for file, line in places if self._has(file)]

@@ -116,8 +116,8 @@ def unpack_all(source: BinaryIO, wheels: Sequence[Place], folder: Path) -> str:
     # Over half the source of pandas, and never imported.
     tests = re.compile(".+".join(map(re.escape, (f"{folder}{os.sep}", f"{os.sep}tests{os.sep}"))))
     try:
-        for one in wheels:
-            unpacking.unpack(source, one)
+        for wheel in wheels:
+            unpacking.unpack(source, wheel)
         compileall.compile_dir(folder, quiet=2, rx=tests)
     except Exception as error:  # noqa: BLE001 - damaged archives raise anything
         return str(error) or type(error).__name__

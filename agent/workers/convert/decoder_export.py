@@ -50,8 +50,8 @@ class _Graph(GraphWriter):
         if rotation not in self._rotations:
             name = f"rotation{len(self._rotations)}"
             ends = [
-                self.constant(f"{name}.{at}", np.array(one, np.float32))
-                for at, one in enumerate((0, self.shape.context, 1))
+                self.constant(f"{name}.{at}", np.array(bound, np.float32))
+                for at, bound in enumerate((0, self.shape.context, 1))
             ]
             places = self.node("Unsqueeze", [self.node("Range", ends, f"{name}.row"), "one"], f"{name}.places")
             frequencies = self.constant(f"{name}.frequencies", np.array(rotation.frequencies, np.float32))
@@ -191,9 +191,9 @@ def _attention(graph: _Graph, x: str, number: int) -> tuple[str, int]:
     places, own = [f"{number}.key", f"{number}.value"], shape.layers[number]
     attention = graph.node(
         "GroupQueryAttention",
-        [*inputs, *(f"past_key_values.{one}" for one in places), "seqlens", "total", *graph.rotation(own.rotation)],
+        [*inputs, *(f"past_key_values.{place}" for place in places), "seqlens", "total", *graph.rotation(own.rotation)],
         f"{layer}.attention",
-        *(f"present.{one}" for one in places),
+        *(f"present.{place}" for place in places),
         num_heads=shape.heads,
         kv_num_heads=kv_heads,
         do_rotary=1,
@@ -210,7 +210,7 @@ def _gated(graph: _Graph, x: str, layer: str) -> str:
     node, activation = graph.node, graph.shape.activation
     # One product for both, so that threads wait for each other less often.
     parts = ["gate_up"] if graph.shape.is_fused else ["gate", "up"]
-    both, _ = graph.projection(x, *(f"{layer}.mlp.{one}_proj" for one in parts))
+    both, _ = graph.projection(x, *(f"{layer}.mlp.{part}_proj" for part in parts))
     gate, up = f"{both}.gate", f"{both}.up"
     node("Split", [both], gate, up, axis=-1, num_outputs=2)
     if activation == "silu":

@@ -30,9 +30,9 @@ _GGUF_NAMES: Final = {
     "attn_norm": "input_layernorm",
     "ffn_norm": "post_attention_layernorm",
     "attn_output": "self_attn.o_proj",
-    **{f"attn_{one}": f"self_attn.{one}_proj" for one in "qkv"},
-    **{f"attn_{one}_norm": f"self_attn.{one}_norm" for one in "qk"},
-    **{f"ffn_{one}": f"mlp.{one}_proj" for one in ("gate", "up", "down")},
+    **{f"attn_{part}": f"self_attn.{part}_proj" for part in "qkv"},
+    **{f"attn_{part}_norm": f"self_attn.{part}_norm" for part in "qk"},
+    **{f"ffn_{part}": f"mlp.{part}_proj" for part in ("gate", "up", "down")},
 }
 _GGUF_SETTINGS: Final = frozenset(
     {
@@ -77,7 +77,7 @@ def read_folder(path: Path) -> DecoderWeights:
     shape = read_shape(json.loads((path / "config.json").read_text("utf-8")))
     tensors = folder_tensors(path)
     # A model that was saved without its head has no prefix.
-    tensors = {re.sub(r"^(?=(embed_tokens|layers|norm)\.)", "model.", name): one for name, one in tensors.items()}
+    tensors = {re.sub(r"^(?=(embed_tokens|layers|norm)\.)", "model.", name): read for name, read in tensors.items()}
     if shape.is_tied and HEAD in tensors:
         # Fine-tuning often leaves the setting although it has trained a head. Then transformers does not tie either.
         tensors.setdefault(EMBEDDINGS, tensors[HEAD])
@@ -85,7 +85,7 @@ def read_folder(path: Path) -> DecoderWeights:
             del tensors[HEAD]
     if not any(name.endswith("_proj.bias") for name in tensors):
         shape = replace(shape, biased=())  # transformers takes them as zeros
-    used = {name: one for name, one in tensors.items() if not _is_spare(name, len(shape.layers))}
+    used = {name: read for name, read in tensors.items() if not _is_spare(name, len(shape.layers))}
     return DecoderWeights(shape, used)
 
 
@@ -151,7 +151,7 @@ def read_gguf(reader: Any) -> DecoderWeights:
             raise NotSupported(f"it has no single value for {kind}.{name}")
         return found
 
-    tensors = {_usual_name(one.name): partial(read, one) for one in reader.tensors}
+    tensors = {_usual_name(tensor.name): partial(read, tensor) for tensor in reader.tensors}
     heads, context = setting("attention.head_count"), setting("context_length")
     head_size = setting("attention.key_length", setting("embedding_length") // heads)
     if {setting("rope.dimension_count", head_size), setting("attention.value_length", head_size)} != {head_size}:

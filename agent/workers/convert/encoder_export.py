@@ -44,7 +44,7 @@ def export(task: str, folder: Path, file: Path) -> None:
         output_loading_info=True,
     )
     # transformers fills in random numbers. BERT's pooler has no part in the vectors of the tokens.
-    missing = [one for one in report["missing_keys"] if task == RERANK or "pooler." not in one]
+    missing = [key for key in report["missing_keys"] if task == RERANK or "pooler." not in key]
     if missing:
         sys.exit(f"it has no {min(missing)}")
     has_types = (getattr(loaded.config, "type_vocab_size", 0) or 0) > 1
@@ -68,7 +68,7 @@ def export(task: str, folder: Path, file: Path) -> None:
         inputs = _inputs(names, texts, tokens)
         with torch.inference_mode():
             wanted = model(*inputs)
-        given = {name: one.numpy() for name, one in zip(names, inputs, strict=True)}
+        given = {name: tensor.numpy() for name, tensor in zip(names, inputs, strict=True)}
         (found,) = session.run(None, given)
         error = float((torch.from_numpy(found) - wanted).abs().max())
         if not error <= ERROR_MAX * max(1.0, float(wanted.abs().max())):  # NaN fails too

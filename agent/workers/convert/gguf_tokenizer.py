@@ -116,9 +116,9 @@ def write_tokenizer(reader: Any, folder: Path) -> None:
         "truncation": None,
         "padding": None,
         "added_tokens": [
-            {"id": index, "content": tokens[index], **plain, "special": one != _USER_DEFINED}
-            for index, one in sorted(types.items())
-            if one in (_UNKNOWN, _CONTROL, _USER_DEFINED)
+            {"id": index, "content": tokens[index], **plain, "special": token_type != _USER_DEFINED}
+            for index, token_type in sorted(types.items())
+            if token_type in (_UNKNOWN, _CONTROL, _USER_DEFINED)
         ],
         "normalizer": {"type": "NFC"} if split == "qwen2" else None,
         "pre_tokenizer": {"type": "Sequence", "pretokenizers": [*_SPLITS[split], level]},
@@ -126,7 +126,7 @@ def write_tokenizer(reader: Any, folder: Path) -> None:
         "decoder": {**level, "use_regex": True},
         "model": {
             "type": "BPE",
-            "vocab": {one: index for index, one in enumerate(tokens)},
+            "vocab": {token: index for index, token in enumerate(tokens)},
             "merges": given("merges"),
             "ignore_merges": split == "llama-bpe",
         },
@@ -158,9 +158,12 @@ def _processor(tokens: list[str], before: list[int], after: list[int]) -> dict[s
     """Return what puts these tokens around each text."""
     if not before and not after:
         return None
-    parts = [{"SpecialToken": {"id": tokens[one], "type_id": 0}} for one in (*before, *after)]
+    parts = [{"SpecialToken": {"id": tokens[token_id], "type_id": 0}} for token_id in (*before, *after)]
     parts.insert(len(before), {"Sequence": {"id": "A", "type_id": 0}})
-    special = {tokens[one]: {"id": tokens[one], "ids": [one], "tokens": [tokens[one]]} for one in (*before, *after)}
+    special = {
+        tokens[token_id]: {"id": tokens[token_id], "ids": [token_id], "tokens": [tokens[token_id]]}
+        for token_id in (*before, *after)
+    }
     return {"type": "TemplateProcessing", "single": parts, "pair": parts, "special_tokens": special}
 
 

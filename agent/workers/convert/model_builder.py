@@ -67,22 +67,24 @@ def _round_rest(folder: Path, bits: int) -> None:
     shared = {name for node in graph.node if node.op_type != "Gather" for name in node.input}
     with (folder / DATA).open("wb") as data:
         writer = GraphWriter(data)
-        for one in graph.initializer:
-            if not (place := {entry.key: entry.value for entry in one.external_data}):
-                writer.initializers.append(one)
+        for tensor in graph.initializer:
+            if not (place := {entry.key: entry.value for entry in tensor.external_data}):
+                writer.initializers.append(tensor)
                 continue
             begin = int(place.get("offset", 0))
             content = former[begin : begin + int(place["length"])]
-            is_table = one.name in tables and one.name not in shared
-            if one.data_type != onnx.TensorProto.FLOAT or not (is_table or (bits == HALF and one.name in weights)):
-                writer.external(one.name, one.data_type, one.dims, content)
+            is_table = tensor.name in tables and tensor.name not in shared
+            if tensor.data_type != onnx.TensorProto.FLOAT or not (
+                is_table or (bits == HALF and tensor.name in weights)
+            ):
+                writer.external(tensor.name, tensor.data_type, tensor.dims, content)
                 continue
-            values = np.frombuffer(content, np.float32).reshape(one.dims)
+            values = np.frombuffer(content, np.float32).reshape(tensor.dims)
             if is_table:
-                writer.rows_of(writer.matrix(one.name, values, bits), "input_ids", tables[one.name].output[0])
-                graph.node.remove(tables[one.name])
+                writer.rows_of(writer.matrix(tensor.name, values, bits), "input_ids", tables[tensor.name].output[0])
+                graph.node.remove(tables[tensor.name])
             else:
-                writer.floats(one.name, rounded(values, bits).levels)
+                writer.floats(tensor.name, rounded(values, bits).levels)
     made = onnx.helper.make_graph(
         [*writer.nodes, *graph.node], graph.name, graph.input, graph.output, writer.initializers
     )

@@ -78,7 +78,7 @@ class Cells:
                 for part, some in zip(parts, chosen, strict=True)
                 if some.any()
             ]
-        self.keys, self._numbers = (array("Q", compress(one, is_kept)) for one in (self.keys, self._numbers))
+        self.keys, self._numbers = (array("Q", compress(numbers, is_kept)) for numbers in (self.keys, self._numbers))
 
     def place(self, row: int) -> str:
         """Describe where the row with this index is: ``visits.csv line 7``."""

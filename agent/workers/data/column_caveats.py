@@ -61,7 +61,7 @@ def differ_in_zeros(parts: Sequence[Part]) -> bool:
     texts = [part for part in parts if isinstance(part, str)]
     padded: set[str] = set()
     for text in texts:
-        if len(padded) < PADDED_MAX and any(one.search(f"{END}{text}{END}") for one in HAS_PADDING):
+        if len(padded) < PADDED_MAX and any(pattern.search(f"{END}{text}{END}") for pattern in HAS_PADDING):
             padded.update(PADDED.findall(text))
     bare = {ZEROS.sub(r"\1\2", cell) for cell in padded}
     if len(bare) < len(padded):

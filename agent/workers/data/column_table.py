@@ -133,8 +133,8 @@ class ColumnTable(Mapping[str, Column]):
 
     def take(self, rows: Sequence[int], without: Collection[str] = ()) -> "ColumnTable":
         """Return a table of some rows, as if they were held out; it shares no tensor and no ``reads`` with this one."""
-        kept = {name: one for name, one in self._columns.items() if name not in without}
-        columns = {name: rows_of(one, rows) for name, one in kept.items()}
+        kept = {name: column for name, column in self._columns.items() if name not in without}
+        columns = {name: rows_of(column, rows) for name, column in kept.items()}
         return ColumnTable(columns, len(rows), self.infos)
 
     def row(self, number: int, count: int = 1) -> "ColumnTable":

@@ -120,7 +120,7 @@ def columns_of(
     declared = {column_name(name): names for name, names in classes.items()}
     names = list(map(column_name, cells.names))
     wanted = dict.fromkeys((names[at] for at in cells.opaque), "text")
-    wanted |= {column_name(name): one for name, one in types.items()}
+    wanted |= {column_name(name): dtype for name, dtype in types.items()}
     fitting = [
         [] if name in declared or wanted.get(name) == "text" else _fitting(parts)
         for name, parts in zip(names, cells.columns, strict=True)
@@ -141,7 +141,7 @@ def columns_of(
             columns[name] = _infer_column(column, readings, settled, time_column, is_lenient=is_lenient)
         parts.clear()
     if not is_lenient:
-        _check_total(cells, [one.values for one in columns.values()])
+        _check_total(cells, [typed.values for typed in columns.values()])
     return columns
 
 
@@ -168,8 +168,8 @@ def _infer_column(
 
 def written_cells(cells: Cells, name: str) -> list[str] | None:
     """Return a column as text, before ``columns_of`` takes it; None if there is none of this name."""
-    for one, parts in zip(cells.names, cells.columns, strict=True):
-        if column_name(one) == column_name(name):
+    for heading, parts in zip(cells.names, cells.columns, strict=True):
+        if column_name(heading) == column_name(name):
             return [cell for part in parts for cell in _as_written(part)]
     return None
 
@@ -204,7 +204,7 @@ class _Source:
 
 def _check_total(cells: Cells, columns: Sequence[Column | ColumnUnclear]) -> None:
     """Refuse a last row with the sums of the others, as people add in spreadsheets."""
-    tensors = [one for one in columns if isinstance(one, torch.Tensor) and one.is_floating_point()]
+    tensors = [column for column in columns if isinstance(column, torch.Tensor) and column.is_floating_point()]
     if ends_with_bare_total(tensor.numpy().data for tensor in tensors):
         raise DatasetUnreadable(
             f"{cells.place(cells.count - 1)} has the sums of the rows above, and is not a sample", mend="delete it"
@@ -265,7 +265,7 @@ def _as_text(column: _Source) -> Typed:
     if column.wanted != "text":
         _check_misfits(column)
     if column.wanted not in ("", "text"):
-        fits = (any(one.cell.fullmatch(plain(cell)) for one in READINGS) for cell in column.texts())
+        fits = (any(reading.cell.fullmatch(plain(cell)) for reading in READINGS) for cell in column.texts())
         raise column.unfit(next((row for row, does in enumerate(fits) if not does), 0))
     texts = [cell.strip() for part in column.parts for cell in _as_written(part)]
     if not column.cells.has_sure_text and not all(map(str.isascii, texts)):
@@ -280,7 +280,7 @@ def _as_text(column: _Source) -> Typed:
 def _as_written(part: Part) -> list[str]:
     if isinstance(part, str):
         return _text(part).split(END)
-    return [repr(one) if one % 1 > 0 else format_number(one) for one in part.tolist()]
+    return [repr(number) if number % 1 > 0 else format_number(number) for number in part.tolist()]
 
 
 def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) -> Typed:
@@ -426,7 +426,11 @@ def _exact(column: _Source, numbers: Numbers) -> NDArray[Any]:
         return numbers
     pairs = zip(column.texts(), numbers.tolist(), strict=True)
     return np.array(
-        [int(plain(cell)) if EXACT_MAX <= abs(one) < inf else 0 if isnan(one) else one for cell, one in pairs], object
+        [
+            int(plain(cell)) if EXACT_MAX <= abs(number) < inf else 0 if isnan(number) else number
+            for cell, number in pairs
+        ],
+        object,
     )
 
 
@@ -489,5 +493,5 @@ def _classes(cells: Cells, parts: Sequence[Part], classes: LabelEncoder) -> Type
         for cell, number in known.items():
             if not classes.is_for_others(number):
                 spellings.setdefault(number, set()).add(cell)
-    is_merged = any(differ_in_zeros([END.join(one)]) for one in spellings.values() if len(one) > 1)
+    is_merged = any(differ_in_zeros([END.join(spelled)]) for spelled in spellings.values() if len(spelled) > 1)
     return Typed(torch.from_numpy(numbers), CLASSES, SPELLINGS if is_merged else "")

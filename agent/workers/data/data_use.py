@@ -45,7 +45,7 @@ def read_for_job(
     none for missing values. An error would tell a job with ``epsilon`` exactly whether a row has such a cell. For
     ``row_files``, see ``PrepareRequest``.
     """
-    classes = {one.column: one.names for one in bundle.classes}
+    classes = {class_list.column: class_list.names for class_list in bundle.classes}
     closed = {name: some for name, some in classes.items() if is_lenient and some and OTHERS not in some}
     classes |= {name: (*classes[name], OTHERS) for name in closed}
     source = words(bundle).casefold()
@@ -102,9 +102,9 @@ def _merge_others(table: ColumnTable, classes: Mapping[str, Sequence[str]]) -> N
 
 def skipped_files(table: ColumnTable) -> list[str]:
     """Name the damaged files of a folder, or the lines and cells of a table that do not fit; for this site only."""
-    lines = [f"left out {one}" for one in table.skipped[:SKIPPED_SHOWN]]
+    lines = [f"left out {skipped}" for skipped in table.skipped[:SKIPPED_SHOWN]]
     more = len(table.skipped) - len(lines)
-    what = "damaged files" if any(one.caveat == DAMAGED_FILES for one in table.infos) else "lines or cells"
+    what = "damaged files" if any(info.caveat == DAMAGED_FILES for info in table.infos) else "lines or cells"
     return [*lines, f"left out {more} more {what}"] if more else lines
 
 
@@ -114,22 +114,22 @@ class DataUse:
     def __init__(self, tables: Sequence[ColumnTable] = ()) -> None:
         """``tables``: the rows to train on and those held out; none without data."""
         self._infos = tables[0].infos[:COLUMNS_KNOWN_MAX] if tables else ()
-        self._reads = [one.reads for one in tables]
+        self._reads = [table.reads for table in tables]
         self.rows = tables[0].rows_change if tables else ""
         self._logged: set[str] = set()
 
     @property
     def columns(self) -> tuple[ColumnInfo, ...]:
         """All columns, with names that fit into a message."""
-        return tuple(replace(one, name=_shortened(one.name)) for one in self._infos)
+        return tuple(replace(info, name=_shortened(info.name)) for info in self._infos)
 
     def reply(self, *, has_gpu: bool) -> UseReply:
         """Return the use so far, and print new warnings into the job's log.
 
         ``has_gpu`` says that the site gave the trainer a GPU.
         """
-        numbers = {one.name: at for at, one in enumerate(self._infos)}
-        reads = [pair for one in self._reads for pair in one.items() if pair[0] in numbers]
+        numbers = {info.name: at for at, info in enumerate(self._infos)}
+        reads = [pair for watch in self._reads for pair in watch.items() if pair[0] in numbers]
         read = tuple(dict.fromkeys(numbers[name] for name, _ in reads))
         gpu = _gpu_state() if has_gpu else ""
         warnings = [*caveat_warnings(self._infos[at] for at in read)]
@@ -138,7 +138,7 @@ class DataUse:
                 self._logged.add(warning)
                 print(f"warning: {warning}")  # noqa: T201 - into the job's log
         by_name = sorted({numbers[name] for name, is_by_name in reads if is_by_name})
-        return UseReply(read, tuple(by_name), gpu, any(one.is_copied for one in self._reads))
+        return UseReply(read, tuple(by_name), gpu, any(watch.is_copied for watch in self._reads))
 
 
 def _gpu_state() -> GpuState:

@@ -66,7 +66,7 @@ def check(data: LocalData) -> dict[str, object]:
     names = trained.names_in_memory()
     unclear = [why for name in names if (why := _unclear(trained, name))]
     classes = {name: found for name in names if (found := _classes(trained, held, name))}
-    caveats = caveat_warnings(one for one in trained.infos if one.caveat != DAMAGED_FILES)
+    caveats = caveat_warnings(info for info in trained.infos if info.caveat != DAMAGED_FILES)
     return {
         "rows": trained.count + held.count,
         "columns": list(trained),
@@ -89,8 +89,8 @@ def _classes(trained: ColumnTable, held: ColumnTable, name: str) -> list[str]:
     """The values of a column of text, if there are so few that they are classes."""
     if _unclear(trained, name) or not isinstance(trained[name], list):
         return []
-    texts = [one for one in (*trained[name], *held[name]) if isinstance(one, str)]
-    cells = ["" if one.lower() in MISSING else one for one in texts]
+    texts = [cell for cell in (*trained[name], *held[name]) if isinstance(cell, str)]
+    cells = ["" if text.lower() in MISSING else text for text in texts]
     values = sorted(set(cells))
     return values if len(values) <= min(CLASSES_MAX, len(cells) // ROWS_OF_A_CLASS) else []
 

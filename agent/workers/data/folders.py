@@ -132,21 +132,21 @@ class Folder:
             images = self._columns[IMAGE] = self._examine_images(CHANNELS.get(wanted), links)
             first = ColumnInfo(IMAGE, _kind(images))
             used = images_among(files) if form in WITH_BOXES else samples_among(files, form)
-        has_others = {one.suffix.lower() for one in {*files} - {*used}} - NO_SAMPLES
+        has_others = {path.suffix.lower() for path in {*files} - {*used}} - NO_SAMPLES
         caveat = DAMAGED_FILES if self._skipped else OTHER_FILES if has_others else ""
         self._infos = [replace(first, caveat=caveat)]
         if form in WITH_BOXES:
             numbers = self._numbers(LABELS, classes)
-            self._columns[LABELS] = [torch.tensor(one, dtype=torch.int64) for one in numbers]
+            self._columns[LABELS] = [torch.tensor(row, dtype=torch.int64) for row in numbers]
             self._infos += [ColumnInfo(BOXES, column_kinds.BOXES), ColumnInfo(LABELS, BOX_CLASSES)]
         elif self.samples[0].classes:
-            self._columns[LABEL] = torch.tensor([one for (one,) in self._numbers(LABEL, classes)])
+            self._columns[LABEL] = torch.tensor([number for (number,) in self._numbers(LABEL, classes)])
             self._infos.append(ColumnInfo(LABEL, CLASSES))
         if has_paths:
             self._add_paths()
 
     def _add_paths(self) -> None:
-        self._columns[PATH] = [str(self._folder / one.file) for one in self.samples]
+        self._columns[PATH] = [str(self._folder / sample.file) for sample in self.samples]
         self._infos.append(ColumnInfo(PATH, TEXT))
 
     def _key(self, sample: Sample) -> int:
@@ -164,7 +164,7 @@ class Folder:
     def table(self, rows: torch.Tensor) -> ColumnTable:
         """Return the rows with these numbers."""
         chosen = rows.tolist()
-        columns = {name: rows_of(one, chosen) for name, one in self._columns.items()}
+        columns = {name: rows_of(column, chosen) for name, column in self._columns.items()}
         table = ColumnTable(columns, len(chosen), self._infos, self._skipped)
         folder, files = self._folder, [self.samples[row].file for row in chosen]
         table.place = lambda row: str(folder / files[row])
@@ -259,14 +259,14 @@ class Folder:
     def _numbers(self, column: str, classes: Mapping[str, Sequence[str]]) -> list[list[int]]:
         """Return the numbers of each sample's classes."""
         encoder = LabelEncoder(column, _of_column(classes, column) or ())
-        names = dict.fromkeys(name for one in self.samples for name in one.classes)
+        names = dict.fromkeys(name for sample in self.samples for name in sample.classes)
         numbers = {name: encoder.number(name) for name in names}
         if undeclared := [name for name, number in numbers.items() if number < 0]:
             is_open = column == LABEL and not _of_column(classes, column)
             file = next(sample.file for sample in self.samples if undeclared[0] in sample.classes)
             where = self._folder / file if _of_column(classes, column) else self._folder
             raise encoder.undeclared(str(where), undeclared, NO_CLASSES if is_open else "")
-        return [[numbers[name] for name in one.classes] for one in self.samples]
+        return [[numbers[name] for name in sample.classes] for sample in self.samples]
 
 
 def _behind_links(files: Sequence[Path], links: Mapping[Path, Path]) -> list[Path]:
@@ -281,7 +281,7 @@ def found_classes(path: Path) -> dict[str, list[str]]:
     with suppress(OSError, ConfigError):  # the reader tells
         if path.is_dir() and (form := format_of(path)) is not Format.IDX:
             samples = _listing(path, list(files_in(path)), form, {}).samples
-            if names := sorted({name for one in samples for name in one.classes}):
+            if names := sorted({name for sample in samples for name in sample.classes}):
                 return {LABELS if form in WITH_BOXES else LABEL: names}
     return {}
 
@@ -292,7 +292,7 @@ def are_paths_wanted(folder: Path, form: Format, classes: Mapping[str, Sequence[
     if form not in (Format.IMAGES, Format.TEXTS) or labels:
         return False
     samples = _listing(folder, list(files_in(folder)), form, classes).samples
-    return not wants_samples or any(one.classes for one in samples)
+    return not wants_samples or any(sample.classes for sample in samples)
 
 
 def _paired(files: Sequence[Path]) -> Listing:
@@ -332,8 +332,8 @@ def _listing(folder: Path, files: Sequence[Path], form: Format, classes: Mapping
         split = splits[file.parts[0]] if above else ""
         samples.append(Sample(file, split, folders[:1], (*folders[1:], "")[0]))
     # Competitions leave their test images without labels.
-    is_labelled = any(one.classes and one.split in ("", TRAIN) for one in samples)
-    return Listing([one for one in samples if bool(one.classes) == is_labelled])
+    is_labelled = any(sample.classes and sample.split in ("", TRAIN) for sample in samples)
+    return Listing([sample for sample in samples if bool(sample.classes) == is_labelled])
 
 
 def _collected(
@@ -354,7 +354,7 @@ def _in_pixels(sample: Sample, size: tuple[int, int]) -> torch.Tensor:
 
 
 def _of_column(settings: Mapping[str, T], column: str) -> T | None:
-    return {name.casefold(): one for name, one in settings.items()}.get(column)
+    return {name.casefold(): setting for name, setting in settings.items()}.get(column)
 
 
 def _kind(images: ImageFiles) -> str:

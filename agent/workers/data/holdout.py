@@ -105,7 +105,7 @@ def split_in_place(data: LocalData, columns: Iterable[torch.Tensor], count: int)
     chosen = set(Random(count).sample(range(count), count - kept))  # noqa: S311 - not a secret
     end = set(range(kept, count))
     ours, theirs = sorted(chosen - end), sorted(end - chosen)
-    for column in (one.numpy() for one in columns):
+    for column in (tensor.numpy() for tensor in columns):
         column[theirs], column[ours] = column[ours], column[theirs]
     return slice(kept), slice(kept, None)
 

@@ -71,7 +71,7 @@ def _check_held_out(path: Path, images: torch.Tensor, side: int) -> None:
 
 
 def _table(pair: _Pair, rows: slice) -> ColumnTable:
-    images, labels = (one[rows] for one in pair)
+    images, labels = (tensor[rows] for tensor in pair)
     infos = ColumnInfo("image", IDX), ColumnInfo(LABEL, CLASSES)
     return ColumnTable({"image": images, LABEL: labels.long()}, len(labels), infos)
 

@@ -63,7 +63,7 @@ class JobRows:
                 version, self._first_binding, self._is_replaced, *sides = msgpack.unpackb(stored)
                 if version != VERSION:
                     raise self._gone("a newer version has written their list")
-                trained, held, unused = (np.frombuffer(one, KEY) for one in sides[:3])
+                trained, held, unused = (np.frombuffer(side, KEY) for side in sides[:3])
                 self._sides = [trained, held, unused]
                 if data.cycle > max(sides[3:], default=0):
                     self._earlier, self._sides = self._sides, []
@@ -83,7 +83,7 @@ class JobRows:
             RowsGone: most are missing, although the operator has bound no other data.
         """
         self._present = present = _distinct(np.array(keys, KEY))
-        if self._sides and any(2 * np.isin(one, present).sum() < len(one) for one in self._sides[:2]):
+        if self._sides and any(2 * np.isin(side, present).sum() < len(side) for side in self._sides[:2]):
             if self._binding == self._first_binding:
                 raise self._gone("most have been changed or deleted since the job began")
             self._sides, self._first_binding, self._is_replaced = [], self._binding, True
@@ -113,17 +113,17 @@ class JobRows:
         keys = self._present if readable is None else self._present[np.array(readable, np.int64)]
         if not self._sides:
             rows = self._continued(first(), keys, groups, is_by_time=is_by_time) if self._earlier else first()
-            used = [keys[one.numpy()] for one in rows]
+            used = [keys[indices.numpy()] for indices in rows]
             self.added = len(np.setdiff1d(np.concatenate(used), np.concatenate([keys[:0], *self._earlier])))
             self._sides = [*used, self._present[~np.isin(self._present, np.concatenate(used))]]
             return rows
         order = keys.argsort()
-        left = [one[np.isin(one, keys)] for one in self._sides[:2]]
+        left = [side[np.isin(side, keys)] for side in self._sides[:2]]
         if not all(map(len, left)):
             raise self._gone("they cannot be read any more")
         if sum(map(len, left)) < sum(map(len, self._sides[:2])):
             self._change = FEWER_ROWS
-        trained, held = (torch.from_numpy(order[keys[order].searchsorted(one)]) for one in left)
+        trained, held = (torch.from_numpy(order[keys[order].searchsorted(side)]) for side in left)
         return trained, held
 
     def count_added_persons(self, persons: Sequence[str]) -> None:
@@ -138,10 +138,10 @@ class JobRows:
         Only the hold-out of a time series moves on, because otherwise no later row would ever be trained on.
         """
         order = torch.cat(fresh).numpy()
-        was_trained, was_held = (np.isin(keys[order], one) for one in self._earlier[:2])
+        was_trained, was_held = (np.isin(keys[order], side) for side in self._earlier[:2])
         if groups is not None:
             numbers = np.unique(np.array(groups, object)[order], return_inverse=True)[1]
-            was_trained, was_held = (np.isin(numbers, numbers[one]) for one in (was_trained, was_held))
+            was_trained, was_held = (np.isin(numbers, numbers[mask]) for mask in (was_trained, was_held))
         is_held = ((np.arange(len(order)) >= len(fresh[0])) | (was_held & (not is_by_time))) & ~was_trained
         if is_held.all() or not is_held.any():  # all rows of a side have been deleted
             return fresh
@@ -153,15 +153,15 @@ class JobRows:
         Raises the same errors as ``select``.
         """
         digest = blake2b(digest_size=8)
-        for one in tensors:
-            digest.update(one.contiguous().numpy().data)
+        for tensor in tensors:
+            digest.update(tensor.contiguous().numpy().data)
         self.select([int.from_bytes(digest.digest(), "little")])
         self.split(lambda: (torch.tensor([0]), torch.tensor([0])))
         self.added *= len(tensors[0])
 
     def packed(self) -> bytes:
         """Return what the next reading needs."""
-        sides = (one.tobytes() for one in self._sides)
+        sides = (side.tobytes() for side in self._sides)
         cycle = [self._data.cycle] if self._data.cycle else []
         return bytes(msgpack.packb([VERSION, self._first_binding, self._is_replaced, *sides, *cycle]))
 

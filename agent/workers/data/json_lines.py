@@ -32,7 +32,7 @@ def read_json(path: Path, *, is_lenient: bool = False) -> Cells:
     # Two passes, because a name may first occur in the last object.
     encoding, skipped = encoding_of_file(path), list[str]()
     objects = _objects(path, encoding, skipped if is_lenient else None)
-    names = list(dict.fromkeys(chain.from_iterable(one for _, one in objects)))
+    names = list(dict.fromkeys(chain.from_iterable(record for _, record in objects)))
     with open_text(path, encoding) as lines:
         is_list = lines.read(SPACE_CHARS_MAX).lstrip().startswith("[")
     cells = Cells(path.name, names, "item" if is_list else "line")

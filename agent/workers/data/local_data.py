@@ -287,7 +287,7 @@ def _format_for_job(path: Path, form: Format, classes: Mapping[str, Sequence[str
 def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str, persons: Sequence[str] = ()) -> Rows:
     """Hold out the folder's own images for validation, or else those for testing, or else some by their names."""
     splits: dict[str, list[int]] = {TRAIN: [], VAL: [], TEST: []}
-    is_split = any(one.split == TRAIN for one in samples)
+    is_split = any(file.split == TRAIN for file in samples)
     for row, sample in enumerate(samples):
         if not persons or persons[row]:
             splits[(is_split and sample.split) or TRAIN].append(row)
@@ -299,17 +299,17 @@ def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str, 
     if persons:
         return split_by_person(data, persons)
     if group_column:
-        return split_by_group(data, [one.group for one in samples])
-    if len({one.pair for one in samples}) >= ROWS_MIN * data.parts:
-        return split_by_group(data, [one.pair for one in samples])
-    return split_by_chance(data, [Random(one.file.as_posix()).random() for one in samples])  # noqa: S311 - not a secret
+        return split_by_group(data, [file.group for file in samples])
+    if len({file.pair for file in samples}) >= ROWS_MIN * data.parts:
+        return split_by_group(data, [file.pair for file in samples])
+    return split_by_chance(data, [Random(file.file.as_posix()).random() for file in samples])  # noqa: S311 - not a secret
 
 
 def _check_groups(data: LocalData, name: str, trained: Sequence[Sample], held: Sequence[Sample]) -> None:
-    if loose := next((one for one in (*trained, *held) if not one.group), None):
+    if loose := next((sample for sample in (*trained, *held) if not sample.group), None):
         why = f"{loose.file} is in no group's directory, as in CLASS/GROUP/FILE"
         raise GroupColumnUnsuitable(name, data.path, why)
-    if both := {one.group for one in trained} & {one.group for one in held}:
+    if both := {sample.group for sample in trained} & {sample.group for sample in held}:
         why = f"{min(both)} has files both for training and for validation"
         raise GroupColumnUnsuitable(name, data.path, why)
 

@@ -58,9 +58,9 @@ def _cells(file: _File, name: str) -> Cells:
     fields = [schema.field(at) for at in range(len(schema))]
     cells = Cells(name, [field.name for field in fields], "row")
     cells.opaque = _opaque_columns(file, fields, cells.rows_packed)
-    converters = [_converter(one, is_opaque=at in cells.opaque) for at, one in enumerate(fields)]
+    converters = [_converter(field, is_opaque=at in cells.opaque) for at, field in enumerate(fields)]
     rows = chain.from_iterable(
-        zip(*(convert(one) for convert, one in zip(converters, batch.columns, strict=True)), strict=True)
+        zip(*(convert(column) for convert, column in zip(converters, batch.columns, strict=True)), strict=True)
         for batch in open_parquet(file, batch_size=cells.rows_packed)
     )
     for number, row in enumerate(rows, start=1):
@@ -71,7 +71,7 @@ def _cells(file: _File, name: str) -> Cells:
 
 def _opaque_columns(file: _File, fields: list[Field], rows: int) -> set[int]:
     """Return the binary columns that are not text; older programs store text as binary, too."""
-    binary = {at for at, one in enumerate(fields) if _is_binary(_plain_type(one))}
+    binary = {at for at, field in enumerate(fields) if _is_binary(_plain_type(field))}
     opaque = {at for at in binary if _is_uuid(fields[at])}
     for batch in open_parquet(file, batch_size=rows):
         if opaque == binary:
@@ -120,7 +120,7 @@ def _converter(field: Field, *, is_opaque: bool) -> Convert:  # noqa: PLR0911 - 
 
 
 def _each(convert: Callable[[Any], Cell]) -> Convert:
-    return lambda column: [None if one is None else convert(one) for one in column.to_pylist()]
+    return lambda column: [None if cell is None else convert(cell) for cell in column.to_pylist()]
 
 
 def _for_json(value: Any, field: Field | None) -> object:
@@ -130,13 +130,13 @@ def _for_json(value: Any, field: Field | None) -> object:
     if isinstance(value, bytes):
         return str(UUID(bytes=value)) if field is not None and _is_uuid(field) else value.hex()
     if isinstance(value, dict):
-        fields = {} if field is None else {one.name: one for one in field.type.fields}
-        return {name: _for_json(one, fields.get(name)) for name, one in value.items()}
+        fields = {} if field is None else {child.name: child for child in field.type.fields}
+        return {name: _for_json(child, fields.get(name)) for name, child in value.items()}
     if not isinstance(value, list):
         return float(value) if isinstance(value, Decimal) else _iso(value)
     if tuple in map(type, value[:1]) or (field is not None and DataType.is_map(field.type)):
-        return {str(_for_json(key, None)): _for_json(one, None) for key, one in value}
-    return [_for_json(one, None if field is None else field.type.value_field) for one in value]
+        return {str(_for_json(key, None)): _for_json(child, None) for key, child in value}
+    return [_for_json(child, None if field is None else field.type.value_field) for child in value]
 
 
 def _iso(value: date | time | timedelta) -> str:

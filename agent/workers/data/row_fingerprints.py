@@ -42,8 +42,8 @@ class Fingerprints:
         parts = list(_parts(result, DEPTH_MAX))
         if not (rows := max(map(len, parts), default=0)):
             raise Incomparable
-        parts = [one for one in parts if len(one) == rows]
-        return [self._part(at, one) for at, one in enumerate(parts)]
+        parts = [part for part in parts if len(part) == rows]
+        return [self._part(at, part) for at, part in enumerate(parts)]
 
     def _part(self, at: int, part: Sequence[Any] | NDArray[Any]) -> Prints:
         rows = [_numbers(row) for row in part]
@@ -52,16 +52,16 @@ class Fingerprints:
         if (padding := self._paddings[at]) is not None:
             # Padding to the longest text changes no row, and zeros at the end change no fingerprint.
             value, is_left = padding
-            rows = [np.trim_zeros(one - value, "f") if is_left else one - value for one in rows]
-        return np.stack([_folded(one) for one in rows])
+            rows = [np.trim_zeros(row - value, "f") if is_left else row - value for row in rows]
+        return np.stack([_folded(row) for row in rows])
 
 
 def _padding(rows: Sequence[NDArray[Any]]) -> tuple[int, bool] | None:
     """Return the value that rows of integers may be padded with, and whether it stands before their tokens."""
-    if not all(one.dtype.kind == "i" and len(one) > 1 for one in rows):
+    if not all(row.dtype.kind == "i" and len(row) > 1 for row in rows):
         return None
-    first, last = (int(mode(int(one[end]) for one in rows)) for end in (0, -1))
-    is_left = any(one[1] == first for one in rows) and all(np.trim_zeros(one - first, "f").all() for one in rows)
+    first, last = (int(mode(int(row[end]) for row in rows)) for end in (0, -1))
+    is_left = any(row[1] == first for row in rows) and all(np.trim_zeros(row - first, "f").all() for row in rows)
     return first if is_left else last, is_left
 
 
@@ -76,8 +76,8 @@ def _parts(value: Any, depth: int) -> Iterator[Sequence[Any] | NDArray[Any]]:
         if value.ndim:
             yield _limited(value)
     elif isinstance(value, Mapping) or _is_record(value):
-        for one in value.values() if isinstance(value, Mapping) else value:
-            yield from _parts(one, depth - 1)
+        for child in value.values() if isinstance(value, Mapping) else value:
+            yield from _parts(child, depth - 1)
     elif hasattr(value, "__len__") and hasattr(value, "__getitem__"):
         yield from _fields([value[at] for at in _limited(range(len(value)))])
     elif hasattr(value, "__dict__"):
@@ -86,8 +86,8 @@ def _parts(value: Any, depth: int) -> Iterator[Sequence[Any] | NDArray[Any]]:
 
 def _fields(rows: list[Any]) -> Iterator[Sequence[Any]]:
     """Yield each field of rows such as ``(input, target)``, and other rows as they are."""
-    rows = [tuple(one.values()) if isinstance(one, Mapping) else one for one in rows]
-    if all(isinstance(one, tuple) and len(one) == len(rows[0]) for one in rows):
+    rows = [tuple(row.values()) if isinstance(row, Mapping) else row for row in rows]
+    if all(isinstance(row, tuple) and len(row) == len(rows[0]) for row in rows):
         yield from zip(*rows, strict=True)
     else:
         yield rows
@@ -97,7 +97,7 @@ def _is_record(value: object) -> bool:
     """Whether it is like ``inputs, targets``, and not a list of rows."""
     if not isinstance(value, (tuple, list)):
         return False
-    return len(value) <= WIDTH // 4 and not all(isinstance(one, (str, int, float)) for one in value)
+    return len(value) <= WIDTH // 4 and not all(isinstance(cell, (str, int, float)) for cell in value)
 
 
 def _limited(rows: Any) -> Any:
@@ -131,11 +131,11 @@ def _numbers(row: Any, depth: int = DEPTH_MAX) -> NDArray[Any]:
         row = list(row.values())
     if not depth or not isinstance(row, (tuple, list)) or not row:
         return np.zeros(0)
-    if all(isinstance(one, (int, float)) for one in row):
+    if all(isinstance(cell, (int, float)) for cell in row):
         return np.array(row)
     # Each item has weights of its own, and its length does not move the others.
-    items = [_folded(_numbers(one, depth - 1)) for one in row]
-    return np.concatenate([np.roll(one, at) for at, one in enumerate(items)])
+    items = [_folded(_numbers(cell, depth - 1)) for cell in row]
+    return np.concatenate([np.roll(numbers, at) for at, numbers in enumerate(items)])
 
 
 def _folded(numbers: NDArray[Any]) -> NDArray[np.float64]:

@@ -64,7 +64,7 @@ def check_rows(table: ColumnTable, load: Callable[[ColumnTable, int], object], *
         return "dependent"
     # Other sites have empty cells where this sample has none.
     with suppress(Incomparable):
-        gapped = {name: _with_gaps(one, at) for at, (name, one) in enumerate(sample.items())}
+        gapped = {name: _with_gaps(column, at) for at, (name, column) in enumerate(sample.items())}
         if _Trial(gapped, load, has_generator=has_generator).is_moved_by(_outside, trial.numbers):
             return "dependent"
     return "independent"
@@ -78,8 +78,8 @@ def are_inputs_dependent(
     count = len(next(iter(sample.values()), ()))
     try:
         for size in (count, count // 2):
-            some = {name: _rows(one, range(size)) for name, one in sample.items()}
-            shapes.append([one.shape[1:] for one in inputs(ColumnTable(deepcopy(some), size), 0)])
+            some = {name: _rows(column, range(size)) for name, column in sample.items()}
+            shapes.append([tensor.shape[1:] for tensor in inputs(ColumnTable(deepcopy(some), size), 0)])
     except (Exception, SystemExit):  # noqa: BLE001 - the code need not cope with a sample
         return False
     return shapes[0] == shapes[1] and (check_rows(table, inputs, has_generator=has_generator) == "dependent")
@@ -105,11 +105,11 @@ class _Trial:
         self.read: list[str] = []
         first, again = self._parts(sample, 0), self._parts(sample, 0)
         self._steady = [
-            at for at, (one, other) in enumerate(zip(first, again, strict=False)) if _are_in(one, other).all()
+            at for at, (result, other) in enumerate(zip(first, again, strict=False)) if _are_in(result, other).all()
         ]
         self._rows = rows = self._joined(first)
         self.numbers = [name for name in self.read if _is_measured(sample[name])]
-        backwards = self._run({name: _rows(one, range(self._count)[::-1]) for name, one in sample.items()})
+        backwards = self._run({name: _rows(column, range(self._count)[::-1]) for name, column in sample.items()})
         self._is_random = not _are_in(rows, self._run(sample, 1)).all() or (
             has_generator and not _are_in(rows, backwards).all()
         )
@@ -125,7 +125,7 @@ class _Trial:
             ]
         except Incomparable:
             return None
-        is_same_size = all(len(one) == len(rows) for one in results)
+        is_same_size = all(len(result) == len(rows) for result in results)
         # Rows of a few codes occur many times, so only their place tells that a code has changed.
         is_kept = partial(_are_close if self._keeps_order and is_same_size else _are_in, rows)
         is_lost = ~(is_kept(results[0]) | is_kept(results[1]))
@@ -163,9 +163,9 @@ def _slack(rows: Prints) -> Prints:
 
 def _are_in(rows: Prints, others: Prints) -> NDArray[np.bool_]:
     """For each row, whether one of ``others`` equals it but for rounding."""
-    exact, slack = {one.tobytes() for one in others}, _slack(rows)
+    exact, slack = {other.tobytes() for other in others}, _slack(rows)
     # Candidates are found by the number that has the most different values.
-    key = int(np.argmax([len(np.unique(one)) for one in others.T]))
+    key = int(np.argmax([len(np.unique(column)) for column in others.T]))
     others = np.unique(others, axis=0)
     others = others[others[:, key].argsort()]
 
@@ -181,12 +181,12 @@ def _are_in(rows: Prints, others: Prints) -> NDArray[np.bool_]:
 def _sample(table: ColumnTable) -> Columns:
     """Return rows from all over the table, in their order."""
     columns, images = dict(_clear_columns(table)), table.lazy_images
-    row_bytes = sum(one[0].nbytes for one in columns.values() if isinstance(one[0], Tensor))
+    row_bytes = sum(column[0].nbytes for column in columns.values() if isinstance(column[0], Tensor))
     row_bytes += images.pixels(0).nbytes if images else 0
     rows_max = IMAGE_FILES_MAX if images else ROWS_MAX
     count = min(table.count, rows_max, max(ROWS_MIN, SAMPLE_BYTES_MAX // max(1, row_bytes)))
     chosen = [at * table.count // count for at in range(count)]
-    sample = {name: _rows(one, chosen) for name, one in columns.items()}
+    sample = {name: _rows(column, chosen) for name, column in columns.items()}
     if images:
         sample[IMAGE] = images.sample(chosen, SAMPLE_BYTES_MAX // count)
     return sample
@@ -222,7 +222,7 @@ def _outside(column: Column, part: range) -> Column:
     if not isinstance(column, Tensor):
         length = min(WORD_CHARS, max(map(len, column)))  # the longest text stays the longest
         new = [NEW_LETTERS[at % len(NEW_LETTERS)] * length for at in range(len(column))]
-        return [new[at] if at in part else one for at, one in enumerate(column)]  # type: ignore[return-value]
+        return [new[at] if at in part else cell for at, cell in enumerate(column)]  # type: ignore[return-value]
     changed, low, high = column.clone(), 0.0, 255.0
     if column.is_floating_point():
         known = column.nan_to_num(0, 0, 0)

@@ -20,7 +20,7 @@ def is_dataset(data: object) -> TypeGuard[Any]:
 def collated(parts: Iterable[Any]) -> Any:
     """Join the inputs or the targets of some samples, as a ``DataLoader`` does."""
     parts = list(parts)
-    if len({one.shape for one in parts if isinstance(one, Tensor)}) > 1:
+    if len({part.shape for part in parts if isinstance(part, Tensor)}) > 1:
         raise ValueError(UNEQUAL)
     return default_collate(parts)
 

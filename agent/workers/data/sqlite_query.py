@@ -30,8 +30,8 @@ def read_query(path: Path, query: str) -> Cells:
             cells = Cells("the query's result", [column[0] for column in rows.description], "row")
             for number, row in enumerate(rows, start=1):
                 if bytes in map(type, row):
-                    cells.opaque.update(at for at, one in enumerate(row) if isinstance(one, bytes))
-                cells.add([one.hex() if isinstance(one, bytes) else one for one in row], number)
+                    cells.opaque.update(at for at, cell in enumerate(row) if isinstance(cell, bytes))
+                cells.add([cell.hex() if isinstance(cell, bytes) else cell for cell in row], number)
     except (sqlite3.Error, sqlite3.Warning) as error:  # Python 3.11 warns of a second statement
         if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_CORRUPT:
             raise _bad(path, str(error)) from None

@@ -44,19 +44,23 @@ def read_workbook(path: Path, wanted: str) -> Cells:
 
 
 def _sheet(path: Path, workbook: CalamineWorkbook, wanted: str) -> CalamineSheet:
-    sheets = [one for one in workbook.sheets_metadata if one.typ == SheetTypeEnum.WorkSheet]
-    names = [one.name for one in sheets if (one.name == wanted if wanted else one.visible == SheetVisibleEnum.Visible)]
-    filled = list(islice((one for one in map(workbook.get_sheet_by_name, names) if one.height), 2))
+    sheets = [sheet for sheet in workbook.sheets_metadata if sheet.typ == SheetTypeEnum.WorkSheet]
+    names = [
+        sheet.name
+        for sheet in sheets
+        if (sheet.name == wanted if wanted else sheet.visible == SheetVisibleEnum.Visible)
+    ]
+    filled = list(islice((sheet for sheet in map(workbook.get_sheet_by_name, names) if sheet.height), 2))
     if len(filled) == 1:
         return filled[0]
-    listed = ", ".join(repr(one.name) for one in sheets[:SHEETS_SHOWN])
+    listed = ", ".join(repr(sheet.name) for sheet in sheets[:SHEETS_SHOWN])
     fault = "several sheets have cells" if filled else "no sheet has cells"
     fault = f"no sheet {wanted!r} has cells" if wanted else fault
     raise _bad(path, f"{fault}; the sheets are {listed}", _NAME_IT)
 
 
 def _cells(path: Path, sheet: CalamineSheet) -> Cells:
-    first = [(at, [_shown(one) for one in row]) for at, row in islice(_filled_rows(sheet), LINES_LOOKED_AT)]
+    first = [(at, [_shown(cell) for cell in row]) for at, row in islice(_filled_rows(sheet), LINES_LOOKED_AT)]
     if (layout := layout_of(first)) is None:
         raise _bad(
             path,
@@ -66,7 +70,7 @@ def _cells(path: Path, sheet: CalamineSheet) -> Cells:
     cells = Cells(f"{path.name} sheet {sheet.name!r}", layout.names, "row")
     for number, row in _filled_rows(sheet):
         if number > layout.lines:
-            cells.add([_cell(one) for one in row], number)
+            cells.add([_cell(cell) for cell in row], number)
     cells.pack()
     return cells
 

@@ -43,6 +43,6 @@ def noised(job: Job, base: Stored, parts: memoryview, *, is_noiseless: bool = Fa
     if not is_noiseless:
         add_noise(total, deviation)
     made = (base.values + total / count).astype(np.float32)
-    ends = np.cumsum([one.size for one in base.tensors.values()])
+    ends = np.cumsum([tensor.size for tensor in base.tensors.values()])
     tensors = zip(base.tensors.items(), np.split(made, ends[:-1]), strict=True)
-    return Parameters(base.label, {name: one.reshape(like.shape) for (name, like), one in tensors})
+    return Parameters(base.label, {name: tensor.reshape(like.shape) for (name, like), tensor in tensors})

@@ -77,7 +77,7 @@ class IdleCores:
         self._threads = threads
         """The threads that are not parked."""
         self._parking = Semaphore(0)
-        self._refused = {one.name: np.empty(0, np.bool_) for one in session.get_inputs()}
+        self._refused = {spec.name: np.empty(0, np.bool_) for spec in session.get_inputs()}
         """Inputs with which a run ends at once."""
 
     @contextmanager

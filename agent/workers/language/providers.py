@@ -115,6 +115,6 @@ def _scores(model: Decoder, rows: int) -> Scores:
 
 def _difference(found: Scores, expected: Scores) -> float:
     """Return the largest difference of any scores, relative to how much they differ among each other."""
-    found, expected = (one - one.mean(1, keepdims=True) for one in (found, expected))
+    found, expected = (logits - logits.mean(1, keepdims=True) for logits in (found, expected))
     apart = np.linalg.norm(found - expected, axis=1) / np.linalg.norm(expected, axis=1)
     return float(apart.max())

@@ -340,9 +340,9 @@ class Collector:
         if any(isinstance(answer, str) and declared_class(answer, self.classes) is None for answer in answers):
             self._unlisted_at = seen[0].at
         chosen = []
-        for one in Random().sample(seen, len(seen)) if seen[1:] else seen:  # noqa: S311 - a batch may be sorted
+        for observation in Random().sample(seen, len(seen)) if seen[1:] else seen:  # noqa: S311 - a batch may be sorted
             reason = self._sampler.choose(
-                one.result,
+                observation.result,
                 monotonic_s(),
                 per_day,
                 request.source,
@@ -350,8 +350,8 @@ class Collector:
                 new_track=request.new_track,
                 recorded_at=request.recorded_at,
             )
-            if reason and not (request.source and self.store.with_digest(one.digest, one.row)):
-                chosen.append(await self.prepared(one, reason, self._sampler.weight))
+            if reason and not (request.source and self.store.with_digest(observation.digest, observation.row)):
+                chosen.append(await self.prepared(observation, reason, self._sampler.weight))
         self.add(chosen)
 
     def choose_waiting(self, seen: Sequence[Observation]) -> Sequence[Observation]:
@@ -378,7 +378,9 @@ class Collector:
         sample, file, request = await self.prepared(seen, "disputed")
         if seen.at <= self._forgotten_at:
             return None
-        return next((one.id for one in self.add([Draft(replace(sample, held_for=held_for), file, request)])), None)
+        return next(
+            (stored.id for stored in self.add([Draft(replace(sample, held_for=held_for), file, request)])), None
+        )
 
     def make_sample(self, seen: Observation, reason: Reason = "feedback") -> Sample:
         """Return the sample for an observation, without its picture."""
@@ -435,10 +437,15 @@ class Collector:
             for new, file, request in drafts:
                 same = store.with_digest(new.digest, new.row, new.request)
                 sample = next(
-                    (one for one in same if (one.application, one.request) == (new.application, new.request)), None
+                    (
+                        stored
+                        for stored in same
+                        if (stored.application, stored.request) == (new.application, new.request)
+                    ),
+                    None,
                 )
                 # The candidate may have been trained on a repeated input, and a comparison needs independent ones.
-                if new.held_for and new.label is None and any(one is not sample for one in same):
+                if new.held_for and new.label is None and any(stored is not sample for stored in same):
                     continue
                 if sample is None:
                     if new.bytes > self.terms.disk_mib << 20 or self.is_disk_full:
@@ -512,7 +519,7 @@ class Collector:
             self._counts.expire(unix_s - DAY_S * terms.labelled_days)
             with store.transaction():
                 store.remove(
-                    store.expired(*(unix_s - DAY_S * one for one in (terms.unlabelled_days, terms.labelled_days)))
+                    store.expired(*(unix_s - DAY_S * days for days in (terms.unlabelled_days, terms.labelled_days)))
                 )
                 self._evict()
         store.set_periods(self._counts.unsaved())
@@ -639,7 +646,7 @@ def _told_by(signature: Signature) -> dict[str, Any]:
         numbered = sorted(labels_in(dict(signature.notes)).items())
         return {"name": signature.name, "classes": [name for _, name in numbered]}
     predicted = names.prediction or Prediction(0)
-    classes = predicted.classes or next((one.classes for one in names.entries if one.classes), ())
-    columns = [one.column for one in predicted.values] or [one.name for one, _ in names.unused]
+    classes = predicted.classes or next((entry.classes for entry in names.entries if entry.classes), ())
+    columns = [term.column for term in predicted.values] or [column.name for column, _ in names.unused]
     target = predicted.target or (columns[0] if len(columns) == 1 else "")
     return {"name": signature.name, "classes": [*classes], "target": target}

@@ -97,7 +97,7 @@ async def take_feedback(collector: Collector, recent: RecentRequests, applicatio
             raise _unknown_request(collector, application, request_id)
         return 0
     is_formed = isinstance(labels, list) and ("label" in body) != ("labels" in body) and "is_check" not in body
-    if not (isinstance(request_id, str) and request_id and is_formed and any(one is not None for one in labels)):
+    if not (isinstance(request_id, str) and request_id and is_formed and any(label is not None for label in labels)):
         raise UsageError("the feedback needs an id and a label", mend=_FORM)
     copies = copies_of(collector, recent, application, request_id)
     requests = {(row.digest, row.rows) for row in copies.kept + copies.waiting + copies.recent}

@@ -68,8 +68,8 @@ def _write_pictures(
     store: SampleStore, samples: Sequence[Sample], folder: Path, draft: Path, person: str, *, may_remove: bool
 ) -> bool:
     has_boxes = isinstance(samples[0].label, list)
-    wanted = {("images" if has_boxes else str(one.label), one.file) for one in samples}
-    present = {(one.parent.name, one.name) for one in folder.glob("*/*")}
+    wanted = {("images" if has_boxes else str(sample.label), sample.file) for sample in samples}
+    present = {(path.parent.name, path.name) for path in folder.glob("*/*")}
     if present - wanted and not may_remove:
         return False
     for parent, name in present - wanted:
@@ -97,9 +97,9 @@ def _coco(samples: Sequence[Sample]) -> bytes:
         images.append(
             {"id": number, "file_name": f"images/{sample.file}", "width": sample.width, "height": sample.height}
         )
-        for one in sample.label if isinstance(sample.label, list) else ():
-            left, top, right, bottom = one["box"]
-            category = classes.setdefault(one["label"], len(classes) + 1)
+        for labelled in sample.label if isinstance(sample.label, list) else ():
+            left, top, right, bottom = labelled["box"]
+            category = classes.setdefault(labelled["label"], len(classes) + 1)
             box = [left, top, round(right - left, 1), round(bottom - top, 1)]
             annotations.append({"id": len(annotations) + 1, "image_id": number, "category_id": category, "bbox": box})
     categories = [{"id": number, "name": name} for name, number in classes.items()]

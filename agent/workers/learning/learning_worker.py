@@ -73,11 +73,11 @@ class LearningWorker:
 
     def configure(self, settings: LearningSettings) -> None:
         """Open and close data sets, and apply their terms."""
-        if {one.model for one in self._settings.datasets} - {one.model for one in settings.datasets}:
+        if {dataset.model for dataset in self._settings.datasets} - {dataset.model for dataset in settings.datasets}:
             self._recent.drop(math.inf)
         reported = self._unopened
         self._settings, self._unopened, self.models.outside = settings, {}, settings.outside
-        for name in self.collectors.keys() - {one.name for one in settings.datasets}:
+        for name in self.collectors.keys() - {dataset.name for dataset in settings.datasets}:
             self.collectors.pop(name).close()
             del self._teachers[name], self._monitors[name]
         for terms in settings.datasets:
@@ -116,21 +116,21 @@ class LearningWorker:
     def status(self) -> Json:
         """Return the counts and the problems of the data sets."""
         datasets, problems = {}, [*self._unopened.values()]
-        for name, one in self.collectors.items():
-            with _reporting(one, "reading"):
-                terms = {"model": one.terms.model, "teacher": one.terms.teacher, "task": one.task}
+        for name, collector in self.collectors.items():
+            with _reporting(collector, "reading"):
+                terms = {"model": collector.terms.model, "teacher": collector.terms.teacher, "task": collector.task}
                 datasets[name] = {
                     **terms,
-                    **one.store.counts(),
-                    "dropped": one.dropped,
-                    "bias": one.bias(),
-                    "problems": [*one.problems.values()],
-                    "waiting": one.waiting.count if one.waiting else 0,
+                    **collector.store.counts(),
+                    "dropped": collector.dropped,
+                    "bias": collector.bias(),
+                    "problems": [*collector.problems.values()],
+                    "waiting": collector.waiting.count if collector.waiting else 0,
                     **self._monitors[name].status(),
                 }
-                if one.is_disk_full:
+                if collector.is_disk_full:
                     problems.append(f"data set {name} keeps no new samples: the disk is nearly full")
-            problems += one.problems.values()
+            problems += collector.problems.values()
         return {"datasets": datasets, "problems": [*dict.fromkeys(problems)]}
 
     async def keep_tidy(self) -> None:
@@ -158,7 +158,7 @@ class LearningWorker:
         """Let the teachers take turns, for ever."""
         while True:
             has_worked = False
-            for collector, teacher in [(self.collectors[name], one) for name, one in self._teachers.items()]:
+            for collector, teacher in [(self.collectors[name], assigned) for name, assigned in self._teachers.items()]:
                 with _reporting(collector, "teaching"):
                     has_worked |= await teacher.label_next()
             await asyncio.sleep(0 if has_worked else REST_S)
@@ -186,7 +186,7 @@ class LearningWorker:
         )
 
     def _collecting(self, model: str) -> list[Collector]:
-        return [one for one in self.collectors.values() if one.terms.model == model]
+        return [collector for collector in self.collectors.values() if collector.terms.model == model]
 
     async def _requests(self, request: web.Request) -> web.Response:
         at, drafts = wall_s(), dict[Collector, list[Draft]]()

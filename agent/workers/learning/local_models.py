@@ -124,7 +124,7 @@ def _request(signature: Signature, given: Input) -> ModelRequest:
     texts = [cell for cell in given.values() if isinstance(cell, str)]
     is_text = len(texts) == 1 and (len(given) == 1 or "text" in kinds.values())
     if names is not None and names.columns:
-        if len(texts) == 1 and [one.type for one in names.columns] == [TEXT]:
+        if len(texts) == 1 and [column.type for column in names.columns] == [TEXT]:
             given = {names.columns[0].name: texts[0]}
         return window_request(signature, [given])  # by name, even if there is only one column
     if tensors := _tensors(signature, given):
@@ -149,7 +149,7 @@ def _tensors(signature: Signature, cells: dict[str, Any]) -> dict[str, Any]:
             return {}
         shape = (1, *spec.shape[1:]) if signature.takes_batches else spec.shape
         try:
-            found[spec.name] = np.array([cells[one] for one in columns], object).reshape(shape).tolist()
+            found[spec.name] = np.array([cells[column] for column in columns], object).reshape(shape).tolist()
         except (KeyError, ValueError):
             return {}
     return found

@@ -49,9 +49,9 @@ class Monitor:
     def observe(self, seen: Sequence[Observation]) -> None:
         """Take the rows of one request, with the answers of the served version."""
         self.quality.observe(seen)
-        for one in seen:
-            if one.result.confidence is not None and 0 <= one.result.confidence <= 1:
-                self.drift.observe(one.result.confidence, one.at)
+        for observation in seen:
+            if observation.result.confidence is not None and 0 <= observation.result.confidence <= 1:
+                self.drift.observe(observation.result.confidence, observation.at)
         for shadow in self._shadows.values():
             shadow.offer(seen)
 

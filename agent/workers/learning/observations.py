@@ -203,9 +203,9 @@ def _of_tensors(request: TappedRequest, signature: Signature) -> tuple[_Rows, st
     for given, part, got in zip(inputs, _by_row(outputs, len(inputs)), _by_row(raw, len(inputs)), strict=True):
         # Triton's classification extension answers with texts "score:number:name", the best first.
         best = {
-            one.spec.name: {"class": int(np.ravel(part[one.spec.name])[0].split(":")[1])}
-            for one in parsed.outputs
-            if one.classes
+            output.spec.name: {"class": int(np.ravel(part[output.spec.name])[0].split(":")[1])}
+            for output in parsed.outputs
+            if output.classes
         }
         answer = part | best if best else answer_in(part, signature, may_have_boxes=is_picture)
         rows.append((given, answer, replace(form, answer=got)))
@@ -238,15 +238,17 @@ def _meaning(signature: Signature) -> tuple[tuple[str, ...], tuple[Any, ...]]:
 def _inputs(parsed: InferRequest, body: bytes, signature: Signature) -> list[Input]:
     """Return the pictures or rows of a request. Options such as a threshold are no part of them."""
     kinds = kinds_of(picture_signature(signature) or signature)
-    given = [one for one in parsed.inputs if one.spec.name not in kinds.optional - kinds.lists]
-    if any(one.spec.name in kinds.lists and list_length(one.spec.name, one.shape) is not None for one in given):
+    given = [tensor for tensor in parsed.inputs if tensor.spec.name not in kinds.optional - kinds.lists]
+    if any(
+        tensor.spec.name in kinds.lists and list_length(tensor.spec.name, tensor.shape) is not None for tensor in given
+    ):
         return _of_lists(given, body, signature)
     parts = {
-        one.spec.name: _rows(one, kinds.inputs.get(one.spec.name, "tensor"), body, signature)
-        for one in (given if kinds.lists else parsed.inputs)
+        tensor.spec.name: _rows(tensor, kinds.inputs.get(tensor.spec.name, "tensor"), body, signature)
+        for tensor in (given if kinds.lists else parsed.inputs)
     }
     pictures = [name for name, rows in parts.items() if isinstance(rows[0], Picture)]
-    needed = [one.spec.name for one in given] or pictures
+    needed = [tensor.spec.name for tensor in given] or pictures
     if len(needed) == 1 and needed[0] in pictures:
         return parts[needed[0]]
     tables = [rows for name, rows in parts.items() if name in needed or name not in pictures]
@@ -255,12 +257,17 @@ def _inputs(parsed: InferRequest, body: bytes, signature: Signature) -> list[Inp
 
 def _of_lists(given: Sequence[InputTensor], body: bytes, signature: Signature) -> list[Input]:
     """Return the items of a request with lists. A single value belongs to every item."""
-    kinds, rows = kinds_of(signature).inputs, [dict[str, Any]() for _ in range(max(one.shape[0] for one in given))]
+    kinds, rows = (
+        kinds_of(signature).inputs,
+        [dict[str, Any]() for _ in range(max(given_tensor.shape[0] for given_tensor in given))],
+    )
     for tensor in given:
         name, elements = tensor.spec.name, all_elements(tensor, memoryview(body))
         if kinds[name] in ("image", "file"):
-            return [Picture(read_base64(one, name) if isinstance(one, str) else one) for one in elements]
-        for row, value in zip(rows, cycle(read_value(kinds[name], one, name) for one in elements)):
+            return [
+                Picture(read_base64(element, name) if isinstance(element, str) else element) for element in elements
+            ]
+        for row, value in zip(rows, cycle(read_value(kinds[name], element, name) for element in elements)):
             row[name] = value
     return [*rows]
 
@@ -272,7 +279,7 @@ def _by_row(value: Any, rows: int) -> list[Any]:
     if isinstance(value, dict):
         parts = (_by_row(part, rows) for part in value.values())
         return [dict(zip(value, row, strict=True)) for row in zip(*parts, strict=True)]
-    return [[one] for one in value]
+    return [[cell] for cell in value]
 
 
 def _columns(name: str, count: int, signature: Signature) -> list[str]:
@@ -280,7 +287,10 @@ def _columns(name: str, count: int, signature: Signature) -> list[str]:
     numbered = [f"{name}_{at}" for at in range(count)] if count > 1 else [name]
     if (names := names_of(signature)) is None or not names.columns:
         return numbered
-    numeric, terms = {"", *(one.name for one in names.columns if one.type in (NUMBER, INTEGER))}, names.terms.get(name)
+    numeric, terms = (
+        {"", *(column.name for column in names.columns if column.type in (NUMBER, INTEGER))},
+        names.terms.get(name),
+    )
     if not terms or any(term.column not in numeric or term.scale != 1 or term.offset for term in terms):
         raise UsageError("a request has prepared tensors, from which its rows cannot be recovered", mend=_SEND)
     return [term.column or unused for term, unused in zip(terms, numbered, strict=True)]
@@ -302,7 +312,7 @@ def _rows(tensor: InputTensor, kind: str, body: bytes, signature: Signature) -> 
     if values.dtype == np.uint8 and values.ndim in (3, 4):
         batch = values.reshape(-1, *values.shape[-3:])
         if batch.shape[3] in (1, 3) or (batch := batch.transpose(0, 2, 3, 1)).shape[3] in (1, 3):
-            return [Picture(one) for one in batch]
+            return [Picture(image) for image in batch]
     table = values.reshape(len(values) if signature.takes_batches else 1, -1)
     if table.shape[1] > COLUMNS_MAX or len(table) > ROWS_MAX:
         raise UsageError(f"input {name!r} has more than {COLUMNS_MAX} columns or {ROWS_MAX} rows", mend=_SEND)

@@ -232,4 +232,4 @@ def _cells(sample: Sample, column: str) -> list[str]:
 def _in_pixels(label: Any, sample: Sample) -> Any:
     if not isinstance(label, list):
         return label
-    return [{**one, "box": [*scaled(one["box"], sample.width, sample.height)]} for one in label]
+    return [{**box, "box": [*scaled(box["box"], sample.width, sample.height)]} for box in label]

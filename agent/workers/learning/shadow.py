@@ -89,7 +89,7 @@ class Shadow:
         samples = [(_identity(sample.cells, _row(sample)), _light(sample)) for sample in self._store.samples()]
         fact, newest_s = (
             "looks back" if candidate.is_previous else "begun",
-            [one.labelled_at or 0 for _, one in samples],
+            [sample.labelled_at or 0 for _, sample in samples],
         )
         self._begun_s: float = (self._store.fact(fact) or {}).get(candidate.holder, max([wall_s(), *newest_s]))
         self._store.set_fact(fact, {candidate.holder: self._begun_s})
@@ -413,7 +413,7 @@ class Shadow:
         """Return the evidence of independent requests, and its figures for the report."""
         labelled, gains = [], Counter[int]()
         fair = self._live | {
-            row for row, one in self._stored.items() if one.reason == "random" and self._is_unread(one)
+            row for row, stored in self._stored.items() if stored.reason == "random" and self._is_unread(stored)
         }
         for row, (sample, _) in self._labelled.items():
             if sample.reason in ("random", "feedback") and sample.id not in self._picked:

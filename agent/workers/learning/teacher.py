@@ -55,7 +55,7 @@ class Teacher:
         collector, score_min = self._collector, self._collector.terms.teacher_score
         label = label_of(result, collector.classes, score_min)
         if isinstance(label, list) and sample.size:
-            label = [one for one in label if clipped(one["box"], sample.size)]
+            label = [box for box in label if clipped(box["box"], sample.size)]
             # A teacher with other names for the classes would call every scene empty.
             if label:
                 collector.store.set_fact("fitting teacher", collector.terms.teacher)

@@ -44,7 +44,7 @@ def _compare_batch(session: ModelSession) -> str:
         random = np.random.default_rng(20)
         feeds = [random_inputs(session, zeros, random) for _ in range(2)]
         try:
-            apart = [session.run_plain(one) for one in feeds]
+            apart = [session.run_plain(feed) for feed in feeds]
         except Exception:  # noqa: BLE001, S112 - ONNX Runtime's exceptions share no base; another size may do
             continue
         try:

@@ -56,7 +56,7 @@ def _input(session: ModelSession, pixels: int) -> tuple[tuple[int, ...], int]:
     spec = inputs[0]
     first, rest = spec.shape[:1], spec.shape[1:]
     if len(inputs) != 1 or spec.datatype.name != "FP32" or prod(rest) != pixels or -1 in rest:
-        described = ", ".join(f"{one.name} {list(one.shape)} {one.datatype.name}" for one in inputs)
+        described = ", ".join(f"{tensor.name} {list(tensor.shape)} {tensor.datatype.name}" for tensor in inputs)
         raise LoadRefused(
             f"it cannot be judged by this site's hold-out: it takes {described}, an image has {pixels} pixels"
         )

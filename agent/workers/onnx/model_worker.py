@@ -75,8 +75,8 @@ class ModelWorker:
             needs_own_process = isinstance(error, NeedsOwnProcess)
             answer = refusal(message.key, error, needs_own_process=needs_own_process)
         finally:
-            for one in holdout:
-                os.close(one)
+            for descriptor in holdout:
+                os.close(descriptor)
         self._control.send(answer)
 
     def _add(self, message: LoadModel, source: Source, holdout: Sequence[int]) -> ModelLoaded | ModelRefused:

@@ -86,7 +86,7 @@ class MemoryReader:
         if (group := memory_cgroup(root)) is not None:
             with contextlib.suppress(OSError):
                 names = ("memory.max", "memory.stat")
-                self._group = [os.open(group / one, os.O_RDONLY | os.O_CLOEXEC) for one in names]
+                self._group = [os.open(group / name, os.O_RDONLY | os.O_CLOEXEC) for name in names]
 
     def held_bytes(self) -> int:
         """Resident memory of this process."""
@@ -345,7 +345,7 @@ class ModelLoader:
     def _with_parallel(self) -> list[bytes]:
         """Return the models that have a second session, the least recently used first."""
         models = self._runner.models
-        found = (key for key, one in models.items() if one.parallel is not None)
+        found = (key for key, model in models.items() if model.parallel is not None)
         return sorted(found, key=lambda key: models[key].used_at)
 
     def _make_room(self, kept: bytes) -> None:
@@ -378,7 +378,7 @@ class ModelLoader:
             return
         idle_since = time.monotonic() - IDLE_AFTER_S
         with self._lock:
-            idle = [k for k, one in self._runner.models.items() if one.used_at < idle_since]
+            idle = [k for k, model in self._runner.models.items() if model.used_at < idle_since]
             for key in (parallel := self._with_parallel()):
                 self._runner.models[key].drop_parallel()
             for key in idle:

@@ -255,9 +255,9 @@ class Runner:
         for group in groups([prepared.shape for prepared in ready], loaded.sizes):
             members = [ready[index] for index in group]
             if len(members) == 1 or not self._run_together(loaded, members):
-                for one in members:
-                    if not one.work.is_answered:
-                        self._run_alone(loaded, one)
+                for member in members:
+                    if not member.work.is_answered:
+                        self._run_alone(loaded, member)
 
     def _prepare_all(self, works: list[Work], loaded: ScheduledModel | None) -> list[_Prepared]:
         """Return the requests that can run; the others are answered with an error."""
@@ -319,9 +319,9 @@ class Runner:
         except (UsageError, RunFailed, MemoryShortage, MemoryError):
             return False
         except Terminated as error:
-            for one in members:
-                if not one.work.is_answered:
-                    self.fail(one.work, error)
+            for member in members:
+                if not member.work.is_answered:
+                    self.fail(member.work, error)
             return True
         if found is None:  # its rows are not independent after all
             loaded.sizes = BatchSizes(1)
@@ -339,9 +339,9 @@ class Runner:
             is the time on one idle core: a run that had to wait for a core must not make its batch size look bad.
         """
         works, size = [], 0
-        for one in members:
-            works.append(one.work)
-            for array in one.inputs:
+        for member in members:
+            works.append(member.work)
+            for array in member.inputs:
                 size += array.nbytes
         is_quiet = works[-1].ring.is_quiet
         if is_quiet and (session := self._parallel_session(loaded, size)) is not None:

@@ -61,8 +61,8 @@ class SessionOpener:
         session, _ = self._open(source, content, threads=self.quiet_threads)
         session.has_run |= first.has_run
         is_same = agrees(session, first) is not False
-        for one in (first, session):
-            one.shrink()
+        for opened in (first, session):
+            opened.shrink()
         return session if is_same else None
 
     def may_fuse(self, source: Source, content: bytes, plain: ModelSession) -> bool:

@@ -69,7 +69,7 @@ class UltralyticsPictures:
         """
         if request.outputs[0].classes:
             raise UsageError("classification is only for tensors", why="the response to an image has labels already")
-        given = {one.spec.name: only_element(one, body) for one in request.inputs}
+        given = {tensor.spec.name: only_element(tensor, body) for tensor in request.inputs}
         threshold = read_value("json", given.get(THRESHOLD.name, "null"), THRESHOLD.name, float)
         if not 0 <= (threshold or 0) <= 1:
             raise UsageError("threshold is not from 0 to 1", why=f"given {threshold!r:.40}")

@@ -49,11 +49,11 @@ def best_tokens(
                 kept.append(at)
             elif rank < beams:
                 finished.append((totals[at] / length, running[beam] + [token] * (token != end)))
-        finished = sorted(finished, key=lambda one: -one[0])[:beams]
+        finished = sorted(finished, key=lambda hypothesis: -hypothesis[0])[:beams]
         sums = totals[kept[:beams]]
         if not kept or (len(finished) == beams and sums[0] / length <= finished[-1][0]):
             break
-        rows, chosen = (one.tolist() for one in np.divmod(kept[:beams], scores.shape[1]))
+        rows, chosen = (indices.tolist() for indices in np.divmod(kept[:beams], scores.shape[1]))
         running = [[*running[row], token] for row, token in zip(rows, chosen, strict=True)]
         scores = step(chosen, rows)
     return finished[0][1] if finished else []

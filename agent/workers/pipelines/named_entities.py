@@ -81,7 +81,9 @@ class NamedEntities(TextPipeline):
 
     def _entities(self, tokens: list[_Scored], strategy: str) -> list[Entity]:
         if strategy in ("none", "simple"):
-            entities = [self._entity(one.scores, one.word, one, one) | {"index": one.index} for one in tokens]
+            entities = [
+                self._entity(scored.scores, scored.word, scored, scored) | {"index": scored.index} for scored in tokens
+            ]
         else:
             words: list[list[_Scored]] = []
             for token in tokens:
@@ -100,8 +102,8 @@ class NamedEntities(TextPipeline):
         return [
             {
                 "entity_group": group[0]["entity"].split("-", 1)[-1],
-                "score": float(np.mean([one["score"] for one in group])),
-                "word": self._joined([one["word"] for one in group]),
+                "score": float(np.mean([part["score"] for part in group])),
+                "word": self._joined([part["word"] for part in group]),
                 "start": group[0]["start"],
                 "end": group[-1]["end"],
             }
@@ -110,9 +112,9 @@ class NamedEntities(TextPipeline):
 
     def _word(self, tokens: list[_Scored], strategy: str) -> Entity:
         """Return the one label of a word, whose tokens may disagree."""
-        rows = np.stack([one.scores for one in tokens])
+        rows = np.stack([token.scores for token in tokens])
         scores = {"first": rows[0], "average": rows.mean(0), "max": rows[rows.max(1).argmax()]}
-        word = self._joined([one.word for one in tokens])
+        word = self._joined([token.word for token in tokens])
         return self._entity(scores[strategy], word, tokens[0], tokens[-1])
 
     def _entity(self, scores: Array, word: str, first: _Scored, last: _Scored) -> Entity:
@@ -132,9 +134,9 @@ def _tag(label: str) -> str:
 def _without_overlaps(entities: list[Entity]) -> list[Entity]:
     """Of entities that several parts of the text have found, keep the longest, and then the surest."""
     found: list[Entity] = []
-    for entity in sorted(entities, key=lambda one: one["start"]):
+    for entity in sorted(entities, key=lambda span: span["start"]):
         if found and entity["start"] < found[-1]["end"]:
-            found[-1] = max(found[-1], entity, key=lambda one: (one["end"] - one["start"], one["score"]))
+            found[-1] = max(found[-1], entity, key=lambda span: (span["end"] - span["start"], span["score"]))
         else:
             found.append(entity)
     return found

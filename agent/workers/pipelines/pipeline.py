@@ -90,7 +90,7 @@ def open_pipeline(model: bytes, notes: Mapping[str, str], open_graph: Callable[[
             raise LoadRefused(f"this site does not have the task {task!r:.80}", mend="upgrade it")
         kind: type[Pipeline] = resolve_name(f"{__package__}.{TASKS[task].pipeline}")
         graphs = [model, b64decode(notes[DECODER])] if DECODER in notes else [model]
-        return kind(notes, [open_graph(one) for one in graphs])
+        return kind(notes, [open_graph(graph) for graph in graphs])
     except ModuleNotFoundError as error:
         package = "pillow" if error.name == "PIL" else error.name
         raise LoadRefused(f"this site lacks the package {package}", mend=package_advice(error.name)) from None

@@ -83,7 +83,7 @@ class PipelineWorker:
             key=message.key,
             providers=pipeline.sessions[0].providers,
             metadata=requests.signature.metadata().decode(),
-            service_us=requests.service_us or sum(one.service_us for one in pipeline.sessions),
+            service_us=requests.service_us or sum(session.service_us for session in pipeline.sessions),
             passed_over=tuple(passed_over),
             device=devices.pop() if len(devices) == 1 else Device.SPLIT,
             requests=self._settings.requests if pipeline.makes_batches else min(self._settings.requests, threads + 1),

@@ -53,7 +53,7 @@ class QuestionAnswering(TextPipeline):
             found = [*answers.values()]
             if handle_impossible_answer:
                 found.append({"score": impossible, "start": 0, "end": 0, "answer": ""})
-            found = sorted(found, key=lambda one: -one["score"])[:top_k]
+            found = sorted(found, key=lambda answer: -answer["score"])[:top_k]
             return found[0] if len(found) == 1 else found
 
         return Prepared([*map(self.feeds, parts)], finish)
@@ -70,7 +70,7 @@ class QuestionAnswering(TextPipeline):
         length = min(self.context, WINDOW_TOKENS)
         stride = min(length // 2, OVERLAP_TOKENS)
         tokens = self.tokens(question, context)
-        if (asked := sum(one.text != 1 for one in tokens)) > (most := (length - stride) // 2):
+        if (asked := sum(token.text != 1 for token in tokens)) > (most := (length - stride) // 2):
             raise UsageError(f"the question has {asked} tokens, and the limit is {most}")
         return windows(tokens, 1, length, stride)
 
@@ -79,20 +79,20 @@ class QuestionAnswering(TextPipeline):
 
         The class token stands for "no answer".
         """
-        is_possible = [one.text == 1 or one.id == self.settings["class_token"] for one in window]
-        return [softmax(np.where(is_possible, one[0], -10_000.0)) for one in logits]
+        is_possible = [token.text == 1 or token.id == self.settings["class_token"] for token in window]
+        return [softmax(np.where(is_possible, scores[0], -10_000.0)) for scores in logits]
 
 
 def _spans(
     window: list[Token], starts: Array, ends: Array, count: int, tokens_max: int
 ) -> Iterator[tuple[float, int, int]]:
     """Yield the score and the characters of the best passages, widened to whole words."""
-    is_context = np.array([one.text == 1 for one in window])
-    words = [one for one in window if one.text == 1]
+    is_context = np.array([token.text == 1 for token in window])
+    words = [token for token in window if token.text == 1]
     scores = np.tril(np.triu(np.outer(starts * is_context, ends * is_context)), tokens_max - 1)
     firsts, lasts = scores.nonzero()
     for at in np.argsort(-scores[firsts, lasts], kind="stable")[:count]:
         first, last = int(firsts[at]), int(lasts[at])
-        start = min(one.span[0] for one in words if one.word == window[first].word)
-        end = max(one.span[1] for one in words if one.word == window[last].word)
+        start = min(token.span[0] for token in words if token.word == window[first].word)
+        end = max(token.span[1] for token in words if token.word == window[last].word)
         yield float(scores[first, last]), start, end

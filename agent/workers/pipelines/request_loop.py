@@ -54,25 +54,27 @@ class PipelineRequests(FunctionModel):
             UsageError: an input is wrong, or the lists differ in length.
         """
         lists = {
-            one.spec.name: all_elements(one, body)
-            for one in request.inputs
-            if one.spec.name in self._pipeline.lists and list_length(one.spec.name, one.shape) is not None
+            tensor.spec.name: all_elements(tensor, body)
+            for tensor in request.inputs
+            if tensor.spec.name in self._pipeline.lists and list_length(tensor.spec.name, tensor.shape) is not None
         }
-        shared = {one.spec.name: self._argument(one, body) for one in request.inputs if one.spec.name not in lists}
+        shared = {
+            tensor.spec.name: self._argument(tensor, body) for tensor in request.inputs if tensor.spec.name not in lists
+        }
         shared = {name: value for name, value in shared.items() if value is not None or name not in self._never_null}
         if not lists:
             return self._pipeline.answer(**shared)
         if len({*map(len, lists.values())}) > 1:
             raise UsageError(
                 "the lists differ in length",
-                why=", ".join(f"{name} has {len(one)}" for name, one in lists.items()),
+                why=", ".join(f"{name} has {len(elements)}" for name, elements in lists.items()),
                 mend="send equally many, or a single value that holds for all",
             )
         for name, files in lists.items():
             if self._declared.kinds.inputs[name] == "image":
                 list(for_each(check_image, ({"content": file, "name": name} for file in files)))
         return self._pipeline.answer_list(  # decodes one image at a time
-            shared | {name: self._value(name, one) for name, one in zip(lists, row, strict=True)}
+            shared | {name: self._value(name, element) for name, element in zip(lists, row, strict=True)}
             for row in zip(*lists.values(), strict=True)
         )
 

@@ -30,7 +30,7 @@ _Item = TypeVar("_Item")
 
 def token_count(*texts: Feeds) -> int:
     """Return how many tokens the texts have together."""
-    return sum(one["input_ids"].size for one in texts)
+    return sum(text["input_ids"].size for text in texts)
 
 
 def in_batches(items: Iterable[_Item], tokens: Callable[[_Item], int]) -> Iterator[list[_Item]]:
@@ -50,8 +50,8 @@ def run_packed(run: Callable[[Feeds], Outputs], texts: Sequence[Feeds], *, is_cl
     if not all(map(token_count, texts)):  # a text without tokens would get the first token of the next one
         return [*map(run, texts)]
     starts = np.cumsum([0, *map(token_count, texts[:-1])])
-    found = run({name: np.hstack([one[name] for one in texts]) for name in texts[0]} | {STARTS: starts})
-    parts = (one[:, None] if is_classifier else np.split(one, starts[1:], 1) for one in found)
+    found = run({name: np.hstack([text[name] for text in texts]) for name in texts[0]} | {STARTS: starts})
+    parts = (output[:, None] if is_classifier else np.split(output, starts[1:], 1) for output in found)
     return [*map(list, zip(*parts, strict=True))]
 
 
@@ -87,21 +87,21 @@ class TextBatches:
     def _start_next(self) -> None:
         if self._waiting and self._running < RUNS_MAX:
             self._running += 1
-            batch = next(in_batches(self._waiting, lambda one: token_count(*one.texts)))
+            batch = next(in_batches(self._waiting, lambda waiting: token_count(*waiting.texts)))
             batch[0].batch = [self._waiting.popleft() for _ in batch]
             batch[0].woken.set()
 
     def _run_for_all(self, batch: list[_Waiting]) -> None:
         try:
-            found = iter(self._run([text for one in batch for text in one.texts]))
-            for one in batch:
-                one.found = [*islice(found, len(one.texts))]
+            found = iter(self._run([text for waiting in batch for text in waiting.texts]))
+            for waiting in batch:
+                waiting.found = [*islice(found, len(waiting.texts))]
         except Exception:  # each thread tries alone, so that only the request at fault fails
             if len(batch) == 1:
                 raise
         finally:
-            for one in batch:
-                one.woken.set()
+            for waiting in batch:
+                waiting.woken.set()
             with self._lock:
                 self._running -= 1
                 self._start_next()

@@ -74,9 +74,9 @@ class TextPipeline(Pipeline):
     def answer_list(self, items: Iterable[dict[str, Any]]) -> list[Any]:
         """Return the answer for each set of arguments."""
         found = []
-        for batch in in_batches(self._all_prepared(items), lambda one: token_count(*one.texts)):
-            outputs = self.run_texts(text for one in batch for text in one.texts)
-            found += [one.finish(islice(outputs, len(one.texts))) for one in batch]
+        for batch in in_batches(self._all_prepared(items), lambda prepared: token_count(*prepared.texts)):
+            outputs = self.run_texts(text for prepared in batch for text in prepared.texts)
+            found += [prepared.finish(islice(outputs, len(prepared.texts))) for prepared in batch]
         return found
 
     def _all_prepared(self, items: Iterable[dict[str, Any]]) -> Iterator[Prepared]:
@@ -115,7 +115,7 @@ class TextPipeline(Pipeline):
 
     def truncated(self, tokens: list[Token], length: int) -> list[Token]:
         """Return at most ``length`` tokens; of two texts, the longer one is cut first."""
-        counts = [sum(one.text == text for one in tokens) for text in (0, 1)]
+        counts = [sum(token.text == text for token in tokens) for text in (0, 1)]
         room = length - (len(tokens) - sum(counts))
         shorter = int(counts[1] < counts[0])
         kept = min(counts[shorter], room // 2)
@@ -127,7 +127,7 @@ class TextPipeline(Pipeline):
 
     def feeds(self, tokens: list[Token]) -> Feeds:
         """Return the inputs of the graph."""
-        given = {"input_ids": [one.id for one in tokens], "token_type_ids": [one.type for one in tokens]}
+        given = {"input_ids": [token.id for token in tokens], "token_type_ids": [token.type for token in tokens]}
         inputs = self.sessions[0].signature.inputs
         return {spec.name: np.array([given[spec.name]], np.int64) for spec in inputs}
 
@@ -142,6 +142,6 @@ def windows(tokens: list[Token], text: int, length: int, overlap: int) -> list[l
 
 def _split(tokens: list[Token], text: int) -> tuple[list[Token], list[Token], list[Token]]:
     """Return the tokens before a text, its own, and those after it."""
-    places = [at for at, one in enumerate(tokens) if one.text == text]
+    places = [at for at, token in enumerate(tokens) if token.text == text]
     first, end = (places[0], places[-1] + 1) if places else (0, 0)
     return tokens[:first], tokens[first:end], tokens[end:]

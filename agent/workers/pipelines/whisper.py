@@ -54,7 +54,7 @@ class Decoder:
         self._pipeline = pipeline
         heard = pipeline.run({"features": np.ascontiguousarray(features[None])})
         self._heads, _, self._width = heard[1].shape
-        self._heard = [pipeline.sessions[1].on_device(one) for one in heard]
+        self._heard = [pipeline.sessions[1].on_device(tensor) for tensor in heard]
         """Every step reads them, and they take half a gigabyte in the largest model."""
         self._written: list[Array] = []
 
@@ -74,8 +74,8 @@ class Decoder:
         feeds = {
             "tokens": np.array(tokens, np.int64),
             "position": np.array([self._written[0].shape[2]], np.int64),
-            **{f"heard_{at}": one for at, one in enumerate(self._heard)},
-            **{f"written_{at}": one[rows] for at, one in enumerate(self._written)},
+            **{f"heard_{at}": tensor for at, tensor in enumerate(self._heard)},
+            **{f"written_{at}": tensor[rows] for at, tensor in enumerate(self._written)},
         }
         scores, *self._written = self._pipeline.run(feeds, graph=1)
         return scores
@@ -95,7 +95,7 @@ class _Choices:
         self._restrict(scores, tokens)
         total, top = self._total(tokens), scores.max()
         row = scores - (top + np.log(np.exp(scores - top).sum()))
-        self._rows = {key: one for key, one in self._rows.items() if len(key) >= len(tokens) - 1}
+        self._rows = {key: cached for key, cached in self._rows.items() if len(key) >= len(tokens) - 1}
         self._rows[*tokens,] = total, row
         self._ended[*tokens,] = total + float(row[self._end])
 
@@ -181,7 +181,7 @@ class Whisper(Pipeline):
             name = self.settings["language_names"].get(spoken, "english")
             task = task or self.settings["usual_task"] or "transcribe"
             return {"task": task, "language": name, "duration": duration, **self._verbose(segments)}
-        chunks = [{"timestamp": [one.start, one.end], "text": self._text(one)} for one in segments]
+        chunks = [{"timestamp": [segment.start, segment.end], "text": self._text(segment)} for segment in segments]
         text = "".join(map(self._text, segments))
         return {"text": text, "chunks": chunks} if return_timestamps else {"text": text}
 
@@ -252,7 +252,7 @@ class Whisper(Pipeline):
             )
         else:
             tokens = best_tokens(first, decoder.step, choices, beams=beams, **limits)
-        text = self._tokenizer.decode([one for one in tokens if one < self._end]).strip().encode()
+        text = self._tokenizer.decode([token for token in tokens if token < self._end]).strip().encode()
         logprob, compression = choices.mean_logprob(tokens), len(text) / len(zlib.compress(text))
         if no_speech > NO_SPEECH_MAX and (logprob < LOGPROB_MIN or compression > COMPRESSION_MAX):
             return [], {}
@@ -303,8 +303,8 @@ class Whisper(Pipeline):
         for begin, stop in pairwise(cuts):
             part = tokens[begin:stop]
             start, end = (
-                first + (one[0] - self._zero) * FRAMES_PER_TIME if one and one[0] >= self._zero else usual
-                for one, usual in ((part[:1], first), (part[-1:], last))
+                first + (edge[0] - self._zero) * FRAMES_PER_TIME if edge and edge[0] >= self._zero else usual
+                for edge, usual in ((part[:1], first), (part[-1:], last))
             )
             if text := [token for token in part if token < self._end]:
                 yield _Segment(start * HOP / RATE, max(start, end) * HOP / RATE, text, window)
@@ -314,7 +314,14 @@ class Whisper(Pipeline):
 
     def _verbose(self, segments: list[_Segment]) -> dict[str, Any]:
         listed = [
-            {"id": at, "start": one.start, "end": one.end, "text": self._text(one), "tokens": one.tokens, **one.window}
-            for at, one in enumerate(segments)
+            {
+                "id": at,
+                "start": segment.start,
+                "end": segment.end,
+                "text": self._text(segment),
+                "tokens": segment.tokens,
+                **segment.window,
+            }
+            for at, segment in enumerate(segments)
         ]
         return {"text": "".join(map(self._text, segments)).strip(), "segments": listed}

@@ -30,7 +30,7 @@ class ZeroShotClassification(TextPipeline):
 
     def __init__(self, notes: Mapping[str, str], sessions: list[ModelSession]) -> None:
         super().__init__(notes, sessions)
-        entailment = [one.lower().startswith(ENTAILMENT) for one in self.settings["labels"]].index(True)
+        entailment = [label.lower().startswith(ENTAILMENT) for label in self.settings["labels"]].index(True)
         self._classes = [0 if entailment else -1, entailment]
         """The places of contradiction and entailment among the model's outputs."""
 
@@ -50,17 +50,19 @@ class ZeroShotClassification(TextPipeline):
         check_template(hypothesis_template)
 
         def finish(outputs: Iterator[Outputs]) -> dict[str, Any]:
-            logits = np.stack([one[0, self._classes] for (one,) in outputs])
+            logits = np.stack([output[0, self._classes] for (output,) in outputs])
             scores = softmax(logits)[:, 1] if multi_label or len(labels) == 1 else softmax(logits[:, 1])
             best = np.argsort(-scores, kind="stable")
             return {"sequence": text, "labels": [labels[at] for at in best], "scores": scores[best].tolist()}
 
-        return Prepared([self._pair(text, hypothesis_template.format(one), cuts=truncation) for one in labels], finish)
+        return Prepared(
+            [self._pair(text, hypothesis_template.format(label), cuts=truncation) for label in labels], finish
+        )
 
     def _pair(self, text: str, hypothesis: str, *, cuts: bool) -> Feeds:
         """Return the model's input for one label. Only the text may be cut, never the hypothesis."""
         tokens = self.tokens(text, hypothesis)
-        places = [at for at, one in enumerate(tokens) if one.text == 0]
+        places = [at for at, token in enumerate(tokens) if token.text == 0]
         if (excess := len(tokens) - self.context) >= max(len(places), 1):
             raise UsageError(
                 f"the hypothesis {hypothesis!r:.80} leaves no room for the text",
@@ -87,7 +89,7 @@ def check_template(template: str) -> None:
 def checked_labels(given: object, name: str = "candidate_labels") -> list[str]:
     """Return the labels of a list, or of a text with commas between them."""
     labels = [*filter(None, map(str.strip, given.split(",")))] if isinstance(given, str) else given
-    if not isinstance(labels, list) or not labels or not all(isinstance(one, str) for one in labels):
+    if not isinstance(labels, list) or not labels or not all(isinstance(label, str) for label in labels):
         raise UsageError(
             f"{name} is not a list of one or more texts",
             why=f"given {given!r:.80}",

@@ -84,7 +84,7 @@ class FunctionModel(ABC):
         Raises:
             UsageError: an input is not what its annotation says.
         """
-        return {one.spec.name: self._argument(one, body) for one in request.inputs}
+        return {tensor.spec.name: self._argument(tensor, body) for tensor in request.inputs}
 
     def _argument(self, tensor: InputTensor, body: memoryview) -> Any:
         name = tensor.spec.name
@@ -104,7 +104,7 @@ class FunctionModel(ABC):
             UsageError: a client wants the classes of what has no scores.
         """
         try:
-            return [self._output(found, one) for one in wanted]
+            return [self._output(found, output) for output in wanted]
         except (UsageError, MemoryError):
             raise
         except Exception as error:  # noqa: BLE001 - a returned object may do anything when it is read

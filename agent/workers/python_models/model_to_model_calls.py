@@ -180,7 +180,7 @@ class ModelCallClient:
         missing = specs.keys() - inputs.keys() - called.kinds.optional
         if missing or (unknown := inputs.keys() - specs.keys()):
             wrong = f"lacks {min(missing)!r}" if missing else f"has no input {min(unknown)!r}"
-            takes = ", ".join(_describe_tensor(one) for one in specs.values())
+            takes = ", ".join(_describe_tensor(tensor) for tensor in specs.values())
             raise TypeError(f"model {name!r} {wrong}; it takes {takes or 'nothing'}")
         described, parts = [], []
         for key, value in inputs.items():

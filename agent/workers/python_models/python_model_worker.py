@@ -109,8 +109,8 @@ class CodeWorker:
             fitted = {} if blob is None else unpack_fitted(blob)
         module = BundleModule(bundle, self._folder, fitted)
         packages = (Path(message.packages),) if message.packages else ()
-        for one in packages:
-            add_packages(one)
+        for package in packages:
+            add_packages(package)
         if gap := confine_further(read=(self._folder, *packages), write=()):
             raise LoadRefused("the code of models is not run at this site", why=f"it cannot be confined: {gap}")
         return module

@@ -84,7 +84,7 @@ def _tensors(items: Any, signature: Signature) -> dict[str, Array]:
     """Parse tensors in the protocol's JSON form, like the inputs of a request."""
     body = json.dumps({"inputs": items}).encode()
     request = parse_request(body, None, signature)
-    return {one.spec.name: array_of(one, memoryview(body)) for one in request.inputs}
+    return {tensor.spec.name: array_of(tensor, memoryview(body)) for tensor in request.inputs}
 
 
 def _differ(found: Array, wanted: Array, tolerance: float) -> str:
@@ -116,7 +116,7 @@ def _json_differs(found: Array, wanted: Array, tolerance: float) -> str:
 
 
 def _is_vector(values: list[Any]) -> bool:
-    return len(values) >= VECTOR_MIN and all(isinstance(one, float) for one in values)
+    return len(values) >= VECTOR_MIN and all(isinstance(number, float) for number in values)
 
 
 def _is_like(found: Any, wanted: Any, tolerance: float) -> bool:

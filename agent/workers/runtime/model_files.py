@@ -72,8 +72,8 @@ class Source:
 
     def close(self) -> None:
         """Close the files."""
-        for one in self.descriptors:
-            os.close(one)
+        for descriptor in self.descriptors:
+            os.close(descriptor)
 
     def read(self, bytes_max: int = MODEL_BYTES_MAX) -> bytes:
         """Read the model's file, or the graph of a joined one, and check its digest.

@@ -26,8 +26,8 @@ def plugin_gpu(provider: str) -> Any | None:
         ImportError: its package is not installed.
     """
     ort.register_execution_provider_library(provider, importlib.import_module(PLUGINS[provider]).get_library_path())
-    offered = (one for one in ort.get_ep_devices() if one.ep_name == provider)
-    return next((one for one in offered if one.device.type == ort.OrtHardwareDeviceType.GPU), None)
+    offered = (device for device in ort.get_ep_devices() if device.ep_name == provider)
+    return next((device for device in offered if device.device.type == ort.OrtHardwareDeviceType.GPU), None)
 
 
 @functools.cache

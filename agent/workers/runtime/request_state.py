@@ -39,8 +39,8 @@ up.
 def open_connection(descriptors: Sequence[int]) -> tuple[socket.socket, SharedSlots]:
     """Open the doorbell and the shared memory of ``AttachGateway``, and close further descriptors."""
     doorbell, memory, *unused = descriptors
-    for one in unused:  # only Python models call other models
-        os.close(one)
+    for descriptor in unused:  # only Python models call other models
+        os.close(descriptor)
     return socket.socket(fileno=doorbell), SharedSlots(memory)
 
 

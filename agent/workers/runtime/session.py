@@ -220,7 +220,7 @@ class ModelSession:
         model.
         """
         kind, text = type(error).__name__, str(error)
-        if kind == "InvalidArgument" or any(getattr(one, "size", None) == 0 for one in feeds.values()):
+        if kind == "InvalidArgument" or any(getattr(feed, "size", None) == 0 for feed in feeds.values()):
             return True
         return (
             self.has_run
@@ -406,7 +406,7 @@ def session_providers(
         names.insert(names.index(TENSORRT_PROVIDER) + 1, CUDA_PROVIDER)
     built = set(ort.get_available_providers()) - {CPU_PROVIDER}
     chosen: list[str | tuple[str, dict[str, str]]] = []
-    for name in dict.fromkeys(one for one in names if one in built):
+    for name in dict.fromkeys(provider for provider in names if provider in built):
         options = dict(_OPTIONS.get(name, {}))
         if name in _MEMORY_OPTIONS:
             cuda_libraries.load()

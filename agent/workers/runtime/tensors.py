@@ -79,7 +79,7 @@ def array_of(tensor: InputTensor, body: memoryview) -> Array:
         if datatype.kind == "bytes":
             elements = elements_of(content, tensor)
             array = np.empty(len(elements), dtype=object)
-            array[:] = [_text(one, tensor, index) for index, one in enumerate(elements)]
+            array[:] = [_text(element, tensor, index) for index, element in enumerate(elements)]
             return array.reshape(tensor.model_shape)
         array = np.ndarray(tensor.model_shape, _DTYPES[datatype.name], content)
         if datatype.kind == "bool" and content and int(array.view(np.uint8).max()) > 1:
@@ -273,7 +273,7 @@ def _json_form(array: Array, wanted: WantedOutput) -> Any:
         )
     flat = array.ravel()  # contiguous, as orjson needs it
     if datatype.kind == "bytes":  # the code of a model may return ``bytes``
-        return [str(one, "utf-8") if isinstance(one, bytes) else one for one in flat.tolist()]
+        return [str(element, "utf-8") if isinstance(element, bytes) else element for element in flat.tolist()]
     if datatype.kind == "float" and not _are_finite(flat):
         return _with_names(flat, flat[~np.isfinite(flat)])
     return flat

@@ -94,13 +94,13 @@ class OpenDevices:
 
 def further_files(loaded: Iterable[Path], settings: DeviceSettings) -> Sequence[Path]:
     """Return what a process must read beside ``runtime_paths``, if it has loaded these libraries."""
-    system = [one.resolve() for one in runtime_paths()]
+    system = [path.resolve() for path in runtime_paths()]
 
     def is_open(path: Path) -> bool:
         return any(map(path.resolve().is_relative_to, system))
 
-    others = [one for one in loaded if one.exists() and not (is_open(one) and is_open(one.parent))]
-    named = (Path(one) for one in settings.paths if os.access(one, os.F_OK))
+    others = [path for path in loaded if path.exists() and not (is_open(path) and is_open(path.parent))]
+    named = (Path(path) for path in settings.paths if os.access(path, os.F_OK))
     return (*dict.fromkeys((*others, *gpu_files.libraries_beside(others), *named)),)
 
 

@@ -78,8 +78,8 @@ def readable(root: Path = Path("/")) -> Sequence[Path]:
 
 def libraries_beside(loaded: Iterable[Path]) -> Sequence[Path]:
     """All libraries in the folders of these, because drivers load parts of themselves later; no other files."""
-    folders = {place.parent for one in loaded for place in (one, one.resolve())}
-    return tuple(one for folder in sorted(folders) for one in sorted(folder.glob("lib*.so*")) if one.is_file())
+    folders = {place.parent for path in loaded for place in (path, path.resolve())}
+    return tuple(path for folder in sorted(folders) for path in sorted(folder.glob("lib*.so*")) if path.is_file())
 
 
 def libraries_in(listing: str) -> Sequence[Path]:
@@ -99,9 +99,9 @@ def open_devices() -> set[Path]:
 
 def character_devices(paths: Iterable[str]) -> Sequence[Path]:
     """The devices that an operator has named, or that are in a named folder; never a disk or a plain file."""
-    found = (one for path in map(Path, paths) for one in (path, *path.rglob("*")))
-    return tuple(one for one in found if one.is_char_device())
+    found = (entry for path in map(Path, paths) for entry in (path, *path.rglob("*")))
+    return tuple(path for path in found if path.is_char_device())
 
 
 def _found(folder: Path, patterns: Iterable[str]) -> Sequence[Path]:
-    return tuple(path for one in patterns for path in sorted(folder.glob(one)) if os.access(path, os.F_OK))
+    return tuple(path for pattern in patterns for path in sorted(folder.glob(pattern)) if os.access(path, os.F_OK))

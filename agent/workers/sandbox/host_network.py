@@ -19,10 +19,10 @@ def interface() -> tuple[str, str]:
     PyTorch would take the address of the host's name, which on Debian is a loopback address.
     """
     addresses = {
-        name: one.address
+        name: address.address
         for name, some in psutil.net_if_addrs().items()
-        for one in some
-        if one.family == socket.AF_INET
+        for address in some
+        if address.family == socket.AF_INET
     }
     wanted = os.environ.get("GLOO_SOCKET_IFNAME", "").split(",")[:1]
     with suppress(OSError):
@@ -30,14 +30,14 @@ def interface() -> tuple[str, str]:
         wanted += [name for name, address in addresses.items() if address == named and name != "lo"]
     routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
     wanted += [route[0] for route in sorted(routes, key=lambda route: int(route[1], 16) != 0)]  # the default first
-    name = next((one for one in wanted if one in addresses), "lo")
+    name = next((interface for interface in wanted if interface in addresses), "lo")
     return name, addresses.get(name, "127.0.0.1")
 
 
 def close_unconnected_sockets() -> None:
     """Close each socket without a peer, such as a listener, because it could still be turned into a connection."""
     with Path(os.devnull).open("rb") as nothing:
-        for descriptor in [int(one.name) for one in Path("/proc/self/fd").iterdir()]:
+        for descriptor in [int(path.name) for path in Path("/proc/self/fd").iterdir()]:
             with suppress(FileNotFoundError):  # that of the listing
                 if stat.S_ISSOCK(Path(f"/proc/self/fd/{descriptor}").stat().st_mode) and not _may_stay(descriptor):
                     os.dup2(nothing.fileno(), descriptor)  # its owner will close this number later

@@ -130,7 +130,7 @@ def _replace_root(places: Mapping[Path, Access], links: Mapping[Path, Path]) -> 
     root = Path("/")
     with contextlib.ExitStack() as closing:
         trees: dict[Path, int] = {}
-        for place in sorted(places, key=lambda one: (places[one], one)):
+        for place in sorted(places, key=lambda path: (places[path], path)):
             if places[place] and not any(places.get(above, 0) >= places[place] for above in place.parents):
                 trees[place] = _call("open_tree", _AT_FDCWD, bytes(place), _OPEN_TREE_CLONE | _AT_RECURSIVE)
                 closing.callback(os.close, trees[place])
@@ -151,7 +151,7 @@ def _replace_root(places: Mapping[Path, Access], links: Mapping[Path, Path]) -> 
 
 def _make_names(places: Collection[Path], files: Collection[Path], links: Mapping[Path, Path]) -> None:
     """Make the links, empty files and folders to mount on, and the folders above them, which cannot be listed."""
-    for path in sorted({one for last in (*places, *links) for one in (last, *last.parents)}):
+    for path in sorted({entry for last in (*places, *links) for entry in (last, *last.parents)}):
         if os.path.lexists(path):
             continue
         if path in links:

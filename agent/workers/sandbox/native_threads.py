@@ -41,7 +41,7 @@ def run_in_native_threads(function: Callable[[], bool]) -> int:
     Python's own threads are only counted, because a signal may find them inside the interpreter.
     """
     machine, results = platform.machine(), dict[int, bool]()
-    skipped = {one.native_id for one in threading.enumerate()} if machine in _RT_SIGACTION else _others()
+    skipped = {running.native_id for running in threading.enumerate()} if machine in _RT_SIGACTION else _others()
     if not _others() - skipped:
         return len(_others())
 
@@ -68,7 +68,7 @@ def run_in_native_threads(function: Callable[[], bool]) -> int:
 
 
 def _others() -> set[int]:
-    return {int(one.name) for one in _THREADS.iterdir()} - {threading.get_native_id()}
+    return {int(path.name) for path in _THREADS.iterdir()} - {threading.get_native_id()}
 
 
 def _is_asleep(thread: int) -> bool:

@@ -26,7 +26,7 @@ def refusals(command: Sequence[str]) -> str:
         done = run_process([strace, "-f", "-qq", "-Z", "-o", log.name, *command], TRACE_S_MAX, env=os.environ)
         if not (trace := log.read()):
             return f"strace cannot tell what the sandbox refuses ({done.reason})"
-    found = [*dict.fromkeys(filter(None, (_refused(*one) for one in _FAILED.findall(trace))))][-REFUSALS_SHOWN:]
+    found = [*dict.fromkeys(filter(None, (_refused(*match) for match in _FAILED.findall(trace))))][-REFUSALS_SHOWN:]
     return f"refused: {', '.join(found)}" if found else ""
 
 

@@ -216,7 +216,7 @@ def confine_server(
     gaps = _no_new_privileges()
     wanted = [*_rights(read, (), devices), (folder, _READ_DIR | _MAKE_SOCK)]
     loaders = Path("/").glob("lib*/ld-linux*")  # the kernel runs one of them for the program
-    wanted += [(one, _READ_FILE | _EXECUTE) for one in (program, *loaders) if one.exists()]
+    wanted += [(path, _READ_FILE | _EXECUTE) for path in (program, *loaders) if path.exists()]
     wanted.append((program.parent, _READ_DIR))  # it may look for plug-ins there
     files = _restrict(wanted, gaps, has_own_network=False, program=program)
     allowed = SERVER_CALLS | CUDA_CALLS if devices else SERVER_CALLS
@@ -236,10 +236,10 @@ def confine_files(folder: Path, *, read: Sequence[Path], listed: Path) -> str:
         Why other files can still be opened; empty if they cannot.
     """
     gaps = _no_new_privileges()
-    wanted = _rights([one for one in read if one.exists()], (), ())
+    wanted = _rights([path for path in read if path.exists()], (), ())
     wanted += [(folder, _WRITE | _MAKE_SYM), (listed, _READ_DIR)]
     programs = (Path(sys.executable), *Path("/").glob("lib*/ld-linux*"))
-    wanted += [(one, _READ_FILE | _EXECUTE) for one in programs if one.exists()]
+    wanted += [(program, _READ_FILE | _EXECUTE) for program in programs if program.exists()]
     _restrict(wanted, gaps, has_own_network=True, program=Path(sys.executable))
     return "; ".join(gaps)
 

@@ -357,7 +357,7 @@ def filter_program(
 def _sockets(unix: Collection[int], *, has_tcp: bool, has_udp: bool) -> list[bytes]:
     """Decide a call of ``socket`` by its domain, type and protocol; ``unix``: the allowed types of Unix sockets."""
     code = [_op(_LOAD, _ARG0)]
-    if types := [kind | one for kind in unix for one in SOCKET_FLAGS]:
+    if types := [kind | flag for kind in unix for flag in SOCKET_FLAGS]:
         code += _when(AF_UNIX, _allow_only(_ARG1, types))
     if not has_tcp:
         return [*code, _op(_RETURN, _REFUSE)]
@@ -371,7 +371,7 @@ def _sockets(unix: Collection[int], *, has_tcp: bool, has_udp: bool) -> list[byt
         _op(_JUMP_EQUAL, IPPROTO_IP, 2, 0),
         _op(_JUMP_EQUAL, IPPROTO_TCP, 1, 0),
         _op(_RETURN, _REFUSE),
-        *_allow_only(_ARG1, [kind | one for kind in [SOCK_STREAM] + [SOCK_DGRAM] * has_udp for one in SOCKET_FLAGS]),
+        *_allow_only(_ARG1, [kind | flag for kind in [SOCK_STREAM] + [SOCK_DGRAM] * has_udp for flag in SOCKET_FLAGS]),
     ]
 
 

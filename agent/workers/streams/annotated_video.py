@@ -56,10 +56,10 @@ class AnnotatedVideo:
             pen.text((left, top), text, "white", font)
 
         counted = result.only(machine.classes, machine.score_min or SCORE_MIN).detections or ()
-        for one in reversed(result.detections or ()):
-            pen.rectangle(one.box, outline="lime" if one in counted else "grey", width=size // 6)
-        for one in counted:
-            write(one.box[0], one.box[1] - size - 3, f"{one.label} {one.score:.2f}")
+        for detection in reversed(result.detections or ()):
+            pen.rectangle(detection.box, outline="lime" if detection in counted else "grey", width=size // 6)
+        for detection in counted:
+            write(detection.box[0], detection.box[1] - size - 3, f"{detection.label} {detection.score:.2f}")
         for track in machine.tracker.tracks if isinstance(machine, Tracks) else ():
             if track.id and not track.misses:
                 left, _, _, bottom = scaled(track.last.box, image.height, image.height)

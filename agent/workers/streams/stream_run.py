@@ -423,7 +423,7 @@ class StreamRun:
         await self._check(item, result)
         self._tune_source()
         stream = self._stream
-        await self._delivery.add(stream.name, stream.sink, [about | one for one in events], self._part.residency)
+        await self._delivery.add(stream.name, stream.sink, [about | event for event in events], self._part.residency)
         if isinstance(item, Frame) and self.source and self.source.playback:
             await self.source.playback.analysed(item, has_events=bool(events))
         if isinstance(item, Frame) and self.pictures:

@@ -54,7 +54,7 @@ async def _try(order: dict[str, Any], stack: ExitStack) -> dict[str, Any]:
             result, _ = await model.ask(caller, partial(frame_request, pixels=frame.pixels))
             result = await model.with_zones(result, caller, frame.pixels, machine.zones)
             analysed, model_s = analysed + 1, model_s + monotonic_s() - began_at
-            classes.update([result.label, *(one.label for one in result.only().detections or ())])
+            classes.update([result.label, *(detection.label for detection in result.only().detections or ())])
             for event in machine.step(result, frame.at, (frame.pixels.shape[1], frame.pixels.shape[0])):
                 events.write(orjson.dumps({"at": round(frame.at, 3), **event}) + b"\n")
                 counts[" ".join(event[key] for key in ("event", "line", "zone", "direction") if key in event)] += 1
@@ -69,7 +69,7 @@ async def _try(order: dict[str, Any], stack: ExitStack) -> dict[str, Any]:
         "analysed": analysed,
         "still": source.counts.still,
         "damaged": source.counts.damaged,
-        "classes": [one for one, _ in classes.most_common() if one is not None],
+        "classes": [label for label, _ in classes.most_common() if label is not None],
         "events": counts,
     }
 

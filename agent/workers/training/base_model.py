@@ -61,9 +61,9 @@ class BaseModel:
         self._tensors = {**found.tensors}
         self.files: dict[str, memoryview] = {}
         """The folder's vocabularies, by name."""
-        for name, one in found.tensors.items():
+        for name, tensor in found.tensors.items():
             if name.startswith(VOCABULARY_TENSOR):
-                self.files[name.removeprefix(VOCABULARY_TENSOR)] = content[one.start : one.end]
+                self.files[name.removeprefix(VOCABULARY_TENSOR)] = content[tensor.start : tensor.end]
                 del self._tensors[name]
         if not self._tensors:
             raise Malformed("the safetensors file has no weights")
@@ -212,12 +212,12 @@ def _stored_names(stored: Collection[str], state: Collection[str]) -> Mapping[st
 def _parts_of_transformers(model: nn.Module) -> tuple[str, ...]:
     """The starts of the names of tensors that ``from_pretrained`` may have read."""
     parts = model.named_modules(remove_duplicate=False)
-    return tuple(name and f"{name}." for name, one in parts if hasattr(type(one), "from_pretrained"))
+    return tuple(name and f"{name}." for name, part in parts if hasattr(type(part), "from_pretrained"))
 
 
 def _refuse_derived_adapters(model: nn.Module) -> None:
     """Refuse adapters whose first values peft has computed from weights that were still random."""
-    for config in (one for part in model.modules() for one in vars(part).get("peft_config", {}).values()):
+    for config in (adapter for part in model.modules() for adapter in vars(part).get("peft_config", {}).values()):
         start = getattr(config, "init_lora_weights", True)
         derived = [name for name in ("use_dora", "trainable_token_indices") if getattr(config, name, None)]
         if derived or start not in (True, False, "gaussian", "orthogonal"):

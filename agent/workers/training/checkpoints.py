@@ -40,17 +40,17 @@ def path_for(folder: Path, *start: object) -> Path:
     """
     digest = hashlib.sha256(repr(start).encode()).hexdigest()
     place = folder / f"{KIND}{digest[:32]}"
-    remove(one for one in folder.glob(f"{KIND}*") if not one.name.startswith(place.name))
+    remove(path for path in folder.glob(f"{KIND}*") if not path.name.startswith(place.name))
     return place
 
 
 def remove(files: Iterable[Path]) -> None:
     """Delete files, or folders that a job's own code has made instead."""
-    for one in files:
-        if one.is_dir():
-            shutil.rmtree(one, ignore_errors=True)
+    for file in files:
+        if file.is_dir():
+            shutil.rmtree(file, ignore_errors=True)
         else:
-            one.unlink(missing_ok=True)
+            file.unlink(missing_ok=True)
 
 
 @contextmanager
@@ -76,8 +76,8 @@ class Checkpoints:
     def __init__(self, place: Path, model: nn.Module, room_bytes: int) -> None:
         """``room_bytes``: how much may be written until the round is over."""
         frozen = frozen_names(model)
-        self._state = {name: one for name, one in model.state_dict().items() if name not in frozen}
-        size = sum(one.nbytes for one in self._state.values()) + 1
+        self._state = {name: tensor for name, tensor in model.state_dict().items() if name not in frozen}
+        size = sum(tensor.nbytes for tensor in self._state.values()) + 1
         self._left = room_bytes // size - RESULTS
         """How many may still be written."""
         self._place = place
@@ -125,10 +125,12 @@ class Checkpoints:
 
     def _write(self, about: dict[str, str]) -> None:
         # Copies, because tensors of a model may share their memory, or be in another order (channels_last).
-        copies = {name: one.cpu().clone(memory_format=torch.contiguous_format) for name, one in self._state.items()}
+        copies = {
+            name: tensor.cpu().clone(memory_format=torch.contiguous_format) for name, tensor in self._state.items()
+        }
         save_file(copies, self._unfinished, about)
         move_into_place(self._unfinished, self._place)
 
 
 def _outline(tensors: dict[str, Tensor]) -> dict[str, tuple[torch.dtype, torch.Size]]:
-    return {name: (one.dtype, one.shape) for name, one in tensors.items()}
+    return {name: (tensor.dtype, tensor.shape) for name, tensor in tensors.items()}

@@ -36,7 +36,7 @@ class Processes:
         if self.count == 1:
             yield
             return
-        layers = [one for one in model.modules() if isinstance(one, _BatchNorm)]
+        layers = [module for module in model.modules() if isinstance(module, _BatchNorm)]
         distributed.init_process_group("gloo")
         try:
             for layer in layers:
@@ -76,9 +76,9 @@ class Processes:
         """Return the mean of all processes' gradients."""
         if self.count == 1:
             return gradients
-        every = _sum(torch.cat([one.flatten() for one in gradients])) / self.count
-        parts = torch.split(every, [one.numel() for one in gradients])
-        return [part.view(one.shape).to(one.dtype) for part, one in zip(parts, gradients, strict=True)]
+        every = _sum(torch.cat([gradient.flatten() for gradient in gradients])) / self.count
+        parts = torch.split(every, [gradient.numel() for gradient in gradients])
+        return [part.view(tensor.shape).to(tensor.dtype) for part, tensor in zip(parts, gradients, strict=True)]
 
     def _normalise(self, layer: _BatchNorm, alone: Any, rows: Tensor) -> Tensor:
         """BatchNorm over the rows of all processes.

@@ -64,7 +64,7 @@ def train_locally(
     trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
     device = device_of(model)
     # BatchNorm fails with a single sample, which may be left for the last batch.
-    has_norm = any(isinstance(one, _BatchNorm) for one in model.modules())
+    has_norm = any(isinstance(module, _BatchNorm) for module in model.modules())
     least = 2 if has_norm and job.batch > 1 else 1
     done, batches_all = 0, job.epochs * math.ceil(count / job.batch)
     begun, steps = (0, 0) if checkpoints is None else checkpoints.restore()
@@ -76,8 +76,8 @@ def train_locally(
                 done = after  # the checkpoint has all of it
                 continue
             every = torch.split(block, job.batch)
-            own = [processes.part_of(one) for one in every]
-            rows, sizes = torch.cat(own), [len(one) for one in own]
+            own = [processes.part_of(tensor) for tensor in every]
+            rows, sizes = torch.cat(own), [len(tensor) for tensor in own]
             inputs, targets = pairs_of(data, rows)
             batches = torch.split(scaled(inputs.to(device)), sizes)
             wanted = torch.split(targets.to(device), sizes)
@@ -130,8 +130,8 @@ def check_complete(data: object) -> None:
         AttemptFailed: a tensor in ``data`` has missing values.
     """
     if isinstance(data, tuple | list):
-        for one in data[:PARTS_CHECKED_MAX]:
-            check_complete(one)
+        for part in data[:PARTS_CHECKED_MAX]:
+            check_complete(part)
     elif isinstance(data, Tensor) and data.is_floating_point() and data.isnan().any():
         raise AttemptFailed(MISSING_VALUES, mend="replace them in load, e.g. with nan_to_num()", summary=MISSING_VALUES)
 
@@ -143,7 +143,7 @@ def scaled(inputs: Tensor) -> Tensor:
 
 def device_of(model: nn.Module) -> torch.device:
     """Where the model's parameters are."""
-    return next((one.device for one in model.parameters()), torch.device("cpu"))
+    return next((parameter.device for parameter in model.parameters()), torch.device("cpu"))
 
 
 def count_of(data: object) -> int:
@@ -173,7 +173,7 @@ def pairs_of(data: Any, rows: Tensor | slice) -> tuple[Tensor, Tensor]:
         return _rows_of(data[0], rows), _rows_of(data[1], rows)
     numbers = [*range(len(data))[rows]] if isinstance(rows, slice) else rows.tolist()
     samples = data.batch(numbers) if isinstance(data, ImageDataset) else [data[row] for row in numbers]
-    if not all(isinstance(one, tuple | list) and len(one) == 2 for one in samples):  # noqa: PLR2004 - pairs
+    if not all(isinstance(sample, tuple | list) and len(sample) == 2 for sample in samples):  # noqa: PLR2004 - pairs
         raise _not_pairs()
     if any(isinstance(part, Mapping) for part in samples[0]):  # boxes, which cannot be joined
         raise _not_pairs()

@@ -65,7 +65,7 @@ class OnnxModel:
         options.add_session_config_entry("session.intra_op.allow_spinning", "0")  # PyTorch is next
         options.log_severity_level = 4  # errors are raised, and shapes are compared by the callers
         self._session = onnxruntime.InferenceSession(content, sess_options=options, providers=["CPUExecutionProvider"])
-        self._inputs = {one.name: one for one in self._session.get_inputs()}
+        self._inputs = {spec.name: spec for spec in self._session.get_inputs()}
         self.input_names = tuple(self._inputs)
         self._has_sigmoid = b"Sigmoid" in content  # the operator's name
 
@@ -82,8 +82,8 @@ class OnnxModel:
     def run(self, inputs: Inputs) -> dict[str, Tensor]:
         """Return the outputs by name, in their order."""
         given = {
-            name: (inputs[name] if one.type == "tensor(double)" else as_float32(inputs[name])).numpy(force=True)
-            for name, one in self._inputs.items()
+            name: (inputs[name] if spec.type == "tensor(double)" else as_float32(inputs[name])).numpy(force=True)
+            for name, spec in self._inputs.items()
         }
         pairs = zip(self._session.get_outputs(), self._session.run(None, given), strict=True)
         return {output.name: torch.as_tensor(values) for output, values in pairs}
@@ -93,9 +93,11 @@ class OnnxModel:
 
         It is a share of the output's largest finite value.
         """
-        if [one.shape for one in given] != [one.shape for one in wanted]:
+        if [tensor.shape for tensor in given] != [tensor.shape for tensor in wanted]:
             return math.inf
-        found, right = (torch.cat([one.detach().cpu().flatten() for one in some]).double() for some in (given, wanted))
+        found, right = (
+            torch.cat([tensor.detach().cpu().flatten() for tensor in some]).double() for some in (given, wanted)
+        )
         is_other = (found != right) & ~(found.isnan() & right.isnan())
         if self._has_sigmoid and (right >= 0).all():
             is_other &= ~((found - right).abs() <= SIGMOID_ERROR)
@@ -130,7 +132,7 @@ def to_onnx(model: nn.Module, inputs: Inputs, output: str, *, is_strict: bool = 
         MemoryError: the exporter ran out of memory.
     """
     model.eval().float()
-    inputs = {name: as_float32(one) for name, one in inputs.items()}
+    inputs = {name: as_float32(tensor) for name, tensor in inputs.items()}
     try:
         content, program = _exported(model, inputs, output, checks_codes=is_strict)
         error_max = _difference(model, inputs, content)
@@ -157,14 +159,17 @@ def mixes_rows(model: nn.Module, inputs: Inputs) -> bool:
     The model must have been exported by ``to_onnx``.
     """
     count, generator = TRIALS[1], torch.Generator().manual_seed(1)
-    batch = {name: _batch(one, count, generator) for name, one in inputs.items()}
-    other = {name: torch.cat([one[:1], one[1:2].expand_as(one[1:])]) for name, one in batch.items()}
+    batch = {name: _batch(tensor, count, generator) for name, tensor in inputs.items()}
+    other = {name: torch.cat([tensor[:1], tensor[1:2].expand_as(tensor[1:])]) for name, tensor in batch.items()}
     with torch.inference_mode():
         first, second = (named_tensors(call(model, some)) for some in (other, batch))
     return any(
-        (one[0] - again[0]).abs().max() > ERROR_MAX * one.abs().max()
-        for (_, one), (_, again) in zip(first, second, strict=True)
-        if one.is_floating_point() and one.numel() and one.shape == again.shape and one.shape[:1] == (count,)
+        (tensor[0] - again[0]).abs().max() > ERROR_MAX * tensor.abs().max()
+        for (_, tensor), (_, again) in zip(first, second, strict=True)
+        if tensor.is_floating_point()
+        and tensor.numel()
+        and tensor.shape == again.shape
+        and tensor.shape[:1] == (count,)
     )
 
 
@@ -181,7 +186,7 @@ def named_inputs(model: nn.Module, example: Any) -> Inputs:
         inputs = {name: example[name] for name in names if name in example}
     else:
         inputs = dict(zip(names, example if isinstance(example, tuple) else (example,), strict=False))
-    if not all(isinstance(one, Tensor) for one in inputs.values()):
+    if not all(isinstance(tensor, Tensor) for tensor in inputs.values()):
         raise TypeError("example returns neither a tensor nor a tuple or dict of tensors")
     return {name: tensor.cpu() for name, tensor in inputs.items()}
 
@@ -206,8 +211,8 @@ class _Flat(nn.Module):
         with CheckedCodes() if self._checks_codes else nullcontext():
             output = call(self.model, dict(zip(self._inputs, given, strict=True)))
         found: list[Tensor] = []
-        for _, one in named_tensors(output):  # PyTorch 2.9 confuses the names of a tensor that has several
-            found.append(one.clone() if any(one is other for other in (*given, *found)) else one)
+        for _, tensor in named_tensors(output):  # PyTorch 2.9 confuses the names of a tensor that has several
+            found.append(tensor.clone() if any(tensor is other for other in (*given, *found)) else tensor)
         return tuple(found)
 
 
@@ -225,21 +230,23 @@ def _exported(model: nn.Module, inputs: Inputs, output: str, *, checks_codes: bo
     """Return the file, and the traced program."""
     logging.getLogger("torch.onnx").setLevel(logging.ERROR)
     generator = torch.Generator().manual_seed(1)
-    batch = {name: _batch(one, 2, generator) for name, one in inputs.items()}
+    batch = {name: _batch(tensor, 2, generator) for name, tensor in inputs.items()}
     with torch.no_grad():
         found = named_tensors(call(model, batch), output)
     if not found:
         raise TypeError("the model returns no tensor")
     names = list(inputs)
     for name, _ in found:  # an autoencoder may call its output like its input
-        names.append(next(one for one in (name + "_out" * n for n in itertools.count()) if one not in names))
+        names.append(
+            next(candidate for candidate in (name + "_out" * n for n in itertools.count()) if candidate not in names)
+        )
     # PyTorch 2.9 cannot prove for every model that one row works like several. ``_difference`` tries that.
     rows = torch.export.Dim("n", min=2 if torch.__version__.startswith("2.9.") else None)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the exporter warns about its own code
         program = torch.onnx.export(
             _Flat(model, inputs, checks_codes=checks_codes).eval(),
-            (tuple(torch.zeros_like(one) for one in batch.values()),),
+            (tuple(torch.zeros_like(tensor) for tensor in batch.values()),),
             input_names=list(inputs),
             output_names=names[len(inputs) :],
             dynamic_shapes=(({0: rows},) * len(inputs),),
@@ -279,10 +286,10 @@ def _difference(model: nn.Module, inputs: Inputs, content: bytes, sizes: Sequenc
     exported, generator = OnnxModel(content), torch.Generator().manual_seed(1)
     given, wanted = [], []
     for count in sizes:
-        batch = {name: _batch(one, count, generator) for name, one in inputs.items()}
+        batch = {name: _batch(tensor, count, generator) for name, tensor in inputs.items()}
         given.append(exported.run(batch).values())
         with torch.inference_mode():
-            wanted.append([one for _, one in named_tensors(call(model, batch))])
+            wanted.append([tensor for _, tensor in named_tensors(call(model, batch))])
     outputs = zip(zip(*given, strict=True), zip(*wanted, strict=True), strict=True)
     return max(itertools.starmap(exported.error, outputs))
 

@@ -52,7 +52,7 @@ class ExportCheck:
         @wraps(forward)
         def answer(*args: Any, **kwargs: Any) -> Any:
             given = signature.bind(*args, **kwargs).arguments
-            inputs = self._inputs({name: one for name, one in given.items() if one is not None})
+            inputs = self._inputs({name: tensor for name, tensor in given.items() if tensor is not None})
             if inputs is None:
                 return forward(*args, **kwargs)
             found = self._file.run(inputs)  # first, because the model may change its inputs
@@ -68,7 +68,7 @@ class ExportCheck:
 
     def compare(self, inputs: Inputs) -> None:
         """Compare the outputs for one batch; for an evaluation that does not call the model itself."""
-        inputs = {name: as_float32(one) for name, one in inputs.items()}
+        inputs = {name: as_float32(tensor) for name, tensor in inputs.items()}
         found = self._file.run(inputs)
         with torch.no_grad():
             own = named_tensors(call(self._model.eval().float().cpu(), inputs))
@@ -80,12 +80,12 @@ class ExportCheck:
         names = self._file.input_names
         if len(names) == 1 == len(given):  # recipes give theirs another name
             given = dict(zip(names, given.values(), strict=True))
-        inputs = {name: one for name, one in given.items() if isinstance(one, Tensor)}
+        inputs = {name: tensor for name, tensor in given.items() if isinstance(tensor, Tensor)}
         return inputs if self._file.takes(inputs) else None
 
     def _substitute(self, output: object, found: Mapping[str, Tensor]) -> None:
         own = named_tensors(output)
-        if [one.shape for _, one in own] == [one.shape for one in found.values()]:
+        if [tensor.shape for _, tensor in own] == [tensor.shape for tensor in found.values()]:
             self.has_answered = True
             for (_, wanted), given in zip(own, found.values(), strict=True):
                 self._compare(wanted, given)

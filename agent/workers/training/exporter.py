@@ -131,8 +131,10 @@ class Exporter:
     def try_example(self) -> None:
         """Call the model as the export will; raises as ``example``."""
         # The export converts the model instead, which here would take memory that training needs.
-        dtype = next((one.dtype for one in self.model.parameters()), torch.float32)
-        inputs = {name: one.to(dtype) if one.is_floating_point() else one for name, one in self.example().items()}
+        dtype = next((parameter.dtype for parameter in self.model.parameters()), torch.float32)
+        inputs = {
+            name: tensor.to(dtype) if tensor.is_floating_point() else tensor for name, tensor in self.example().items()
+        }
         with self.code.reported(), torch.no_grad():
             call(self.model.eval(), inputs)
 
@@ -168,9 +170,9 @@ class Exporter:
                 is_raw = self.code.function("train") and self.code.function("evaluate")
                 return inputs[:rows] if is_raw else scaled(inputs[:rows])
             case (tuple() as inputs, _) if all(map(_has_rows, inputs)):
-                return tuple(one[:rows] for one in inputs)
+                return tuple(tensor[:rows] for tensor in inputs)
             case (Mapping() as inputs, _) if all(map(_has_rows, inputs.values())):
-                return {name: one[:rows] for name, one in inputs.items()}
+                return {name: tensor[:rows] for name, tensor in inputs.items()}
             case _:
                 given = {}
                 with quietly():
@@ -178,7 +180,7 @@ class Exporter:
                     given = steps.first_call(self.model.eval(), data) or {}
                 self.model.cpu()  # ``evaluate`` may have moved it
                 given.pop("labels", None)  # with them, a model of transformers adds its loss
-                return {name: one[:rows] for name, one in given.items() if _has_rows(one)} or None
+                return {name: tensor[:rows] for name, tensor in given.items() if _has_rows(tensor)} or None
 
 
 def _has_rows(value: object) -> bool:

@@ -33,7 +33,7 @@ def provided_gpus() -> int:
     if not gpu_devices():
         return 0
     if (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
-        return sum(one not in ("", "-1", "NoDevFiles") for one in visible.split(","))
+        return sum(device not in ("", "-1", "NoDevFiles") for device in visible.split(","))
     return max(1, sum(1 for _ in Path("/dev").glob("nvidia[0-9]*")))
 
 

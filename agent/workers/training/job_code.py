@@ -102,9 +102,9 @@ class JobCode:
             raise
         except BaseException as error:  # noqa: BLE001 - also SystemExit, which would end the process
             trace = traceback.extract_tb(error.__traceback__)
-            if isinstance(error, OSError) and any(one.name == "from_pretrained" for one in trace):
+            if isinstance(error, OSError) and any(frame.name == "from_pretrained" for frame in trace):
                 error.add_note(NO_DOWNLOADS)
-            if any(one.name in OPERATOR_CHECKS for one in trace):
+            if any(frame.name in OPERATOR_CHECKS for frame in trace):
                 error.add_note(NO_OPERATORS)
             with suppress(OSError, MemoryError):  # the log may be full
                 if is_logged:
@@ -126,7 +126,7 @@ class JobCode:
 def _is_key_of_source(key: str, trace: traceback.StackSummary) -> bool:
     """Whether a missing key is a column, or written in a failed line. Any other may be a cell that was looked up."""
     is_column = trace[-1].filename == inspect.getfile(ColumnTable)
-    return is_column or any(Words(one.line or "").has_string(key) for one in trace)
+    return is_column or any(Words(frame.line or "").has_string(key) for frame in trace)
 
 
 def site_arguments(train: Callable[..., Any], checkpoint: Path, round_: int) -> dict[str, Any]:
@@ -175,6 +175,6 @@ def takes_table(build: Callable[..., Any]) -> bool:
     """Whether ``Model`` or ``model`` has an argument without a default."""
     positional = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
     return any(
-        one.kind in positional and one.default is inspect.Parameter.empty
-        for one in inspect.signature(build).parameters.values()
+        parameter.kind in positional and parameter.default is inspect.Parameter.empty
+        for parameter in inspect.signature(build).parameters.values()
     )

@@ -33,7 +33,7 @@ def check_load(bundle: CodeBundle, folder: Path, table: ColumnTable) -> LoadChec
         AttemptFailed: the code cannot be imported.
     """
     runs, known = _Runs(bundle, folder, table), words(bundle)
-    code, has_generator = runs.started(0), any(one in known for one in GENERATORS)
+    code, has_generator = runs.started(0), any(generator in known for generator in GENERATORS)
     found = LoadCheckReply("independent")
     if code.function("load") is not None:
         found = LoadCheckReply(check_rows(table, runs.load, has_generator=has_generator))
@@ -65,7 +65,7 @@ class _Runs:
             with torch.no_grad():
                 _function(code, "evaluate")(model, _function(code, "load")(sample))
         except _Called as called:
-            return [one for _, one in named_tensors(called.args)]
+            return [tensor for _, tensor in named_tensors(called.args)]
         return []
 
     @cached_property

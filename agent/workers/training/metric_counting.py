@@ -66,7 +66,7 @@ def count_classes(blocks: Blocks) -> Counted:
             loss -= float(logs.gather(1, wanted[:, None]).sum())
             _check_finite(loss)
             kinds = (wanted, answered, wanted[answered == wanted])
-            counts = counts + torch.stack([one.bincount(minlength=classes) for one in kinds])
+            counts = counts + torch.stack([labels.bincount(minlength=classes) for labels in kinds])
             if classes <= AUC_CLASSES_MAX:
                 keys, times = torch.unique(_keys(logs, wanted), return_counts=True)
                 histogram.update(dict(zip(keys.tolist(), times.tolist(), strict=True)))
@@ -74,7 +74,7 @@ def count_classes(blocks: Blocks) -> Counted:
         return (), MetricCounts(0, 0.0)
     actual, predicted, correct = map(tuple, counts.tolist())
     # With a single class every answer counts as equally likely.
-    agreement = sum(one * other for one, other in zip(actual, predicted, strict=True)) / rows**2
+    agreement = sum(count * other for count, other in zip(actual, predicted, strict=True)) / rows**2
     chance = 1 / classes if max(actual) == rows else agreement
     metrics = ("accuracy", sum(correct) / rows), ("loss", loss / rows), ("chance", chance)
     if classes > CLASSES_MAX:  # the words of a language model

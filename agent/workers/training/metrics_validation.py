@@ -38,7 +38,7 @@ def results(found: object) -> tuple[Metrics, MetricCounts | None]:
     if len(kinds) != 1:
         raise _refused(f"evaluate returns targets, but not exactly one of {', '.join(OUTPUTS)}")
     (kind,) = kinds
-    own = {name: one for name, one in found.items() if name not in (kind, "targets")}
+    own = {name: figure for name, figure in found.items() if name not in (kind, "targets")}
     if taken := [name for name in own if name in (*NAMES, "chance")]:
         raise _refused(f"evaluate returns targets and {taken[0]!r}, which is the name of a built-in metric")
     if len(own) > OWN_MAX:
@@ -65,7 +65,7 @@ def compared(figures: Metrics, of_file: Metrics) -> CheckReply:
     """Judge an exported file by its metrics, beside those of the model."""
     if (name := differing(figures, of_file)) is None:
         return CheckReply(bool(figures))
-    own, other = (tuple(one for one in some if one[0] == name) for some in (figures, of_file))
+    own, other = (tuple(metric for metric in some if metric[0] == name) for some in (figures, of_file))
     return CheckReply(False, own, other)
 
 

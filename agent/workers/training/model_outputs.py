@@ -57,7 +57,7 @@ def named_parts(value: object) -> Mapping[object, object] | None:
     if isinstance(value, Mapping):
         return value
     if is_dataclass(value):
-        return {one.name: getattr(value, one.name) for one in fields(value)}
+        return {field.name: getattr(value, field.name) for field in fields(value)}
     if isinstance(value, tuple) and hasattr(value, "_fields"):
         return dict(zip(value._fields, value, strict=True))
     return None

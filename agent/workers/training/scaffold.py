@@ -41,9 +41,11 @@ class Correction:
     def gradients(self, model: nn.Module) -> list[Tensor]:
         """Return the correction of each trained parameter's gradient, in the model's order; 0 if it stays here."""
         return [
-            (self.mean[name] - self.own[name]).to(one.device) if name in self.mean else torch.zeros_like(one)
-            for name, one in model.named_parameters()
-            if one.requires_grad
+            (self.mean[name] - self.own[name]).to(parameter.device)
+            if name in self.mean
+            else torch.zeros_like(parameter)
+            for name, parameter in model.named_parameters()
+            if parameter.requires_grad
         ]
 
     def after(self, before: Parameters, now: Parameters, steps: int, rate: float) -> dict[str, Tensor]:
@@ -71,7 +73,7 @@ def correction(like: Parameters, carried: Parameters | None, own: Parameters | N
     """
     mean = _zeros(like) if carried is None else _controls(carried, like)
     if own is not None and own.outline() == like.outline():
-        return Correction({n: torch.from_numpy(one.copy()) for n, one in own.tensors.items()}, mean)
+        return Correction({n: torch.from_numpy(tensor.copy()) for n, tensor in own.tensors.items()}, mean)
     return Correction(mean, mean)
 
 
@@ -88,7 +90,7 @@ def newest(folder: Path, round_: int) -> Parameters | None:
 
 def keep(folder: Path, round_: int, label: str, controls: Controls) -> None:
     """Store the site's control variate for later rounds."""
-    tensors = {name: one.numpy() for name, one in controls.items()}
+    tensors = {name: control.numpy() for name, control in controls.items()}
     KeptTensors(folder, KIND).keep(round_, Parameters(label, tensors))
 
 
@@ -105,4 +107,4 @@ def _controls(carried: Parameters, like: Parameters) -> Controls:
 def _checked(controls: Parameters, like: Parameters) -> Controls:
     check_like(controls, like)
     check_finite(controls)
-    return {name: torch.from_numpy(one.copy()) for name, one in controls.tensors.items()}
+    return {name: torch.from_numpy(tensor.copy()) for name, tensor in controls.tensors.items()}

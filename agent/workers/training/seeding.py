@@ -46,9 +46,9 @@ def seed_secretly(secret: bytes, *parts: object) -> int:
 def random_state() -> str:
     """The state of all sources, for ``restore_random_state``."""
     kind, keys, *rest = numpy.random.get_state()  # noqa: NPY002 - as above
-    numbers = [kind, [int(one) for one in keys], *rest]
+    numbers = [kind, [int(key) for key in keys], *rest]
     tensors = [torch.get_rng_state(), *torch.cuda.get_rng_state_all()]
-    return json.dumps([random.getstate(), numbers, [one.tolist() for one in tensors]])
+    return json.dumps([random.getstate(), numbers, [tensor.tolist() for tensor in tensors]])
 
 
 def restore_random_state(state: str) -> None:
@@ -56,6 +56,6 @@ def restore_random_state(state: str) -> None:
     (version, keys, gauss), numbers, tensors = json.loads(state)
     random.setstate((version, tuple(keys), gauss))
     numpy.random.set_state(tuple(numbers))  # noqa: NPY002 - as above
-    first, *others = (torch.tensor(one, dtype=torch.uint8) for one in tensors)
+    first, *others = (torch.tensor(tensor, dtype=torch.uint8) for tensor in tensors)
     torch.set_rng_state(first)
     torch.cuda.set_rng_state_all(others)

@@ -22,10 +22,10 @@ def parameters_of(model: nn.Module, label: str, share: Sequence[str] = ()) -> Pa
     Raises:
         AttemptFailed: float32 cannot hold a tensor, or nothing is shared; the text names it.
     """
-    shared = {name: one for name, one in model.state_dict().items() if is_shared(name, share)}
+    shared = {name: tensor for name, tensor in model.state_dict().items() if is_shared(name, share)}
     if not shared:
         raise AttemptFailed(NOTHING_SHARED, why=f"it has {', '.join(model.state_dict())}", summary=NOTHING_SHARED)
-    return Parameters(label, {name: _as_float32(name, one) for name, one in shared.items()})
+    return Parameters(label, {name: _as_float32(name, tensor) for name, tensor in shared.items()})
 
 
 def personal_of(model: nn.Module, label: str, share: Sequence[str]) -> Parameters:
@@ -34,8 +34,8 @@ def personal_of(model: nn.Module, label: str, share: Sequence[str]) -> Parameter
     return Parameters(
         label,
         {
-            name: _as_float32(name, one)
-            for name, one in model.state_dict().items()
+            name: _as_float32(name, tensor)
+            for name, tensor in model.state_dict().items()
             if not is_shared(name, share) and name not in frozen
         },
     )
@@ -64,7 +64,7 @@ def fill(model: nn.Module, parameters: Parameters) -> None:
 def holds(model: nn.Module, parameters: Parameters) -> bool:
     """Whether ``fill`` would change nothing."""
     state = model.state_dict()
-    return all((_as_float32(name, state[name]) == one).all() for name, one in parameters.tensors.items())
+    return all((_as_float32(name, state[name]) == tensor).all() for name, tensor in parameters.tensors.items())
 
 
 def freeze_statistics(model: nn.Module, share: Sequence[str]) -> None:
@@ -86,7 +86,7 @@ def frozen_statistics(model: nn.Module, share: Sequence[str]) -> list[nn.Module]
         if is_shared(f"{start}running_mean", share):
             continue
         own = dict(layer.named_parameters())
-        trained = [name for name, one in own.items() if one.requires_grad]
+        trained = [name for name, parameter in own.items() if parameter.requires_grad]
         # If no parameter says so, the statistics do: those of a new layer are zeros.
         is_frozen = bool(own and not trained) or layer.running_mean.any()
         if is_frozen and all(is_shared(start + name, share) for name in trained):
@@ -101,7 +101,7 @@ def _evaluation_mode(layer: nn.Module, _inputs: object) -> None:
 def frozen_names(model: nn.Module) -> Collection[str]:
     """Names of the parameters that are not trained; tied weights have several."""
     every = model.named_parameters(remove_duplicate=False)
-    return {name for name, one in every if not one.requires_grad}
+    return {name for name, parameter in every if not parameter.requires_grad}
 
 
 def is_shared(name: str, share: Sequence[str]) -> bool:

@@ -369,7 +369,7 @@ class Trainer:
                         trained, is_evaluated = load(table), not job.privacy.is_enforced
                         self._loaded = trained, load(self._tables[1]) if is_evaluated else None
                 except AttemptFailed:
-                    _explain_classes(self._tables[0], [one.column for one in self._bundle.classes])
+                    _explain_classes(self._tables[0], [class_list.column for class_list in self._bundle.classes])
                     raise
                 kept, held_out = map(count_samples, self._loaded)
                 made_up = table.count - self._tables[0].count
@@ -396,9 +396,11 @@ class Trainer:
             return []
         try:
             with code.reported():
-                return [RowSamples(load or (lambda table: table), one, made_up_tables(one, bundle)) for one in tables]
+                return [
+                    RowSamples(load or (lambda table: table), rows, made_up_tables(rows, bundle)) for rows in tables
+                ]
         except AttemptFailed:
-            _explain_classes(tables[0], [one.column for one in bundle.classes])
+            _explain_classes(tables[0], [class_list.column for class_list in bundle.classes])
             raise
 
     def _initial_for_privacy(self) -> nn.Module:
@@ -455,7 +457,7 @@ class Trainer:
         assert self._bundle is not None, "prepared together with the job"
         own, bundle, kept, data = self._use.columns, self._bundle, self._kept, self._data
         outline = self._outline
-        has_all = {one.name for one in columns[:COLUMNS_MAX]} <= {one.name for one in own}
+        has_all = {column.name for column in columns[:COLUMNS_MAX]} <= {info.name for info in own}
 
         def sample(shape: Sequence[int]) -> Sample:
             if kept and has_all:

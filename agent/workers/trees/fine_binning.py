@@ -54,7 +54,7 @@ def count_values(values: Reals, edges: Reals) -> Reals:
         bits = (bits ^ (bits >> np.uint64(32))) * _ODD
     angles = bits * (2 * np.pi / 2**64)
     parts = (None, np.cos(angles), np.sin(angles))
-    return np.concatenate([np.bincount(cells, one, FINE_CELLS) for one in parts], dtype=np.float64)
+    return np.concatenate([np.bincount(cells, part, FINE_CELLS) for part in parts], dtype=np.float64)
 
 
 @dataclass(frozen=True)

@@ -87,10 +87,10 @@ class Forest:
         """Trees that fit in, for each output."""
         self.is_fine = "edges" in tensors
         layout = shapes(trees, self.room, is_fine=self.is_fine)
-        is_like = {name: one.shape for name, one in tensors.items()} == layout
+        is_like = {name: tensor.shape for name, tensor in tensors.items()} == layout
         if not is_like or not np.array_equal(self.whole("settings"), _mark(trees)):
             raise Malformed("the parameters are not trees with the job's target, features, classes, depth and bins")
-        is_finite = all(np.isfinite(one).all() for one in tensors.values())
+        is_finite = all(np.isfinite(tensor).all() for tensor in tensors.values())
         is_finite = is_finite and not (self.is_fine and np.isnan(self.edges).any())
         features = self.whole("features")
         if not is_finite or features.max() >= len(trees.features) or self.count > self.room:
@@ -100,7 +100,7 @@ class Forest:
     def empty(cls, trees: Trees, room: int, *, is_fine: bool) -> "Forest":
         """Return the parameters before the first round."""
         layout = shapes(trees, room, is_fine=is_fine)
-        tensors = {name: np.zeros(one, np.float32) for name, one in layout.items()}
+        tensors = {name: np.zeros(shape, np.float32) for name, shape in layout.items()}
         tensors["settings"][:] = _mark(trees) / (1 << BITS)
         forest = cls(trees, tensors)
         forest.store("offset", key_of([0.0]))

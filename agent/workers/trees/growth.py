@@ -121,7 +121,7 @@ def _find_bins(forest: Forest, counts: Integers) -> None:
         rows = ((counts[-1, :classes] + 1) * np.array(trees.class_weights or 1)).tolist()
         others = rows[0] if trees.outputs == 1 else sum(rows) / classes
         # Rounded, because the last digit of a logarithm differs between machines.
-        logits = [round(math.log(one / others), 3) for one in rows[-trees.outputs :]]
+        logits = [round(math.log(count / others), 3) for count in rows[-trees.outputs :]]
         forest.store("offset", key_of(logits))
     elif forest.rounds:
         _find_unit(forest, finer_cells(cuts[-1]), counts[-1])
@@ -213,6 +213,6 @@ class _Splits:
 
     def _gains(self, left: Reals, total: Reals) -> Reals:
         right = total - left
-        scores = [one[0] * one[0] / (one[1].clip(0) + self._l2) for one in (left, right, total)]
+        scores = [sums[0] * sums[0] / (sums[1].clip(0) + self._l2) for sums in (left, right, total)]
         is_allowed = np.minimum(left[1], right[1]) >= self._least
         return np.where(is_allowed, scores[0] + scores[1] - scores[2], -1.0)

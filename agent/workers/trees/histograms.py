@@ -133,7 +133,7 @@ def _continues(forest: Forest, known: Forest) -> bool:
     return (
         has_bins
         and known.count <= forest.count
-        and all(np.array_equal(one[: known.count], other[: known.count]) for one, other in pairs)
+        and all(np.array_equal(array[: known.count], other[: known.count]) for array, other in pairs)
     )
 
 

@@ -91,7 +91,7 @@ class LlamaServerModel:
             )
         _force_tool(request)
         pictures = [*_pictures(request)]
-        urls = [str(one.get("url")) for one in pictures]
+        urls = [str(image.get("url")) for image in pictures]
         for url in urls:
             if PROJECTOR not in self.files:
                 raise UsageError(
@@ -113,17 +113,17 @@ def read_model(descriptors: Sequence[int]) -> LlamaServerModel:
     Raises:
         Malformed: they are not one complete model.
     """
-    headers = {one: read_header(one) for one in descriptors}
-    parts = {one: header for one, header in headers.items() if not header.is_projector}
+    headers = {descriptor: read_header(descriptor) for descriptor in descriptors}
+    parts = {descriptor: header for descriptor, header in headers.items() if not header.is_projector}
     ordered = [*parts.values()]
     places = [(place, len(parts)) for place in range(1, len(parts) + 1)]
-    if not parts or [(one.part, one.parts) for one in ordered] != places:
+    if not parts or [(header.part, header.parts) for header in ordered] != places:
         raise Malformed(
             "the catalog does not name all parts of the model",
             why="a command of Atoll 0.1 drops them when it changes the version",
             mend="push the model again, under a new version",
         )
-    files = {f"model-{one.part:05}-of-{len(parts):05}.gguf": file for file, one in parts.items()}
+    files = {f"model-{header.part:05}-of-{len(parts):05}.gguf": file for file, header in parts.items()}
     if projectors := headers.keys() - parts.keys():
         files[PROJECTOR] = min(projectors)
     return LlamaServerModel(files, ordered[0], task_of(ordered))
@@ -134,7 +134,7 @@ def _force_tool(request: dict[str, Any]) -> None:
     if not isinstance(choice := request.get("tool_choice"), dict):
         return
     name = _function_name(choice)
-    request["tools"] = [one for one in _listed(request, "tools") if name and _function_name(one) == name]
+    request["tools"] = [tool for tool in _listed(request, "tools") if name and _function_name(tool) == name]
     request["tool_choice"] = "required"
     if not request["tools"]:
         raise UsageError("tool_choice names no function among the tools")

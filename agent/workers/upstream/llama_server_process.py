@@ -129,7 +129,7 @@ class LlamaServerProcess:
     ) -> int:
         """Start one server; return the context that the site's settings allow."""
         # Those limits are for this process's numpy.
-        inherited = {key: one for key, one in os.environ.items() if not key.endswith("_NUM_THREADS")}
+        inherited = {key: setting for key, setting in os.environ.items() if not key.endswith("_NUM_THREADS")}
         settings = self._settings
         with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
             for file, descriptor in model.files.items():
@@ -248,4 +248,4 @@ class LlamaServerProcess:
 
 def _asks_for_debug(options: tuple[str, ...]) -> bool:
     """Whether the operator has chosen what the server logs."""
-    return any(one in ("-v", "-lv") or "verbos" in one for one in options)
+    return any(option in ("-v", "-lv") or "verbos" in option for option in options)

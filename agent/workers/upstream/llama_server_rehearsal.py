@@ -54,14 +54,14 @@ def rehearse(program: str, settings: DeviceSettings) -> Rehearsal:
         environment = {**os.environ, "HOME": folder}
         logging = {"LD_DEBUG": "files", "LD_DEBUG_OUTPUT": f"{folder}/loader"}
         outside = run_process([program, _LIST], REHEARSAL_S_MAX, env=environment | logging)
-        log = "".join(one.read_text(errors="replace") for one in Path(folder).glob("loader.*"))
+        log = "".join(path.read_text(errors="replace") for path in Path(folder).glob("loader.*"))
     if outside.status == _NOT_LOADED:
         raise LoadRefused("llama-server does not start", why=outside.reason, mend="install that library")
     gpus, place = _GPU.findall(outside.text), Path(program).parent
     read = [*further_files(gpu_files.libraries_in(log), settings)]
     if place.name == "bin":
         installed = [place.parent / name for name in _BESIDE_BIN]
-        read = [*installed, *(one for one in read if not any(map(one.resolve().is_relative_to, installed)))]
+        read = [*installed, *(path for path in read if not any(map(path.resolve().is_relative_to, installed)))]
     devices = [*gpu_files.gpu_devices(), *gpu_files.character_devices(settings.devices)]
     if gpus:  # any device makes the sandbox allow the calls of drivers
         devices += [*gpu_files.render_devices(), Path(os.devnull)]
@@ -73,5 +73,5 @@ def _fault(program: str, files: str, gpus: list[str]) -> str:
     with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
         command = module_command(SANDBOX, folder, "0", files, program, _LIST)
         found = _GPU.findall(run_process(command, REHEARSAL_S_MAX, env={**os.environ, "HOME": folder}).text)
-        lost = ", ".join(one for one in gpus if one not in found)
+        lost = ", ".join(gpu for gpu in gpus if gpu not in found)
         return lost and with_refusals(f"{INSIDE}: llama-server does not find {lost}", command)

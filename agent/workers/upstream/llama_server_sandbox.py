@@ -19,7 +19,7 @@ def main() -> NoReturn:
     """Run the program."""
     exit_with_parent()
     folder, memory_bytes, program = Path(sys.argv[1]), int(sys.argv[2]), Path(sys.argv[4])
-    read, devices = ([one for one in map(Path, some) if one.exists()] for some in json.loads(sys.argv[3]))
+    read, devices = ([path for path in map(Path, some) if path.exists()] for some in json.loads(sys.argv[3]))
     sandbox = confine_server(
         program, folder, read=[*folder.iterdir(), *read], devices=devices, memory_bytes=memory_bytes or None
     )

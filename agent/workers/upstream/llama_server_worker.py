@@ -77,7 +77,7 @@ class LlamaServerWorker(ModelServerWorker):
 
     def _keep_running(self, message: LoadModel, model: LlamaServerModel, loaded: ModelLoaded) -> None:
         """Start the server again and again, until it fails to load the model; then the site checks the files."""
-        wants_gpu = any(one != "CPUExecutionProvider" for one in message.providers)
+        wants_gpu = any(provider != "CPUExecutionProvider" for provider in message.providers)
         slots = self._slots
         has_room = model.count_spare_mib(self._settings) > 0
         while True:

@@ -38,7 +38,7 @@ def converted(urls: Sequence[str]) -> Sequence[str]:
         return urls
     from agent.drivers.system.short_process import run_process  # noqa: PLC0415 - the child starts sooner without it
 
-    lines = "".join("".join(one.rpartition(",")[2].split()) + "\n" for one in urls)
+    lines = "".join("".join(url.rpartition(",")[2].split()) + "\n" for url in urls)
     done = run_process(module_command(__name__), TIMEOUT_S, stdin=lines.encode())
     if done.is_late:
         raise UsageError(f"decoding the images takes more than {TIMEOUT_S:g} s", mend="send fewer")

@@ -159,12 +159,12 @@ class ServerPool:
             return None if choice.is_checking else refusal(loaded.key, self._unreachable(), is_temporary=True)
         down = choice.down(time.monotonic()) if len(choice.listed) > 1 else {}
         places_max = fit_open_files(UPSTREAM_REQUESTS_MAX, LINK_REQUESTS)
-        others = sorted(one.label for one, state in choice.listed.items() if state.lacks_model)
+        others = sorted(server.label for server, state in choice.listed.items() if state.lacks_model)
         return replace(
             loaded,
             requests=min(requests * max(1, len(choice.usable(down))), places_max),
             server_group=hashlib.sha256(" ".join(others).encode()).hexdigest(),
-            servers_down=tuple((one.label[:TEXT_CHARS_MAX], why[:TEXT_CHARS_MAX]) for one, why in down.items()),
+            servers_down=tuple((server.label[:TEXT_CHARS_MAX], why[:TEXT_CHARS_MAX]) for server, why in down.items()),
         )
 
     def _follow(self) -> None:

@@ -59,7 +59,7 @@ def check_token_ids(server: ModelServer, model: str, given: Any) -> None:
     """
     texts = given if isinstance(given, list) else []
     texts = [texts] if texts and is_token(texts[0]) else texts[:TEXTS_MAX]
-    lists = {at: one for at, one in enumerate(texts) if isinstance(one, list) and all(map(is_token, one))}
+    lists = {at: text for at, text in enumerate(texts) if isinstance(text, list) and all(map(is_token, text))}
     if not lists:
         return
     tokenizer = _ServerTokenizer(server, model)

@@ -31,9 +31,9 @@ class StopSequences:
 
     def rewrite(self, events: bytes) -> bytes:
         """Take whole events; return them up to the stop sequence, and without what may be its beginning."""
-        lines = (one for one in events.split(b"\n") if one.startswith(b"data: {"))
-        found = [self._cut(orjson.loads(one.removeprefix(b"data: "))) for one in lines if not self.is_stopped]
-        return b"".join(b"data: %b\n\n" % orjson.dumps(one) for one in found)
+        lines = (line for line in events.split(b"\n") if line.startswith(b"data: {"))
+        found = [self._cut(orjson.loads(line.removeprefix(b"data: "))) for line in lines if not self.is_stopped]
+        return b"".join(b"data: %b\n\n" % orjson.dumps(chunk) for chunk in found)
 
     def _cut(self, event: dict[str, Any]) -> dict[str, Any]:
         timings = event.pop("timings", {})

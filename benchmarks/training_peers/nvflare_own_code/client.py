@@ -15,7 +15,7 @@ def main():
         asked = flare.receive()
         if asked is None:
             break
-        network.load_state_dict({key: torch.as_tensor(one) for key, one in asked.params.items()})
+        network.load_state_dict({key: torch.as_tensor(tensor) for key, tensor in asked.params.items()})
         train(network, data)
         weight = {"NUM_STEPS_CURRENT_ROUND": len(data[1])}
         flare.send(flare.FLModel(params=network.state_dict(), meta=weight))

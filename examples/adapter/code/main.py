@@ -73,7 +73,7 @@ def train(model, data):
     device = "cuda" if torch.cuda.is_available() else "cpu"
     model.to(device)
     numbers, labels = (part.to(device) for part in data)
-    trained = [one for one in model.parameters() if one.requires_grad]
+    trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
     optimizer = torch.optim.Adam(trained, lr=0.005)
     for batch in torch.randperm(len(labels)).split(32):
         optimizer.zero_grad()

@@ -25,7 +25,7 @@ def answer(image: Image, models) -> Image:
     page = image.convert("RGB")
     pixels = np.asarray(page.resize((WIDTH, HEIGHT)), np.float32) / 255
     pixels = (pixels - (0.485, 0.456, 0.406)) / (0.229, 0.224, 0.225)
-    found = [one[0] for one in models.layout(image=pixels.transpose(2, 0, 1)[None]).values()]
+    found = [output[0] for output in models.layout(image=pixels.transpose(2, 0, 1)[None]).values()]
     draw = ImageDraw.Draw(page)
     for label, score, box in strongest(np.concatenate(found[:4]), decoded(found[4:])):
         sides = box * np.tile((page.width / WIDTH, page.height / HEIGHT), 2)
@@ -49,15 +49,15 @@ def decoded(outputs):
 def strongest(scores, boxes):
     """Yield the best box of each object, in order of confidence."""
     labels, scores = scores.argmax(1), scores.max(1)
-    order = [one for one in np.argsort(-scores) if scores[one] > SCORE_MIN]
+    order = [index for index in np.argsort(-scores) if scores[index] > SCORE_MIN]
     while order:
         best, *order = order
         yield labels[best], scores[best], boxes[best]
-        order = [one for one in order if overlap(boxes[best], boxes[one]) < OVERLAP_MAX]
+        order = [index for index in order if overlap(boxes[best], boxes[index]) < OVERLAP_MAX]
 
 
 def overlap(a, b):
     """Intersection over union."""
     sides = np.clip(np.minimum(a, b)[2:] - np.maximum(a, b)[:2], 0, None)
-    areas = [np.prod(one[2:] - one[:2]) for one in (a, b)]
+    areas = [np.prod(box[2:] - box[:2]) for box in (a, b)]
     return sides.prod() / (sum(areas) - sides.prod())

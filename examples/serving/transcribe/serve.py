@@ -21,7 +21,7 @@ def answer(file: bytes, models, language: str = "") -> str:
     try:
         with av.open(io.BytesIO(file)) as audio:
             mono = av.AudioResampler("flt", "mono", RATE)
-            frames = [one for frame in audio.decode(audio=0) for one in mono.resample(frame)]
+            frames = [chunk for frame in audio.decode(audio=0) for chunk in mono.resample(frame)]
         sound = np.concatenate([frame.to_ndarray()[0] for frame in frames])
     except (av.FFmpegError, IndexError, ValueError):
         raise ValueError("expected a recording, such as a WAV, MP3 or M4A file") from None
@@ -41,8 +41,8 @@ def written(sound, language, models):
             )
         }
         scores = found.pop("logits")[0, -1]
-        new = {name.replace("present", "past_key_values"): one for name, one in found.items()}
-        known = known | {name: one for name, one in new.items() if one.size}
+        new = {name.replace("present", "past_key_values"): tensor for name, tensor in found.items()}
+        known = known | {name: tensor for name, tensor in new.items() if tensor.size}
         if tokens == [START]:
             tokens = [language or LANGUAGES.start + int(scores[LANGUAGES].argmax()), *WRITE]
         else:

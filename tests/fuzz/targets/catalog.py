@@ -13,7 +13,7 @@ mutate = mutate_text
 
 
 def seeds():
-    written = (toml_format.write(BODIES.unpack(one)).encode() for one in recorded_documents())
+    written = (toml_format.write(BODIES.unpack(document)).encode() for document in recorded_documents())
     return accepted(run, [*written, *manual_toml()])
 
 

@@ -26,7 +26,7 @@ CONTROL = member("./control", b"Package: atoll\nArchitecture: amd64\n")
 
 def package(files):
     parts = {b"debian-binary": b"2.0\n", b"control.tar": CONTROL, b"data.tar": files}
-    return MAGIC + b"".join(b"%-48s%-10d`\n%s" % (name, len(one), one) for name, one in parts.items())
+    return MAGIC + b"".join(b"%-48s%-10d`\n%s" % (name, len(part), part) for name, part in parts.items())
 
 
 def seeds():

@@ -33,7 +33,9 @@ def seeds():
     yield b'0application/json\n{"a": [[1.5, NaN]], "b": [3, 4]}'
     yield b'1application/json\n{"a": {"k": [1]}, "b": "text", "c": "data:text/plain;base64,YWJj"}'
     yield b"2text/plain; charset=utf-8\nsome text"
-    inputs = [{"name": one.name, "datatype": one.datatype.name, "shape": [1, 2], "data": [1, 2]} for one in TENSORS]
+    inputs = [
+        {"name": tensor.name, "datatype": tensor.datatype.name, "shape": [1, 2], "data": [1, 2]} for tensor in TENSORS
+    ]
     outputs = [{"name": "a", "parameters": {"classification": 1, "binary_data": True}}]
     yield b"0\n" + json.dumps({"id": "1", "inputs": inputs, "outputs": outputs, "parameters": {"timeout": 9}}).encode()
     body, length = infer_request(b'{"a": 1, "b": "c"}', "application/json", MODELS[1])

@@ -14,8 +14,8 @@ mutate = mutate_text
 
 def seeds():
     heads = (b"", b'name = "a"\ndataset = "b"\ncode = "c.py"\n', b'name = "a"\ndataset = "b"\nrecipe = "trees"\n')
-    examples = (one.read_bytes() for one in sorted((ROOT / "examples").rglob("*.toml")))
-    return accepted(run, [*examples, *(head + one for one in manual_toml() for head in heads)])
+    examples = (path.read_bytes() for path in sorted((ROOT / "examples").rglob("*.toml")))
+    return accepted(run, [*examples, *(head + text for text in manual_toml() for head in heads)])
 
 
 def run(data, _folder):

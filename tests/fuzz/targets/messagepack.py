@@ -19,7 +19,7 @@ mutate = mutate_after_first_byte
 
 
 def seeds():
-    found = [b"\0" + one for one in recorded_documents()]
+    found = [b"\0" + document for document in recorded_documents()]
     for number, union in enumerate(UNIONS):
         for kind in union._types.values():
             with suppress(ValueError):  # its fields depend on each other

@@ -34,10 +34,10 @@ ATTRIBUTES = {"INT": 1, "INTS": [1, 1], "STRING": "nchw->nc"}
 def seeds():
     yield from map(fusion.model, (fusion.HARD_SWISH, fusion.HARD_SIGMOID, fusion.TWO_CLIPS, fusion.WEIGHTED))
     yield onnx.parser.parse_model(test_half_attention.TEXT).SerializeToString()
-    yield from (one.read_bytes() for one in sorted((ROOT / "tests/recorded/converted-models").iterdir()))
+    yield from (path.read_bytes() for path in sorted((ROOT / "tests/recorded/converted-models").iterdir()))
     decoder = onnx.load(ROOT / "agent/cli/doctor/gpu/models/text/model.onnx", load_external_data=False)
-    nodes = {one.op_type: one for one in decoder.graph.node}.values()
-    weights = [one for one in decoder.graph.initializer if one.external_data][:2]
+    nodes = {node.op_type: node for node in decoder.graph.node}.values()
+    weights = [tensor for tensor in decoder.graph.initializer if tensor.external_data][:2]
     yield onnx.helper.make_model(
         onnx.helper.make_graph(nodes, "g", decoder.graph.input, [], weights)
     ).SerializeToString()
@@ -52,7 +52,7 @@ def model_with(operator, other):
         '<opset_import: ["" : 18]> g (float[N,3,H,W] x) => (float[N] y) <int64[1] c = {1}> {s = Shape(x)}'
     )
     schema = onnx.defs.get_schema(operator)
-    given = {name: ATTRIBUTES.get(one.type.name) for name, one in schema.attributes.items()}
+    given = {name: ATTRIBUTES.get(attribute.type.name) for name, attribute in schema.attributes.items()}
     model.graph.node.append(onnx.helper.make_node(operator, ["x", *other * (len(schema.inputs) - 1)], ["y"], **given))
     return model.SerializeToString()
 
@@ -64,10 +64,10 @@ def mutate(data, random):
         for message in messages:
             for field, value in message.ListFields():
                 values = value if field.is_repeated else [value]
-                places += [(message, field, at, one) for at, one in enumerate(values)]
+                places += [(message, field, at, element) for at, element in enumerate(values)]
                 messages.extend(values if field.message_type else ())
-        field = random.choice([*dict.fromkeys(one[1] for one in places)])
-        (message, _, at, old), (*_, new) = random.choices([one for one in places if one[1] is field], k=2)
+        field = random.choice([*dict.fromkeys(place[1] for place in places)])
+        (message, _, at, old), (*_, new) = random.choices([place for place in places if place[1] is field], k=2)
         if isinstance(old, int | float):
             new = random.choice((*INTEGERS, old + 1, old - 1, -old))
         elif isinstance(old, str) and not random.randrange(4):

@@ -22,16 +22,18 @@ mutate = mutate_after_first_byte
 
 
 def sealer(site):
-    return Sealer(site, KEYS[site], 1, PUBLIC.get, lambda _: 1, {one[:8]: one for one in KEYS}.get)
+    return Sealer(site, KEYS[site], 1, PUBLIC.get, lambda _: 1, {key[:8]: key for key in KEYS}.get)
 
 
 SENDING = sealer(SENDER)
 
 
 def seeds():
-    rumors = [Signed(*map(bytes.fromhex, one)) for one in transcript()["statements"]]
-    bodies = [GOSSIP.pack(replace(sample(kind), rumors=(one,))) for kind in GOSSIP._types.values() for one in rumors]
-    yield from (b"\0" + one for one in bodies)
+    rumors = [Signed(*map(bytes.fromhex, statement)) for statement in transcript()["statements"]]
+    bodies = [
+        GOSSIP.pack(replace(sample(kind), rumors=(rumor,))) for kind in GOSSIP._types.values() for rumor in rumors
+    ]
+    yield from (b"\0" + body for body in bodies)
     packet = SENDING.seal(RECEIVER, bodies[0])
     yield from (b"\1" + packet, b"\2" + SENDING.wrap(RECEIVER, RECEIVER, 1, packet), b"\3" + ADVERT.pack())
 

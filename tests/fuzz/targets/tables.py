@@ -40,7 +40,7 @@ def workbook():
 def database():
     with closing(sqlite3.connect(":memory:")) as made:
         made.executescript(f"pragma page_size = 512; create table visits ({', '.join(ROWS[0])})")
-        rows = [one | {"at": str(one["at"]), "ok": b"\xff"} for one in ROWS]
+        rows = [row | {"at": str(row["at"]), "ok": b"\xff"} for row in ROWS]
         made.executemany("insert into visits values (:at, :id, :label, :size, :ok)", rows)
         made.commit()
         return made.serialize()
@@ -51,11 +51,11 @@ def mutate(data, random):
 
 
 def seeds():
-    texts = [json.dumps(ROWS, default=str), "\n".join(json.dumps(one | {"x": [1]}, default=str) for one in ROWS)]
+    texts = [json.dumps(ROWS, default=str), "\n".join(json.dumps(row | {"x": [1]}, default=str) for row in ROWS)]
     for line, mark in zip(LINES, ",,;\t", strict=True):
         texts.append("\n".join([mark.join(ROWS[0]), *(line.format(n=n) for n in range(4))]))
     files = [*map(str.encode, texts), f"Title\n\n{texts[-1]}".encode("utf-16"), workbook()[SHEET], database()]
-    return [options + one for one in files for options in (b"\0", b"\3", b"\x0c")]
+    return [options + file for file in files for options in (b"\0", b"\3", b"\x0c")]
 
 
 def run(data, folder):

@@ -30,7 +30,7 @@ def test_the_dashboards_expressions_are_valid(tmp_path: Path) -> None:
     panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
     rules = [
         {"record": "panel", "labels": {"number": f"{number}"}, "expr": target["expr"].replace("$__rate_interval", "1m")}
-        for number, target in enumerate(one for panel in panels for one in panel["targets"])
+        for number, target in enumerate(target for panel in panels for target in panel["targets"])
     ]
     file = tmp_path / "rules.yaml"
     file.write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))

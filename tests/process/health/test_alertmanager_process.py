@@ -58,7 +58,7 @@ def firing(address: str) -> dict[str, Any]:
     """Labels of the active alerts, by their summaries."""
     headers = {"Authorization": f"Basic {base64.b64encode(b'atoll:secret').decode()}"}
     with urlopen(Request(f"http://{address}/api/v2/alerts", headers=headers), timeout=60) as answer:
-        return {one["annotations"]["summary"]: one["labels"] for one in json.load(answer)}
+        return {alert["annotations"]["summary"]: alert["labels"] for alert in json.load(answer)}
 
 
 async def test_alerts_fire_are_repeated_and_are_resolved(tmp_path: Path, monkeypatch) -> None:

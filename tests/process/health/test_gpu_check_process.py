@@ -41,15 +41,15 @@ def test_every_step_runs_and_says_that_the_gpu_is_not_used(profile: str, tmp_pat
             capture_output=True,
             check=False,
         )
-        assert [one["pid"] for one in own.status()["processes"]] == [one["pid"] for one in before]
+        assert [process["pid"] for process in own.status()["processes"]] == [process["pid"] for process in before]
         listed = own.atoll("model", "list"), own.atoll("status")
     finally:
         own.stop()
     assert done.returncode == 1, done.stderr
     answer = json.loads(done.stdout)
-    checks = {one["check"]: one for one in answer["checks"]}
+    checks = {check["check"]: check for check in answer["checks"]}
     has_fallen_back = profile != "generic"
-    assert [("ready on cpu fallback" in one) for one in listed] == [has_fallen_back] * 2
+    assert [("ready on cpu fallback" in line) for line in listed] == [has_fallen_back] * 2
     assert checks["models of the running site"]["ok"] != has_fallen_back
     for name in MODELS:
         assert checks[f"{name}: answers"]["ok"], checks
@@ -63,7 +63,9 @@ def test_every_step_runs_and_says_that_the_gpu_is_not_used(profile: str, tmp_pat
     assert json.loads(report)["logs"]["gguf"]
     assert not [word for word in ("confidential", "private-model", "PRIVATE KEY") if word in report]
     assert not [*temporary.glob("atoll-gpu-*")]
-    assert not [one for one in psutil.process_iter(["cmdline"]) if str(temporary) in str(one.info["cmdline"])]
+    assert not [
+        process for process in psutil.process_iter(["cmdline"]) if str(temporary) in str(process.info["cmdline"])
+    ]
 
 
 if PROVES:
@@ -75,7 +77,7 @@ if PROVES:
             site.serve("text", "text")
             site.serve("gguf", "text.gguf", "--as-is")
             prompts = [f"{'Tell of ships. ' * number}Count" for number in range(8)]
-            own, other = ([steps.generate(site, name, one) for one in prompts] for name in ("text", "gguf"))
+            own, other = ([steps.generate(site, name, prompt) for prompt in prompts] for name in ("text", "gguf"))
             assert max(map(steps.logprob_difference, own, other)) < steps.LOGPROB_DIFFERENCE_MAX
             assert steps.logprob_difference(own[0], other[1]) > steps.LOGPROB_DIFFERENCE_MAX
             site.serve("images", "images.onnx")

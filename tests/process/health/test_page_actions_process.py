@@ -139,7 +139,7 @@ async def test_the_next_account_in_a_browser_does_not_inherit_a_sign_in_with_a_k
     await become(browser, "dana")
     reads = ("1/trust", "1/people", "1/applications/tokens", "1/settings/overview")
     changes = ("commands", "commands/0", "1/sites/hub/restart", "1/sites/hub/log", "1/moves/plan")
-    for route in (*(f"GET {one}" for one in reads), *(f"POST {one}" for one in changes)):
+    for route in (*(f"GET {read}" for read in reads), *(f"POST {change}" for change in changes)):
         assert await status_of(browser, route) == 403, route
     await become(browser, "omar")
 
@@ -271,7 +271,7 @@ async def test_people_are_added_and_removed(sites, browser) -> None:
     for role in ("submitter", "reviewer"):
         await act(browser, PEOPLE, f"Add a {role}", name="ines", key=key)
         await act(browser, PEOPLE, f"Remove {role} ines")
-        assert [(one["name"], one["is_active"]) for one in hub.json(role, "list")[f"{role}s"]] == [("ines", False)]
+        assert [(row["name"], row["is_active"]) for row in hub.json(role, "list")[f"{role}s"]] == [("ines", False)]
     admin = hub.get("/1/trust")["admins"][0][:16]
     told = await act(browser, PEOPLE, f"Remove admin {admin}")
     assert "types:1" in told
@@ -289,7 +289,7 @@ async def test_keys_are_shown_once_and_revoked(sites, browser) -> None:
     assert token not in hub.log() + await browser.run("document.body.innerText")
     await check_both_widths(browser, "people")
     await act(browser, PEOPLE, "Revoke till of the cluster")
-    wait_for(lambda: [one["state"] for one in shop.get("/1/applications/tokens")["tokens"]] == ["revoked"], 120)
+    wait_for(lambda: [row["state"] for row in shop.get("/1/applications/tokens")["tokens"]] == ["revoked"], 120)
     local, page = signed_in(hub)  # after `atoll ui`, the site's own key signs
     with local.open(f"{page}/commands", b'{"command": "enrol key revoke", "names": ["shops"]}', timeout=120) as lines:
         assert b'{"code": 0}' in lines.read()
@@ -318,7 +318,7 @@ async def test_the_site_of_the_page_is_renamed_and_moved(sites, browser) -> None
 
 async def test_a_site_is_removed_on_a_phone_only_after_its_name_and_the_warnings(sites, browser) -> None:
     hub, _ = sites
-    (shop,) = (one["id"] for one in hub.get("/1/trust")["sites"] if not one["self"])
+    (shop,) = (site["id"] for site in hub.get("/1/trust")["sites"] if not site["self"])
     wait_for(lambda: hub.get("/1/dependents", site=shop)["only_served"], 120, "the shop serves its model", sites)
     await browser.show(360, 800)
     await browser.click("#menu")
@@ -336,7 +336,7 @@ async def test_a_site_is_removed_on_a_phone_only_after_its_name_and_the_warnings
     wait_for(lambda: not command.is_running(), what="cancelling ends the command")
     assert hub.get("/1/trust")["revoked"] == []
     await act(browser, "#/sites/store", "Remove", confirm="store", reason="--closed")
-    assert [(one["name"], one["reason"]) for one in hub.get("/1/trust")["revoked"]] == [("store", "--closed")]
+    assert [(row["name"], row["reason"]) for row in hub.get("/1/trust")["revoked"]] == [("store", "--closed")]
 
 
 @pytest.mark.prove
@@ -350,7 +350,7 @@ async def test_an_issuer_is_retired_but_its_key_is_removed_only_in_a_terminal(si
         wait_for(lambda: spare.get("/1/trust")["own_issuer"], 120, "the spare is an issuer", [spare])
         name = hub.get("/1/status")["name"]
         await act(browser, PEOPLE, f"Retire {name}")
-        assert {one["issuer"] for one in hub.get("/1/trust")["sites"]} == {spare.get("/1/trust")["own_issuer"]}
+        assert {site["issuer"] for site in hub.get("/1/trust")["sites"]} == {spare.get("/1/trust")["own_issuer"]}
         await act(browser, PEOPLE, f"Reinstate {name}")
         assert "atoll site retire" in await act(browser, "#/sites/spare", "Remove", "failed", confirm="spare")
         assert "It keeps issuer key" in await act(browser, "#/sites/spare", "Remove", confirm="spare", at_once=True)

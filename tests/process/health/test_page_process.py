@@ -83,9 +83,9 @@ async def page(
     browser.errors.clear()
     yield page
     await page.rest()
-    failed = [one for one in browser.errors if one.startswith("Failed to load")]
+    failed = [error for error in browser.errors if error.startswith("Failed to load")]
     assert browser.errors == failed
-    assert page.may_fail or not [one for one in failed if page.url in one]
+    assert page.may_fail or not [error for error in failed if page.url in error]
 
 
 async def test_sites_open_by_mouse_and_keyboard(browser: Chromium, page: SimulatedPage) -> None:
@@ -149,7 +149,7 @@ async def test_tables_name_firmware_that_differs_and_keep_what_somebody_points_a
     await browser.click("[aria-label=Sites] th:nth-child(2) button")  # by state; the pointer stays
     first = "document.querySelector('tbody tr')"
     name = await browser.run(f"{first}.querySelector('button').innerText")
-    next(one for one in page.sites.rows if one["name"] == name)["status"] = "dead"
+    next(row for row in page.sites.rows if row["name"] == name)["status"] = "dead"
     page.tell("/data/sites")
     await browser.until(f"{first}.innerText.includes('unreachable')")
     assert await browser.run(f"{first}.querySelector('button').innerText") == name
@@ -490,7 +490,7 @@ async def saved_table(browser: Chromium) -> list[str]:
 
 
 async def test_the_way_to_each_site_is_listed_and_explained(browser: Chromium, page: SimulatedPage) -> None:
-    row = next(one for one in page.sites.rows if one["via"] and one["status"] == "alive")
+    row = next(other for other in page.sites.rows if other["via"] and other["status"] == "alive")
     await page.open(f"sites/{row['name']}", "network")
     await browser.until("document.querySelector('.site-details').innerText.includes('Last heard')")
     await browser.until("!!document.querySelector('.site-picture td')")
@@ -498,10 +498,10 @@ async def test_the_way_to_each_site_is_listed_and_explained(browser: Chromium, p
         "[...document.querySelectorAll('.site-picture tr')].map((row) => [...row.cells].map((one) => "
         "one.textContent).join('\\t'))"
     )
-    (line,) = (one for one in lines if one.startswith(f"{row['name']}\t"))
+    (line,) = (text for text in lines if text.startswith(f"{row['name']}\t"))
     assert f"relayed by {row['via']}\t{row['address']}\t" in line
     assert line.endswith(f" min ago\tno\t{', '.join(row['homes'])}")
-    assert any("\tnone\t" in one and "3 days ago" in one for one in lines), "a dead site"
+    assert any("\tnone\t" in text and "3 days ago" in text for text in lines), "a dead site"
     details = await browser.run("document.querySelector('.site-details').innerText")
     assert f"relayed by {row['via']}, which cannot decrypt" in details
     assert f"{row['address']} (accepts no calls)" in details

@@ -72,7 +72,7 @@ async def test_an_admin_uses_the_page_over_tls_under_a_sub_path(name, hub, brows
             used = await browser.run(
                 "[...performance.getEntriesByType('resource'), ...document.links].map(one => one.href ?? one.name)"
             )
-            assert [one for one in used if not one.startswith(URL)] == []
+            assert [url for url in used if not url.startswith(URL)] == []
         assert browser.errors == []
         if name == "caddy":  # test_page_actions_process.py uploads through nginx
             await browser.run("location.hash = '#/models/-deploy'")
@@ -85,7 +85,7 @@ async def test_an_admin_uses_the_page_over_tls_under_a_sub_path(name, hub, brows
 
 
 async def test_accounts_of_nginx_get_the_roles_of_their_groups(hub, browser, tmp_path) -> None:
-    (tmp_path / "users").write_text("".join(f"{one}:{{PLAIN}}word\n" for one in ("dana", "omar", "eve")))
+    (tmp_path / "users").write_text("".join(f"{name}:{{PLAIN}}word\n" for name in ("dana", "omar", "eve")))
     await browser.call("Network.enable")
     with proxy("nginx", hub.host, tmp_path, ACCOUNTS):
         for user, shown, status in (

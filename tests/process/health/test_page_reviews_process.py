@@ -91,7 +91,7 @@ async def check_view(browser: Chromium, name: str) -> None:
         await browser.run(f"{AXE['OUT'].read_text()}; 0")
     listed = "({violations}) => violations.map(one => `${one.id}: ${one.nodes[0].html}`)"
     assert await browser.run(f"axe.run({{resultTypes: ['violations']}}).then({listed})") == []
-    assert [one for one in browser.errors if not one.startswith("Failed to load")] == []
+    assert [error for error in browser.errors if not error.startswith("Failed to load")] == []
 
 
 async def status_of(browser: Chromium, route: str) -> int:
@@ -107,12 +107,12 @@ def push_code(site: Daemon, source: str, name: str, *options: str) -> str:
 
 
 def code_at(site: Daemon, digest: str) -> dict:
-    return next((one for one in site.get("/1/code")["code"] if one["digest"] == digest), {})
+    return next((row for row in site.get("/1/code")["code"] if row["digest"] == digest), {})
 
 
 def wait_for_state(site: Daemon, digest: str, state: str) -> None:
     def is_reached() -> bool:
-        return [one["state"] for one in code_at(site, digest).get("models", ())] == [state]
+        return [model["state"] for model in code_at(site, digest).get("models", ())] == [state]
 
     wait_for(is_reached, 60, f"the model is {state}", [site])
 
@@ -141,10 +141,10 @@ async def test_two_signatures_approve_code_and_the_audit_log_names_them(sites) -
     wait_for_state(paris, digest, "refused")
     assert code_at(paris, digest)["approved_by"] == ["alice", "bob"]
     report = paris.json("audit", "report")
-    assert [(one["digest"], one["reviewer"], one["approved"]) for one in report["reviews"]] == [
+    assert [(review["digest"], review["reviewer"], review["approved"]) for review in report["reviews"]] == [
         (digest, name, is_approved) for is_approved in (True, False) for name in ("alice", "bob")
     ]
-    assert "other" not in {one["kind"] for one in report["rows"]}
+    assert "other" not in {row["kind"] for row in report["rows"]}
     wait_for(lambda: "paris" in berlin.alive(), 60, "paris is back", sites)
 
 
@@ -222,7 +222,7 @@ async def test_a_viewer_sees_every_view_and_can_change_nothing(sites, browser) -
         await browser.run(f"location.hash = '#/{view}'")
         await shows(browser, text)
         shown = await browser.run(TEXT)
-        assert not [one for one in ("Settings", "Deploy", "Try it", "Whole log", "Withdraw") if one in shown]
+        assert not [label for label in ("Settings", "Deploy", "Try it", "Whole log", "Withdraw") if label in shown]
     assert browser.errors == [], "no view has asked for what it may not have"
     await check_view(browser, "viewer")
     for route in (
@@ -260,7 +260,7 @@ async def test_an_admin_deploys_a_model_with_a_key_in_the_browser(sites, browser
     await browser.until("document.querySelector('.deploying .good')?.innerText === 'deployed'")
     await check_view(browser, "deploy")
     assert paris.model("types", "1")["state"] == "ready"
-    assert "types" not in {one["name"] for one in berlin.get("/1/status")["models"]}
+    assert "types" not in {model["name"] for model in berlin.get("/1/status")["models"]}
     assert not (berlin.state_dir / "deploy").exists()
     for box in ("paris", "berlin"):
         await browser.click(f".site-picker [value={box}]")

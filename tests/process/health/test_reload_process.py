@@ -58,7 +58,7 @@ def chat(site: Daemon, **more: object) -> tuple[int, str]:
 
 def served_by(site: Daemon, name: str) -> set[str]:
     rows = [row for row in site.get("/1/models")["models"] if row["name"] == name]
-    return {one["name"] for row in rows for one in row["sites"] if one["state"] == "ready"}
+    return {place["name"] for row in rows for place in row["sites"] if place["state"] == "ready"}
 
 
 @contextmanager
@@ -136,7 +136,7 @@ def test_upstreams_come_change_and_go_without_losing_an_answer(sites: list[Daemo
         assert "no other site serves llama:1 now" in refused
 
         def workers() -> int:
-            return sum("model_server_proxy" in " ".join(one.cmdline()) for one in shop.children())
+            return sum("model_server_proxy" in " ".join(child.cmdline()) for child in shop.children())
 
         def answer_late(handler: Handler) -> None:
             del old.routes["/v1/chat/completions"]
@@ -166,7 +166,7 @@ def test_a_job_trains_on_a_data_set_while_it_is_bound(sites: list[Daemon]) -> No
     job = submit_job(hub, rounds=10_000, sites_min=1)
 
     def has_trainer() -> bool:
-        return f"trainer {job}" in [one["name"] for one in shop.get("/1/status")["processes"]]
+        return f"trainer {job}" in [process["name"] for process in shop.get("/1/status")["processes"]]
 
     def round_now() -> int:
         return hub.get(f"/1/jobs/{job}")["round"]
@@ -187,7 +187,7 @@ def test_a_job_trains_on_a_data_set_while_it_is_bound(sites: list[Daemon]) -> No
 def test_a_restart_loses_no_request_and_cannot_be_repeated_by_others(sites: list[Daemon]) -> None:
     hub, shop = sites
     hub.cli("model", "push", str(times_model(hub.folder, 2)), "--name", "double", "--sites", "hub,shop")
-    wait_for(lambda: all(len(served_by(one, "double")) == 2 for one in sites), of=sites)
+    wait_for(lambda: all(len(served_by(member, "double")) == 2 for member in sites), of=sites)
     assert "there is no admin key" in shop.cli("restart", "hub", ok=False).stderr
     key = load_signer(argparse.Namespace(admin_key=hub.identity_dir / "admin.key"))
     found = hub.admin.post("/1/sites/shop/challenge")
@@ -212,5 +212,5 @@ def test_a_restart_loses_no_request_and_cannot_be_repeated_by_others(sites: list
     assert shop.get("/1/status")["boot_epoch"] == former + 2
     assert shop.admin.post("/1/sites/-/settings")["settings"]["serving"]["slots"] == 8
     assert "restarted by admin" in shop.log()
-    assert all(one.status() != psutil.STATUS_ZOMBIE for one in shop.children())
+    assert all(child.status() != psutil.STATUS_ZOMBIE for child in shop.children())
     assert shop.stop()[0] == 0

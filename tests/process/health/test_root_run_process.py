@@ -53,4 +53,4 @@ def test_all_files_belong_to_the_owner_of_the_state_folder(tmp_path: Path) -> No
         process.wait(60)
     assert "12345, the owner of" in told
     owners = {path: (path.lstat().st_uid, path.lstat().st_gid) for path in (state, *state.rglob("*"))}
-    assert {path: one for path, one in owners.items() if one != (USER, GROUP)} == {}
+    assert {path: owner for path, owner in owners.items() if owner != (USER, GROUP)} == {}

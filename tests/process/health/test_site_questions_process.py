@@ -132,7 +132,7 @@ def test_the_support_bundle_of_a_site_in_use_has_none_of_its_secrets(sites: list
     file = berlin.folder / "bundle.tar.gz"
     berlin.cli("support-bundle", str(file))
     with tarfile.open(file) as archive:
-        parts = [archive.extractfile(one) for one in archive.getmembers()]
+        parts = [archive.extractfile(member) for member in archive.getmembers()]
         text = "".join(part.read().decode() for part in parts if part is not None)
     assert "turned away" in text
     assert [secret for secret in secrets if secret in text] == []
@@ -166,14 +166,14 @@ def test_the_page_shows_and_asks_all_sites(sites: list[Daemon]) -> None:
     ask("/session", {"link": link})
 
     def versions() -> set[str | None]:
-        return {one["version"] for one in ask("/data/sites")["sites"]}
+        return {site["version"] for site in ask("/data/sites")["sites"]}
 
     wait_for(lambda: versions() == {__version__}, what="both have reported", of=sites)
     settings = ask("/ask/paris/settings", {"arguments": "{}"})["settings"]
     assert settings["listen"]["http_host"] == paris.host
     body = json.dumps({"sites": ["berlin", "paris", "nowhere"], "arguments": "{}"}).encode()
     with browser.open(f"{page}/ask/status", body, timeout=60) as response:
-        lines = {one["site"]: one for one in map(json.loads, response)}
+        lines = {row["site"]: row for row in map(json.loads, response)}
     assert [lines[name]["answer"]["name"] for name in ("berlin", "paris")] == ["berlin", "paris"]
     assert lines["nowhere"]["status"] == 404
 
@@ -181,9 +181,12 @@ def test_the_page_shows_and_asks_all_sites(sites: list[Daemon]) -> None:
 def test_the_operator_is_told_that_a_site_is_gone(sites: list[Daemon]) -> None:
     berlin, paris = sites
     assert berlin.cli("alert", "test").stdout == "sent to the webhook at 127.0.0.1\n"
-    assert "berlin: a test" in [one["title"] for one in Webhook.messages]
+    assert "berlin: a test" in [message["title"] for message in Webhook.messages]
     paris.crash()
     wait_for(
-        lambda: any(re.match("berlin: .*paris", one["title"]) for one in Webhook.messages), 60, "the alert", [berlin]
+        lambda: any(re.match("berlin: .*paris", message["title"]) for message in Webhook.messages),
+        60,
+        "the alert",
+        [berlin],
     )
     assert "alerts: sent to the webhook" in berlin.cli("doctor", ok=False).stdout

@@ -161,9 +161,9 @@ def test_no_canary_leaves_its_site() -> None:
     assert cluster.leaks() == {}
     assert b"number 3" in traffic, "the reports of columns were read"
     assert b"ValueError at plain.py" in traffic, "and so were the errors"
-    finished = {name for name, one in outcomes.items() if one["state"] == "finished"}
+    finished = {name for name, outcome in outcomes.items() if outcome["state"] == "finished"}
     assert finished == {"bare", *(("sized", "misfit", "pictures") if PROVES else ())}, {
-        name: one["reason"] for name, one in outcomes.items()
+        name: outcome["reason"] for name, outcome in outcomes.items()
     }
 
 

@@ -44,11 +44,11 @@ def test_a_site_with_another_column_is_left_out_and_named_everywhere() -> None:
         def is_over() -> bool:
             listed = [site.get("/1/jobs")["jobs"] for site in sites]
             shown = [site.get(f"/1/jobs/{job}") for site in sites] if all(listed) else []
-            return bool(shown) and all(has_finished(one) and len(one["rounds_done"]) == 2 for one in shown)
+            return bool(shown) and all(has_finished(view) and len(view["rounds_done"]) == 2 for view in shown)
 
         wait_for(is_over, 200.0, "it ends", sites)
         shown = berlin.get(f"/1/jobs/{job}")
-        assert {one["name"] for row in shown["rounds_done"] for one in row["counted"]} == {"rome", "paris"}
+        assert {update["name"] for row in shown["rounds_done"] for update in row["counted"]} == {"rome", "paris"}
         assert shown["final"]["accuracy"] > 0.9
         for site in sites:
             text = site.cli("job", "show", job).stdout
@@ -63,7 +63,7 @@ def test_a_site_with_another_column_is_left_out_and_named_everywhere() -> None:
 
         def is_told_why_it_cannot_begin() -> bool:
             shown = [site.cli("job", "show", job).stdout for site in sites if len(site.get("/1/jobs")["jobs"]) == 2]
-            return sum("berlin reads column 'years'" in one for one in shown) == len(sites)
+            return sum("berlin reads column 'years'" in line for line in shown) == len(sites)
 
         wait_for(is_told_why_it_cannot_begin, 200.0, "every site names the column", sites)
         assert berlin.get(f"/1/jobs/{job}")["round"] == 0

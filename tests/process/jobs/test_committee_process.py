@@ -48,7 +48,7 @@ def test_committees_outlive_their_members(sites: list[Daemon]) -> None:
 
     def is_replaced() -> bool:
         now = [sorted(view(site, job)["committee"]) for site in left]  # type: ignore[call-overload]
-        return all(one == sorted(s.name for s in left) for one in now)
+        return all(committee == sorted(s.name for s in left) for committee in now)
 
     wait_for(is_replaced, 60, "the member is replaced", left)
     reached = view(berlin, job)["round"]
@@ -70,7 +70,7 @@ def test_committees_outlive_their_members(sites: list[Daemon]) -> None:
     log = berlin.folder / "audit.jsonl"
     berlin.cli("audit", "export", str(log))
     entries = [json.loads(line).get("entry", "") for line in log.read_text().splitlines()]
-    assert any(b"register taken over by the operator" in base64.b64decode(one) for one in entries)
+    assert any(b"register taken over by the operator" in base64.b64decode(entry) for entry in entries)
     wait_for(lambda: f"recover job {job} at round" in berlin.cli("audit", "report").stdout, 60, "it is logged")
     reached = view(berlin, job)["round"]
     wait_for(lambda: view(berlin, job)["round"] > reached, 60, "it goes on alone", [berlin])  # type: ignore[operator]

@@ -50,17 +50,17 @@ def test_job_show_says_why_there_is_no_aggregator_until_a_site_can_be_one(sites)
     b.kill()
     c.stop()
     found = election(idle, job, "no_majority")
-    assert {one["name"] for one in found["committee"] if one["state"] == "silent"} == {"b", "c"}
+    assert {member["name"] for member in found["committee"] if member["state"] == "silent"} == {"b", "c"}
     assert f"atoll job recover {job}" in a.cli("job", "show", job).stdout
 
     for site in (b, c, trainer):
         site.start().wait_ready()
     wait_for(lambda: a.get(f"/1/jobs/{job}")["round"] >= 3, 120, "rounds", [a, trainer])
-    listed = wait_for(lambda: [one for one in idle.get("/1/jobs")["jobs"] if one["round"] >= 3], 5, "the list")
+    listed = wait_for(lambda: [row for row in idle.get("/1/jobs")["jobs"] if row["round"] >= 3], 5, "the list")
     assert (listed[0]["aggregator"], "accuracy" in listed[0]["metrics"]) == ("trainer", True)
     shown = idle.json("job", "show", job)
     assert shown["election"] is None
-    assert [one["round"] for one in shown["rounds_done"][:3]] == [1, 2, 3]
+    assert [round_["round"] for round_ in shown["rounds_done"][:3]] == [1, 2, 3]
     a.cli("job", "cancel", job)
 
 

@@ -198,10 +198,10 @@ def plant(holders: Sequence[Daemon], audit: Audit) -> tuple[str, np.ndarray]:
     is_in = np.array([random.SystemRandom().random() < 0.5 for _ in holders * audit.canaries])
     for at, site in enumerate(holders):
         own = range(at * audit.canaries, (at + 1) * audit.canaries)
-        rows = [(one, IN if is_in[one] else OUT) for one in own] * audit.visits
-        rows += [(one, ECHO) for one in own] * audit.echoes
+        rows = [(canary, IN if is_in[canary] else OUT) for canary in own] * audit.visits
+        rows += [(canary, ECHO) for canary in own] * audit.echoes
         if len(rows) < 10:  # one is held out; copies gain nothing where the whole site is clipped
-            rows = [one for one in rows for _ in range(10)]
+            rows = [row for row in rows for _ in range(10)]
         path = site.folder / f"{name}.csv"
         np.savetxt(path, rows, "%d", ",", header="number,mark", comments="")
         person = 'person = "number"\n' * (audit.visits > 1)
@@ -231,13 +231,13 @@ def scores_of(
     shown = wait_for(ended, 600, "the job ends", [hub])
     assert shown["state"] == "finished", shown["reason"]
     log = sites[1].cli("job", "logs", job).stdout
-    assert not any(one in log for one in ("counts as blank", "count as no change")), "it would only be noise"
+    assert not any(phrase in log for phrase in ("counts as blank", "count as no change")), "it would only be noise"
     hub.cli("job", "result", job, "--out", str(out := hub.folder / job), ok=False)
     return load_file(out / "final.safetensors")["weight"]
 
 
 def ledger(site: Daemon, dataset: str) -> dict:
-    return next(one for one in site.get("/1/privacy")["datasets"] if one["dataset"] == dataset)
+    return next(row for row in site.get("/1/privacy")["datasets"] if row["dataset"] == dataset)
 
 
 def found_and_charged(sites: list[Daemon], audit: Audit, name: str = "audit") -> tuple[float, float]:
@@ -249,7 +249,7 @@ def found_and_charged(sites: list[Daemon], audit: Audit, name: str = "audit") ->
     for _ in range(audit.jobs):
         dataset, is_in = plant(holders, audit)
         runs.append((scores_of(sites, audit, dataset, name), is_in))
-        spent += (ledger(one, dataset)["spent"] for one in holders)
+        spent += (ledger(holder, dataset)["spent"] for holder in holders)
         assert ledger(holders[0], dataset)["spent_unit"] == ("person" if BY_PERSON in audit.keys else "record")
     return told(*map(np.concatenate, zip(*runs, strict=True)), min(spent))
 
@@ -311,6 +311,6 @@ def test_a_kill_and_a_restoration_release_nothing_for_free(sites: list[Daemon], 
     site.cli("dataset", "confirm", dataset, "--spent", str(ledger(site, dataset)["spent_max"]))
     assert ledger(site, dataset)["spent"] >= before
     scores = scores + scores_of(sites, audit, dataset)
-    found, charged = told(scores, is_in, min(ledger(one, dataset)["spent"] for one in holders))
+    found, charged = told(scores, is_in, min(ledger(holder, dataset)["spent"] for holder in holders))
     assert found <= charged
     assert charged > before

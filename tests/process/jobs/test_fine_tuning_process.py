@@ -59,7 +59,7 @@ class Sites:
         settings = ""
         for name, rows in self.pooled.items():
             file = site.folder / f"{name}.jsonl"
-            file.write_text("".join(json.dumps(one) + "\n" for one in rows[len(self.sites) :: 2]))
+            file.write_text("".join(json.dumps(row) + "\n" for row in rows[len(self.sites) :: 2]))
             settings += f'[datasets.{name}]\npath = "{file}"\ncode = "approved"\n'
         site.configure(settings)
         site.script = SCRIPT
@@ -101,7 +101,7 @@ class Sites:
         assert not (folder / "out/model.onnx").exists()
 
         def states() -> dict[str, str]:
-            return {f"{one['name']}:{one['version']}": one["state"] for one in first.get("/1/status")["models"]}
+            return {f"{model['name']}:{model['version']}": model["state"] for model in first.get("/1/status")["models"]}
 
         wait_for(lambda: states().get(job["published"]) == "ready", 300, "it is served", [first])
         return job, folder / "out"
@@ -149,14 +149,14 @@ def test_a_text_classifier_answers_like_one_that_was_pushed(cluster: Sites) -> N
     names = ["numpy", "sklearn", "torch"]
 
     def table(rows: list[dict]) -> dict:
-        labels = torch.tensor([names.index(one["label"]) for one in rows])
-        return {"text": [one["text"] for one in rows], "label": labels}
+        labels = torch.tensor([names.index(row["label"]) for row in rows])
+        return {"text": [row["text"] for row in rows], "label": labels}
 
     tested = table(cluster.tested["texts"])
-    asked = ({"text": one, "truncation": True, "top_k": None} for one in tested["text"])
-    answers = [cluster.curl("/v2/models/library/ask", one) for one in asked]
+    asked = ({"text": text, "truncation": True, "top_k": None} for text in tested["text"])
+    answers = [cluster.curl("/v2/models/library/ask", question) for question in asked]
     served = torch.tensor(
-        [[{one["label"]: one["score"] for one in answer}[name] for name in names] for answer in answers]
+        [[{entry["label"]: entry["score"] for entry in answer}[name] for name in names] for answer in answers]
     )
     code, trained = plain(out, "classifier.py", None, 0)
     wanted = code["evaluate"](trained, code["load"](tested))["logits"].softmax(1)
@@ -166,16 +166,16 @@ def test_a_text_classifier_answers_like_one_that_was_pushed(cluster: Sites) -> N
     if PROVES:
         code, pooled = plain(out, "classifier.py", table(cluster.pooled["texts"]), job["rounds"])
         logits = code["evaluate"](pooled, code["load"](tested))["logits"]
-        ours, theirs = (float((one.argmax(1) == tested["label"]).float().mean()) for one in (served, logits))
+        ours, theirs = (float((scores.argmax(1) == tested["label"]).float().mean()) for scores in (served, logits))
         sys.stdout.write(f"accuracy through curl {ours:.4f}, pooled {theirs:.4f}; job: {job['final']}\n")
         assert ours >= theirs - POINT > 0.85
 
 
 def test_a_language_model_with_lora_answers_chats(cluster: Sites) -> None:
     job, out = cluster.run("chats", "llama")
-    chats = [one["messages"] for one in cluster.tested["chats"]]
-    asked = ({"model": "tickets", "messages": one[:-1], "temperature": 0, "max_tokens": 12} for one in chats)
-    answers = [cluster.curl("/v1/chat/completions", one)["choices"][0]["message"]["content"] for one in asked]
+    chats = [chat["messages"] for chat in cluster.tested["chats"]]
+    asked = ({"model": "tickets", "messages": chat[:-1], "temperature": 0, "max_tokens": 12} for chat in chats)
+    answers = [cluster.curl("/v1/chat/completions", question)["choices"][0]["message"]["content"] for question in asked]
     merged = transformers.AutoModelForCausalLM.from_pretrained(out / "fine-tuned")
     merged.requires_grad_(requires_grad=False)
     code, trained = plain(out, "chats.py", None, 0)
@@ -190,14 +190,14 @@ def test_a_language_model_with_lora_answers_chats(cluster: Sites) -> None:
         body = {"model": "pushed", "messages": chats[0][:-1], "temperature": 0, "max_tokens": 12}
         assert cluster.curl("/v1/chat/completions", body)["choices"][0]["message"]["content"] == answers[0]
         return
-    assert {one["name"] for row in job["rounds_done"] for one in row["counted"]} == {"berlin", "rome"}
-    rows = {"messages": [json.dumps(one["messages"]) for one in cluster.pooled["chats"]]}
+    assert {update["name"] for row in job["rounds_done"] for update in row["counted"]} == {"berlin", "rome"}
+    rows = {"messages": [json.dumps(chat["messages"]) for chat in cluster.pooled["chats"]]}
     _, pooled = plain(out, "chats.py", rows, job["rounds"])
     ours = float(code["evaluate"](merged, tested)["accuracy"])
     # A greedy answer is right exactly if each of its tokens is the likeliest.
-    each = [float(code["evaluate"](pooled, [one])["accuracy"]) for one in tested]
+    each = [float(code["evaluate"](pooled, [table])["accuracy"]) for table in tested]
     counts = [int((labels != -100).sum()) for _, labels in tested]
-    theirs = sum(one * count for one, count in zip(each, counts, strict=True)) / sum(counts)
+    theirs = sum(accuracy * count for accuracy, count in zip(each, counts, strict=True)) / sum(counts)
     right = sum(answer == chat[-1]["content"] for answer, chat in zip(answers, chats, strict=True))
     sys.stdout.write(
         f"right tokens {ours:.4f}, pooled {theirs:.4f}; right answers through curl {right} of {len(chats)},"

@@ -32,7 +32,7 @@ async def trainers(tmp_path: Path, forks: None) -> AsyncIterator[Trainers]:  # n
 
 
 def named(trainers: Trainers, name: str, job: str = "") -> TrainerProcess | None:
-    found = (one for one in trainers.processes() if (one.name, one.job) == (name, job))
+    found = (process for process in trainers.processes() if (process.name, process.job) == (name, job))
     return next(found, None)
 
 
@@ -124,7 +124,7 @@ async def test_a_trainer_that_is_killed_leaves_no_zombie_and_harms_no_other(trai
     await until_gone(killed.pid)
     assert the(trainers, "trainer", OTHER.id) == other
     nursery = psutil.Process(the(trainers, "fork-server").pid)
-    assert all(one.status() != psutil.STATUS_ZOMBIE for one in nursery.children())
+    assert all(child.status() != psutil.STATUS_ZOMBIE for child in nursery.children())
 
 
 async def test_whoever_no_longer_wants_a_trainer_that_is_just_being_forked_leaves_none_behind(
@@ -133,7 +133,7 @@ async def test_whoever_no_longer_wants_a_trainer_that_is_just_being_forked_leave
     folder = bars(tmp_path / "data", 600, 1)
     await trainers.warm(OTHER, local(folder))
     nursery = psutil.Process(the(trainers, "fork-server").pid)
-    before = {one.pid for one in nursery.children()}
+    before = {child.pid for child in nursery.children()}
     for wait_s in (0.0, 0.001, 0.003, 0.005, 0.01, 0.02):
         call = asyncio.create_task(trainers.warm(JOB, local(folder)))
         await asyncio.sleep(wait_s)
@@ -141,7 +141,7 @@ async def test_whoever_no_longer_wants_a_trainer_that_is_just_being_forked_leave
         with contextlib.suppress(asyncio.CancelledError):
             await call  # it may have been faster
         await trainers.release(JOB.id)
-    await until(lambda: {one.pid for one in nursery.children()} == before)
+    await until(lambda: {child.pid for child in nursery.children()} == before)
     assert await trainers.warm(JOB, local(folder)) == 540, "and it can be had afterwards"
 
 
@@ -163,7 +163,7 @@ async def test_it_is_kept_a_while_after_the_last_job_and_comes_back_when_it_is_w
 async def test_the_end_of_the_site_ends_them_all_and_a_later_call_says_so(trainers: Trainers, tmp_path: Path) -> None:
     folder = bars(tmp_path / "data", 600, 1)
     await trainers.warm(JOB, local(folder))
-    pids = [one.pid for one in trainers.processes()]
+    pids = [process.pid for process in trainers.processes()]
     call = asyncio.create_task(trainers.warm(OTHER, local(folder)))
     await asyncio.sleep(0.01)
     await trainers.close()
@@ -212,7 +212,7 @@ async def test_the_end_of_the_site_leaves_no_zombie_to_anybody(trainers: Trainer
     folder = bars(tmp_path / "data", 600, 1)
     for job in (JOB, OTHER):
         await trainers.warm(job, local(folder))
-    pids = [one.pid for one in trainers.processes()]
+    pids = [process.pid for process in trainers.processes()]
     await trainers.close()
     assert [pid for pid in pids if psutil.pid_exists(pid)] == []
 
@@ -220,7 +220,7 @@ async def test_the_end_of_the_site_leaves_no_zombie_to_anybody(trainers: Trainer
 async def test_nothing_that_is_stopped_holds_up_the_end_of_the_site(trainers: Trainers, tmp_path: Path) -> None:
     folder = bars(tmp_path / "data", 600, 1)
     base = await trainers.initialise(JOB, local(folder))
-    pids = [one.pid for one in trainers.processes()]
+    pids = [process.pid for process in trainers.processes()]
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)
     call = asyncio.create_task(trainers.train(JOB, local(folder), 1, base, 5))

@@ -37,7 +37,7 @@ async def test_only_the_gates_file_leaves_and_only_counted_remainders_are_carrie
         assert await update(2) != alone
         for round_ in (3, 4):
             await update(round_)
-        kept = sorted(one.name for one in folder.glob("remainder*"))
+        kept = sorted(path.name for path in folder.glob("remainder*"))
         assert kept == ["remainder", "remainder-3", "remainder-4"]
         updates = [WeightedUpdate(folder / "released", 1)]
         mean = await trainers.aggregation.aggregate(job, 4, updates, base)

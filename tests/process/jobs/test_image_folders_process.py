@@ -110,7 +110,7 @@ def test_timm_and_torchvision_come_with_the_job(photos: Path) -> None:
 
 @pytest.mark.prove  # it fetches packages from pip's index
 def test_the_transforms_of_the_manual_train(photos: Path) -> None:
-    (shown,) = [one for one in examples() if one.language == "python" and "torchvision" in one.text]
+    (shown,) = [example for example in examples() if example.language == "python" and "torchvision" in example.text]
     model = "model = lambda: torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(3 * 224 * 224, 2))"
     done = try_job(photos, f"{shown.text}\n{model}\n", f'{JOB}needs = ["torchvision"]\n')
     assert done.returncode == 0, done.stdout + done.stderr

@@ -82,9 +82,9 @@ def test_code_runs_where_it_is_approved() -> None:
         def is_told_everywhere() -> bool:
             said = [told(site, job) for site in (berlin, rome, paris)]
             return all(
-                "is not approved here" in one.get("rome", "")
-                and "is for shipped recipes only here" in one.get("paris", "")
-                for one in said
+                "is not approved here" in reasons.get("rome", "")
+                and "is for shipped recipes only here" in reasons.get("paris", "")
+                for reasons in said
             )
 
         wait_for(is_told_everywhere, 20.0, "each site says no, and all see it", [berlin, rome])
@@ -109,7 +109,7 @@ def test_code_runs_where_it_is_approved() -> None:
             return shown if shown["state"] == "finished" else {}
 
         shown = wait_for(ended, 120.0, "it ends", [berlin, rome])
-        counted = {one["name"] for one in shown["rounds_done"][-1]["counted"]}
+        counted = {update["name"] for update in shown["rounds_done"][-1]["counted"]}
         assert counted == {"berlin", "rome"}
         assert shown["final"]["accuracy"] > 0.6
         wait_for(lambda: has_finished(rome.get(f"/1/jobs/{job}")), 20.0, "rome knows")

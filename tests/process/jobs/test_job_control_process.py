@@ -98,7 +98,7 @@ def run_job(sites: list[Daemon], source: str = CODE, **keys: object) -> dict:
 def pooled(sites: list[Daemon], side: int) -> tuple[torch.Tensor, torch.Tensor]:
     """The rows of the two sites that take part: 0 those to train on, 1 those held out."""
     data = (LocalData(str(site.folder / "rows.csv"), holdout=0.2) for site in sites[:2])
-    inputs, targets = zip(*(OWN["load"](read_local_data(one, {})[side]) for one in data), strict=True)
+    inputs, targets = zip(*(OWN["load"](read_local_data(part, {})[side]) for part in data), strict=True)
     return torch.cat(inputs), torch.cat(targets)
 
 
@@ -134,7 +134,7 @@ def test_a_job_stops_early_and_publishes_its_best_round(sites: list[Daemon], sto
     assert torch.allclose(last, reference(sites, *range(1, 7)).weight, atol=1e-5)
     # The site of 0.1 has voted and has not trained.
     assert "old" in stopped["committee"]
-    assert {one["name"] for row in stopped["rounds_done"] for one in row["counted"]} == {"hub", "north"}
+    assert {update["name"] for row in stopped["rounds_done"] for update in row["counted"]} == {"hub", "north"}
     wait_for(lambda: has_finished(old.get(f"/1/jobs/{job}")), 60, "0.1 knows", sites)
 
 
@@ -172,7 +172,7 @@ def test_a_job_only_evaluates(sites: list[Daemon], stopped: dict) -> None:
     assert (shown["state"], shown["round"], shown["final"]["held_out"]) == ("finished", 1, len(targets))
     assert shown["final"]["loss"] == pytest.approx(log_loss(targets, chances), abs=1e-5)
     assert shown["final"]["accuracy"] == pytest.approx(accuracy_score(targets, chances.argmax(1)))
-    assert {one["name"] for one in shown["final_sites"]} == {"hub", "north"}
+    assert {site["name"] for site in shown["final_sites"]} == {"hub", "north"}
     assert "ROUND" not in hub.json("job", "logs", shown["id"])["log"]
     assert f"only evaluates: {stopped['id']}" in hub.cli("job", "show", shown["id"]).stdout
     hub.cli("job", "audit", shown["id"])

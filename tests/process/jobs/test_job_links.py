@@ -62,7 +62,7 @@ def all_are_counted(sites: Sequence[Daemon]) -> None:
 
 def test_sites_without_a_direct_way_are_connected_by_others(five: tuple[Network, list[Daemon]]) -> None:
     net, sites = five
-    around = [net.between(one, (one + 1) % 5) for one in range(5)]
+    around = [net.between(index, (index + 1) % 5) for index in range(5)]
     net.cut([rule for link in around for rule in link])  # no site reaches all others
     all_are_counted(sites)
 

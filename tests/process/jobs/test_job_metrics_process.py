@@ -72,13 +72,13 @@ def test_metrics_are_those_of_all_rows_also_across_a_region(sites: list[Daemon])
     shown = ended(sites, job)
     assert (shown["published"], shown["final"]["checked_by"]) == (f"ill:{job}", 3), shown["reason"]
     logs = [site.json("job", "logs", job)["log"] for site in sites]
-    held = [[json.loads(one) for one in re.findall(r"HELD (.*)", log)] for log in logs]
+    held = [[json.loads(line) for line in re.findall(r"HELD (.*)", log)] for log in logs]
     # Each site has evaluated the initial parameters, those of two rounds, and the file.
     for call, row in ((1, shown["rounds_done"][0]), (2, shown["final"]), (3, shown["final"])):
-        ill, odds = np.concatenate([one[call] for one in held], axis=1)
+        ill, odds = np.concatenate([record[call] for record in held], axis=1)
         assert row["metrics"]["auc"] == pytest.approx(roc_auc_score(ill, odds), abs=1e-3)
         assert row["metrics"]["recall"] == pytest.approx(recall_score(ill, odds > 0))
-    assert shown["best"]["metrics"]["auc"] == max(one["metrics"]["auc"] for one in shown["rounds_done"])
+    assert shown["best"]["metrics"]["auc"] == max(round_["metrics"]["auc"] for round_ in shown["rounds_done"])
     assert shown["mean_over_sites"] == ["=rows"]
     assert re.search(r"=rows [\d.]+ \(mean over sites\)", hub.cli("job", "show", job).stdout)
     hub.cli("job", "result", job, "--out", str(hub.folder / "pooled"))
@@ -118,7 +118,7 @@ def test_every_site_names_the_one_that_was_stopped(sites: list[Daemon], keys: di
 
     def is_named() -> bool:
         shown = (site.cli("job", "show", job, ok=False).stdout for site in left)
-        return all("OFFLINE: round 1 lacks n2" in one for one in shown)
+        return all("OFFLINE: round 1 lacks n2" in line for line in shown)
 
     wait_for(is_named, 60, "both name it", left)
     left[0].cli("job", "cancel", job)

@@ -64,7 +64,7 @@ def shown(site: Daemon, job: str, *, rounds: int, state: str = "") -> dict[str, 
 
 
 def counted(round_: dict[str, Any]) -> set[str]:
-    return {one["name"] for one in round_["counted"]}
+    return {update["name"] for update in round_["counted"]}
 
 
 def test_each_round_counts_its_sample_and_a_site_without_data_serves_the_result(sites) -> None:
@@ -72,12 +72,16 @@ def test_each_round_counts_its_sample_and_a_site_without_data_serves_the_result(
     found = shown(sites[3], job, rounds=6, state="finished")
     assert (found["sites_per_round"], "old" in found["committee"]) == (2, False)
     assert found["final"]["accuracy"] > 0.4
-    ids = {SiteId(bytes.fromhex(one.get("/1/status")["site"])): one.name for one in sites if one.name != "empty"}
+    ids = {
+        SiteId(bytes.fromhex(member.get("/1/status")["site"])): member.name
+        for member in sites
+        if member.name != "empty"
+    }
     assert all(counted(row) <= set(ids.values()) for row in found["rounds_done"])  # a site may never be drawn
     seeded = Job(job, "", "", (), 6, 1, 1, 0.1, 5, 2, 1.0, "", ())
     for row in found["rounds_done"][1:]:  # a site may learn of the job too late for the first
         if row["aggregator"] != "old":
-            assert counted(row) == {ids[one] for one in sampling_order(seeded, row["round"], ids)[:2]}
+            assert counted(row) == {ids[site_id] for site_id in sampling_order(seeded, row["round"], ids)[:2]}
     assert "sites per round: 2" in sites[0].cli("job", "show", job).stdout
     for site in sites[:3]:
         site.cli("job", "audit", job)

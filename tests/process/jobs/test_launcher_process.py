@@ -161,7 +161,7 @@ def use(sites: list[Daemon], settings: str, code: str = "signers") -> None:
         if core.process is not None:
             core.stop()
         core.start().wait_ready()
-        wait_for(lambda: all(len(one.alive()) == len(sites) for one in sites), 60, "the sites meet", sites)
+        wait_for(lambda: all(len(site.alive()) == len(sites) for site in sites), 60, "the sites meet", sites)
 
 
 def submit(hub: Daemon, source: str = OWN_LOOP, more: str = "", rounds: int = 2, processes: int = 32) -> str:
@@ -197,9 +197,9 @@ def held(rack: Rack, sites: list[Daemon], but: Path | None = None) -> Path:
 
     def found() -> list[Path]:
         return [
-            one.parent
-            for one in rack.shared.glob("*/work/held-0")
-            if one.with_name("held-1").exists() and one.parent != but
+            path.parent
+            for path in rack.shared.glob("*/work/held-0")
+            if path.with_name("held-1").exists() and path.parent != but
         ]
 
     return wait_for(found, 120, "both ranks train", sites)[0]
@@ -212,12 +212,16 @@ def wait_until_empty(rack: Rack) -> None:
 
 
 def state_of_core(site: Daemon, job: str) -> str:
-    return next(one["state"] for one in site.json("job", "show", job)["participants"] if one["name"] == "core")
+    return next(
+        participant["state"]
+        for participant in site.json("job", "show", job)["participants"]
+        if participant["name"] == "core"
+    )
 
 
 def launcher_check(site: Daemon) -> dict:
     found = json.loads(site.cli("doctor", "--json", ok=False, is_fresh=True).stdout)["checks"]
-    return next(one for one in found if one["check"] == "launcher")
+    return next(finding for finding in found if finding["check"] == "launcher")
 
 
 @pytest.fixture(scope="module")
@@ -243,7 +247,7 @@ def test_slurm_gives_the_result_of_local_processes_also_after_a_queue_and_a_kill
     assert result(sites, job) == reference
     refused = ("connect", "other file", "Unix stream", "new_group", "NCCL's calls")
     wanted = {(name, "fails" if name in refused else "works") for name in (*refused, "fully_shard")}
-    wanted_at = {(*one, node) for one in wanted for node in NODES}
+    wanted_at = {(*row, node) for row in wanted for node in NODES}
     assert checks(sites[2], job) == wanted_at | {("checkpoint", "works", "n1")}
     wait_until_empty(rack)
 
@@ -344,7 +348,7 @@ def test_a_lost_host_fails_one_attempt(sites: list[Daemon], rack: Rack, referenc
     use(sites, rack.settings(rack.srun(*SRUN)))
     job = submit(sites[0], more="arguments = { held_in = 2 }")
     first = held(rack, sites)
-    frozen = [one for one in rack.running_on("n2") if "python" in one.exe()]
+    frozen = [child for child in rack.running_on("n2") if "python" in child.exe()]
     for process in frozen:
         process.suspend()
     (held(rack, sites, but=first) / "go-on").touch()

@@ -258,7 +258,7 @@ class Site:
 
     async def attempt(self, name: str, case: Case) -> tuple[Trainers, TrainingResult | AttemptFailed]:
         number = len(self.open)
-        trainers = next((one for one in self.open if one._code_limits == case.limits), None)
+        trainers = next((site for site in self.open if site._code_limits == case.limits), None)
         if trainers is None:
             trainers = Trainers(jobs_dir=self.folder / f"jobs{number or ''}", code_limits=case.limits)
             self.open.append(trainers)

@@ -112,14 +112,14 @@ def test_an_attempt_that_fails_is_charged_once(sites: list[Daemon], where: str) 
     job = hub.json("job", "submit", str(file))["id"]
 
     def accounts() -> list[dict]:
-        every = (one.get("/1/privacy")["datasets"][0]["accounts"] for one in sites)
-        return [one for of_site in every for one in of_site if one["name"] == job]
+        every = (site.get("/1/privacy")["datasets"][0]["accounts"] for site in sites)
+        return [account for of_site in every for account in of_site if account["name"] == job]
 
     def have_given_up() -> bool:
-        return all("no update for round 1" in json.dumps(one.get(f"/1/jobs/{job}")) for one in sites)
+        return all("no update for round 1" in json.dumps(site.get(f"/1/jobs/{job}")) for site in sites)
 
     wait_for(have_given_up, 200, "all sites give up", sites)
-    assert [(one["updates"], one["epsilon"] > 4) for one in accounts()] == [(1, True)] * 3
+    assert [(account["updates"], account["epsilon"] > 4) for account in accounts()] == [(1, True)] * 3
 
 
 def test_job_try_shows_what_the_noise_costs(tmp_path: Path) -> None:

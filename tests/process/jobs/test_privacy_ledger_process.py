@@ -82,7 +82,7 @@ def test_statistics_need_noise_and_pay_for_it(sites: list[Daemon]) -> None:
     found = berlin.json(*words, "--epsilon", "1", "--range", "age=0,100")
     assert (found["rows"], found["epsilon"], [*found["columns"]]) == (3 * ROWS, 1, ["age"])
     assert found["columns"]["age"]["mean"] == pytest.approx(50, abs=1.5)
-    assert [ledger(one)["spent"] for one in sites] == [1.0] * 3
+    assert [ledger(site)["spent"] for site in sites] == [1.0] * 3
 
 
 def test_a_job_pays_for_all_that_leaves_also_at_a_site_that_is_killed(sites: list[Daemon]) -> None:
@@ -98,12 +98,12 @@ def test_a_job_pays_for_all_that_leaves_also_at_a_site_that_is_killed(sites: lis
     paris.kill()
     assert ledger(paris.start().wait_ready(120))["accounts"][1]["updates"] >= 1
     shown = ended(sites, job)
-    counted = [one["name"] for row in shown["rounds_done"] for one in row["counted"]]
+    counted = [update["name"] for row in shown["rounds_done"] for update in row["counted"]]
     for site in sites:
         account = ledger(site)["accounts"][1]
         assert 1 <= counted.count(site.name) <= account["updates"] <= ROUNDS
         assert 1.5 < account["epsilon"] <= 3.0
-    metrics = next(one["metrics"] for one in reversed(shown["rounds_done"]) if one["metrics"])
+    metrics = next(row["metrics"] for row in reversed(shown["rounds_done"]) if row["metrics"])
     assert "loss" not in metrics
     assert metrics["f1"] > 0.7
     words = ("job", "show", job)
@@ -115,13 +115,13 @@ def test_a_job_pays_for_all_that_leaves_also_at_a_site_that_is_killed(sites: lis
 
 
 def test_a_job_beyond_the_budget_is_told_before_its_first_round(sites: list[Daemon]) -> None:
-    before = [ledger(one)["spent"] for one in sites]
+    before = [ledger(site)["spent"] for site in sites]
     job, told = submitted(sites[0], 9.99)
     assert "may lack the budget at berlin (room for about " in told
     shown = ended(sites, job)
     assert (shown["state"], shown["round"]) == ("failed", 0)
     assert "and its budget is 4; it has room for about" in shown["reason"]
-    assert [ledger(one)["spent"] for one in sites] == before
+    assert [ledger(site)["spent"] for site in sites] == before
 
 
 async def test_the_web_ui_shows_the_accounts(sites: list[Daemon], tmp_path: Path) -> None:
@@ -180,7 +180,7 @@ def test_a_site_that_joins_again_to_regain_its_vote_gets_no_new_budget(sites: li
 
 
 def _checked(site: Daemon) -> dict:
-    (found,) = (one for one in site.get("/1/doctor")["checks"] if one["check"] == "privacy ledgers")
+    (found,) = (check for check in site.get("/1/doctor")["checks"] if check["check"] == "privacy ledgers")
     return found
 
 

@@ -61,11 +61,11 @@ def finished(site: Daemon, job: str) -> dict[str, Any]:
 
 
 def counted(found: dict[str, Any]) -> set[str]:
-    return {one["name"] for row in found["rounds_done"] for one in row["counted"]}
+    return {update["name"] for row in found["rounds_done"] for update in row["counted"]}
 
 
 def updates_of(site: Daemon, job: str) -> list[bytes]:
-    return [bytes.fromhex(one["update"]) for one in site.get(f"/1/jobs/{job}/audit")["rows"]]
+    return [bytes.fromhex(row["update"]) for row in site.get(f"/1/jobs/{job}/audit")["rows"]]
 
 
 def fetched(asker: Daemon, holder: Daemon, digest: bytes) -> int:
@@ -97,7 +97,7 @@ def test_an_update_of_any_job_goes_only_to_the_aggregator(sites: Sites) -> None:
     job = submit_job(sites["a"], sites_min=len(sites) + 1)  # so that the round stays open
 
     trained = [sites[name] for name in NEW]
-    wait_for(lambda: all(updates_of(one, job) for one in trained), 240, "all have trained", trained)
+    wait_for(lambda: all(updates_of(site, job) for site in trained), 240, "all have trained", trained)
     aggregator = sites[sites["a"].get(f"/1/jobs/{job}")["aggregator"]]
     holder = sites["b" if aggregator.name != "b" else "strict"]
     (update,) = updates_of(holder, job)
@@ -106,8 +106,8 @@ def test_an_update_of_any_job_goes_only_to_the_aggregator(sites: Sites) -> None:
             holder.stop()
             holder.start().wait_ready(240)
         wait_for(lambda: fetched(aggregator, holder, update) == 200, 120, "it is given", [holder])
-        others = [one for one in sites.values() if one not in (holder, aggregator)]
-        assert {fetched(one, holder, update) for one in others} == {403}
+        others = [site for site in sites.values() if site not in (holder, aggregator)]
+        assert {fetched(other, holder, update) for other in others} == {403}
     if aggregator.name in NEW:
         wait_for(lambda: fetched(others[0], aggregator, update) == 403, 120, "it is not passed on")
     sites["a"].cli("job", "cancel", job)
@@ -135,4 +135,4 @@ def test_a_waiting_job_goes_on_with_a_site_that_is_upgraded_and_one_whose_floor_
     old.stop()
     old.program = released
     old.start().wait_ready(240)
-    assert job not in {one["id"] for one in old.get("/1/jobs")["jobs"]}
+    assert job not in {row["id"] for row in old.get("/1/jobs")["jobs"]}

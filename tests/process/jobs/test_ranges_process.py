@@ -36,7 +36,7 @@ def parameters(sites: list[Daemon], job: str) -> list[str]:
 
     wait_for(lambda: all(map(is_over, sites)), 150, "finished everywhere", sites)
     found = {site.name: [row["parameters"] for row in view(site, job)["rounds_done"]] for site in sites}
-    assert len({tuple(one) for one in found.values()}) == 1, found
+    assert len({tuple(row) for row in found.values()}) == 1, found
     return found[sites[0].name]
 
 

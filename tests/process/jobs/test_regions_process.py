@@ -30,7 +30,7 @@ def regions_counted(site: Daemon, job: str) -> list[tuple[str, int]]:
     """Each region and the last of its rounds that was counted, round by round."""
     done = view(site, job)["rounds_done"]
     assert [row["round"] for row in done] == list(range(1, ROUNDS + 1))
-    return [(one["region"], one["until"]) for row in done for one in row["counted"] if "region" in one]
+    return [(update["region"], update["until"]) for row in done for update in row["counted"] if "region" in update]
 
 
 def test_regions_train_as_one_and_outlive_those_who_speak_for_them(sites: dict[str, Daemon]) -> None:
@@ -58,7 +58,7 @@ def test_regions_train_as_one_and_outlive_those_who_speak_for_them(sites: dict[s
     for region in ("north", "south"):
         untils = [until for name, until in counted if name == region]
         assert len(untils) >= ROUNDS // 2
-        assert all(one < other for one, other in pairwise(untils)), "each of its rounds once"
+        assert all(until < other for until, other in pairwise(untils)), "each of its rounds once"
     assert all(regions_counted(site, job) == counted for site in everybody)
     digests = {row["parameters"] for site in everybody for row in view(site, job)["rounds_done"][-1:]}
     assert len(digests) == 1

@@ -75,7 +75,7 @@ def trained(sites: list[Daemon], rule: str) -> tuple[dict, str]:
 def test_a_robust_rule_learns_the_line_and_names_the_broken_site(sites, rule) -> None:
     found, shown = trained(sites, rule)
     assert found["final"]["metrics"]["error"] < 0.05
-    assert [one["outliers"] for one in found["rounds_done"]] == [["broken"]] * 4
+    assert [round_["outliers"] for round_ in found["rounds_done"]] == [["broken"]] * 4
     assert "OUTLIER: the update of broken was far from most others in 4 of 4 rounds" in shown
 
 

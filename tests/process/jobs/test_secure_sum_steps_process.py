@@ -81,11 +81,11 @@ class Rig:
         return cohort, [(await self.do(events.Mask, cohort, keys[at])).vector for at in SURVIVORS]
 
     async def tally(self, cohort, vectors, places=SURVIVORS):
-        pairs = tuple((SITES[at], one.envelope) for at, one in zip(places, vectors, strict=True))
+        pairs = tuple((SITES[at], vector.envelope) for at, vector in zip(places, vectors, strict=True))
         return await self.do(events.AddEnvelopes, cohort, pairs)
 
     async def unmasked(self, cohort, vectors, holders) -> events.Unmasked:
-        columns = zip(*(one.parts for one in vectors), strict=True)
+        columns = zip(*(vector.parts for vector in vectors), strict=True)
         sums = [(await self.do(events.AddMasked, 1, parts)).digest for parts in columns]
         whole = (await self.do(events.JoinMasked, 1, tuple(sums))).digest if sums else None
         tally, survivors = ((await self.tally(cohort, vectors)).digest, tuple(SITES[at] for at in SURVIVORS))
@@ -110,7 +110,7 @@ async def test_the_result_is_that_of_a_plain_round_also_with_ranges_and_an_optim
     rig.job = replace(SECURE, ranges=3, outer="nesterov", correction="scaffold")
     prefixes = ("", "~control/")
     cohort, vectors = await rig.masked(prefixes)
-    assert [len(one.parts) for one in vectors] == [3] * 4
+    assert [len(vector.parts) for vector in vectors] == [3] * 4
     found = await rig.unmasked(cohort, vectors, (0, 1, 3, 4))
     assert await rig.unmasked(cohort, vectors, (1, 2, 3, 4)) == found  # 2 has dropped out
     plain = []

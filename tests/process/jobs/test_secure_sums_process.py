@@ -34,8 +34,8 @@ def test_a_secure_job_learns_what_a_plain_one_does_and_shows_no_site_s_metrics(s
     for secure, other in zip(undisturbed.job["rounds_done"], plain["rounds_done"], strict=True):
         assert "mse" in secure["metrics"]
         assert secure["metrics"] == pytest.approx(other["metrics"], 1e-5)
-        assert all("mse" in one for one in other["counted"])
-        assert not any("mse" in one or "holdout" in one for one in secure["counted"])
+        assert all("mse" in update for update in other["counted"])
+        assert not any("mse" in update or "holdout" in update for update in secure["counted"])
 
 
 def test_a_successor_commits_the_same_bytes_and_no_site_trains_again(sites, undisturbed):
@@ -55,7 +55,7 @@ def test_no_key_or_plain_update_is_left_when_the_jobs_are_over(sites, undisturbe
 @pytest.mark.prove
 def test_an_aggregator_that_stays_away_is_a_dropout_of_its_own_sum(sites):
     found = run(sites, ["", "MaskWanted"], sites_min=4)
-    counted = {one["name"] for one in found.job["rounds_done"][1]["counted"]}
+    counted = {update["name"] for update in found.job["rounds_done"][1]["counted"]}
     assert counted == {site.name for site in sites} - {*found.killed}
     assert found.trained_again == 0
 
@@ -98,7 +98,7 @@ def test_a_restored_site_leaves_the_job_and_takes_part_in_the_next(sites):
         site.cli("restore", *words, "--replace")
 
     found = run(sites, ["MaskWanted", ""], before_start=restore, sites_min=4)
-    assert [len(one["counted"]) for one in found.job["rounds_done"]] == [4, 4]
+    assert [len(round_["counted"]) for round_ in found.job["rounds_done"]] == [4, 4]
     assert len(run(sites, [""]).job["rounds_done"][0]["counted"]) == 5
 
 

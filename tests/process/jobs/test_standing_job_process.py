@@ -69,7 +69,7 @@ def wait_until_shown(sites, job, text):
 
 def wait_until_served(sites, version, model="ill"):
     def serves(site):
-        default = [one["version"] for one in site.get("/1/models", model=model)["models"] if one["deployed"]]
+        default = [row["version"] for row in site.get("/1/models", model=model)["models"] if row["deployed"]]
         return default == [version] and site.model(model, version)["state"] == "ready"
 
     wait_for(lambda: all(map(serves, sites)), 200, f"{version} serves", sites)
@@ -93,13 +93,14 @@ def test_appended_rows_start_a_cycle_whose_version_passes_the_rollout(sites, job
     berlin.cli("get", "model", f"ill:{job}.1")  # where a new site starts, however many cycles follow
     append([berlin], "a", 47)
     shown = wait_until_shown(sites, job, "100 new rows, 40 so far")
-    aggregator = next(one for one in sites if one.name == shown["aggregator"])
+    aggregator = next(site for site in sites if site.name == shown["aggregator"])
     aggregator.kill()
     append([berlin], "a", 53)
     aggregator.start().wait_ready(120)
     wait_until_served(sites, f"{job}.2")
     first, second = (
-        {one["name"]: one["samples"] for one in row["counted"]} for row in berlin.get(f"/1/jobs/{job}")["rounds_done"]
+        {update["name"]: update["samples"] for update in row["counted"]}
+        for row in berlin.get(f"/1/jobs/{job}")["rounds_done"]
     )
     assert second.pop("berlin") - first.pop("berlin") in range(75, 100)
     assert second == first
@@ -111,7 +112,7 @@ def test_appended_rows_start_a_cycle_whose_version_passes_the_rollout(sites, job
 def test_a_version_below_the_accuracy_gate_serves_nowhere_also_after_a_cancellation_and_a_restart(sites, job):
     berlin = sites[0]
     berlin.cli("job", "result", job, "--out", str(berlin.folder / "result"))
-    wait_for(lambda: all(one.get("/1/rollouts")["rollouts"][0]["here"]["stage"] == "ended" for one in sites), 200)
+    wait_for(lambda: all(site.get("/1/rollouts")["rollouts"][0]["here"]["stage"] == "ended" for site in sites), 200)
     append(sites, "a", 3000, wrong=0.5)
     berlin.cli("job", "resume", job)
     wait_for(lambda: berlin.get("/1/rollouts")["rollouts"][0]["is_stopped"], 300, "the rollout stops", sites)
@@ -203,7 +204,7 @@ def test_each_cycle_is_charged_until_the_budget_ends(sites):
     shown = wait_until_shown(sites, job, "the privacy budget covers no further cycle at 2 of 2 sites")
     assert (shown["state"], shown["repeat"]["cycle"]) == ("finished", 2)
     ledger = sites[0].get("/1/privacy")["datasets"][1]
-    assert [one["name"] for one in ledger["accounts"]] == [f"{job} cycle 1", f"{job} cycle 2"]
+    assert [account["name"] for account in ledger["accounts"]] == [f"{job} cycle 1", f"{job} cycle 2"]
     assert 2.0 < ledger["spent"] == shown["privacy"]["sites"][0]["epsilon"] <= 3.2
     assert sites[2].get("/1/privacy")["datasets"][1]["spent"] == 0
 
@@ -237,5 +238,5 @@ def test_a_site_that_goes_back_to_the_previous_release_starts_and_takes_no_part(
     wait_for(lambda: "rome" in sites[0].alive(), 60, "rome is back", sites)
     append(sites, "a", 100)
     shown = wait_until_shown(sites, submit(sites[:2], 'dataset = "a"\n'), "100 new rows, 0 so far")
-    assert {one["name"] for one in shown["rounds_done"][0]["counted"]} == {"berlin", "paris"}
+    assert {update["name"] for update in shown["rounds_done"][0]["counted"]} == {"berlin", "paris"}
     assert rome.get("/1/jobs")["jobs"] == []

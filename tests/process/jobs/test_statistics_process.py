@@ -53,7 +53,7 @@ def visits(name: str) -> dict:
 
 def pooled(*names: str) -> dict:
     tables = list(map(visits, names))
-    return {name: np.concatenate([one[name] for one in tables]) for name in tables[0]}
+    return {name: np.concatenate([table[name] for table in tables]) for name in tables[0]}
 
 
 def bind(site: Daemon, hub: Daemon) -> None:
@@ -122,7 +122,7 @@ def test_a_submitter_gets_the_statistics_of_the_pooled_rows(sites: list[Daemon])
     (line,) = berlin.json("audit", "report")["rows"]
     assert (line["kind"], line["bytes"]) == ("statistics", flow["bytes"])
     assert flow["bytes"] > 1000
-    entries = (base64.b64decode(one["entry"]) for one in berlin.get("/1/audit/entries")["rows"])
+    entries = (base64.b64decode(row["entry"]) for row in berlin.get("/1/audit/entries")["rows"])
     log = b"".join(entries)
     assert b"asked by anna: 250 rows, 5 columns: age, bmi, seen, target, ward" in log
     assert b"asked by anna: sum 3 of 3, masked among 3 sites" in log
@@ -146,7 +146,7 @@ def test_a_label_keeps_the_statistics_in_its_country(sites: list[Daemon]) -> Non
     assert "no site has or allows the columns hiv" in done.stderr
     (refused,) = wait_for(lambda: audited(paris)["refused"], 60, "the refusal is logged", sites)
     assert refused["who"] == "site hub"
-    assert {one["site"] for one in audited(paris)["flows"]} == {"paris"}
+    assert {flow["site"] for flow in audited(paris)["flows"]} == {"paris"}
 
 
 def test_statistics_are_off_by_default_and_an_error_tells_no_cell(sites: list[Daemon]) -> None:

@@ -135,7 +135,7 @@ async def test_a_process_that_dies_ends_the_round_and_is_named(site, tmp_path):
         await trainers.train(job, data, 1, base, 1, code=code)
     log = trainers.logs.read(job.id)
     assert "process 1: the trainer ended with status 3" in log
-    assert not [one for one in trainers.processes() if one.job == job.id]
+    assert not [process for process in trainers.processes() if process.job == job.id]
     await trainers.release(job.id)
 
 
@@ -165,7 +165,7 @@ async def test_the_default_training_gives_the_same_result_in_several_processes(s
         job = replace(JOB, id=JobId(f"line-1000000{processes}"), batch=5, epochs=3, proximal=0.5, correction="scaffold")
         base = await trainers.initialise(job, data, JobFiles(code))
         made = await trainers.train(job, data, 1, base, 1, code=JobFiles(code))
-        assert len([one for one in trainers.processes() if one.job == job.id]) == processes
+        assert len([process for process in trainers.processes() if process.job == job.id]) == processes
         found.append((parse(base.read_bytes()).tensors, parse(made.update.read_bytes()).tensors))
         await trainers.release(job.id)
     (first, alone), (_, together) = found

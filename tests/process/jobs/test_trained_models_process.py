@@ -67,7 +67,7 @@ def trained(sites: list[Daemon], job_file: Path) -> dict:
     shown = sites[0].get(f"/1/jobs/{job}")
     assert shown["state"] == "finished", shown
     name, version = shown["published"].split(":")
-    wait_for(lambda: all(one.model(name, version)["state"] == "ready" for one in sites), 100, "served", sites)
+    wait_for(lambda: all(site.model(name, version)["state"] == "ready" for site in sites), 100, "served", sites)
     return submitted
 
 
@@ -106,7 +106,7 @@ def test_a_table_answers_by_names_at_a_site_that_runs_no_code(sites: list[Daemon
     status, answers = wait_for(
         lambda: (found := curl(shop, "risk/ask", "-d", f"@{work}/rows.json"))[0] == 200 and found
     )
-    accuracy = sum(one["class"] == row["risk"] for one, row in zip(answers, new, strict=True)) / len(new)
+    accuracy = sum(answer["class"] == row["risk"] for answer, row in zip(answers, new, strict=True)) / len(new)
 
     torch.manual_seed(1)
     numbers, smoking, targets = columns(visits(work / "visits-1.csv", work / "visits-2.csv"))
@@ -124,7 +124,7 @@ def test_a_table_answers_by_names_at_a_site_that_runs_no_code(sites: list[Daemon
     assert reference > 0.8
     assert accuracy >= reference - 0.01
 
-    row = next(at for at, one in enumerate(new) if None not in one.values())
+    row = next(at for at, sample in enumerate(new) if None not in sample.values())
     cells = new[row] | {"smoking": SMOKING.index(new[row]["smoking"])}
     tensor = json.dumps([[cells[name] for name in sorted([*NUMBERS, "smoking"])]])
     status, scores = curl(shop, "risk/ask", "-d", tensor)
@@ -136,7 +136,7 @@ def test_a_table_answers_by_names_at_a_site_that_runs_no_code(sites: list[Daemon
         json.loads(shop.cli("infer", "risk", "age=90", "bmi=", "platelets=4e5", "smoking=daily").stdout)["class"]
         == "high"
     )
-    assert [one["name"] for one in shop.get("/1/models")["models"]] == ["risk"]
+    assert [listed["name"] for listed in shop.get("/1/models")["models"]] == ["risk"]
 
     for site in sites[:3]:
         site.cli("model", "unload", "risk")
@@ -180,7 +180,9 @@ def test_photos_are_answered_where_the_code_is_approved(sites: list[Daemon], wor
     new, digest, load = (sorted(work.glob("new/*/*.jpg")), submitted["code"][:12], f"{submitted['id']}-load")
     photo = ("--data-binary", f"@{new[0]}")
 
-    wait_for(lambda: all(one.model("scenes", load)["state"] == "refused" for one in sites[:3]), 60, "refused", sites)
+    wait_for(
+        lambda: all(member.model("scenes", load)["state"] == "refused" for member in sites[:3]), 60, "refused", sites
+    )
     status, told = curl(shop, "scenes/ask", *photo)
     assert (status, f"atoll code approve {digest}" in told["error"]) == (503, True)
     (work / "tensor.json").write_text(json.dumps(torch.zeros(1, 3, 96, 96).tolist()))
@@ -190,7 +192,7 @@ def test_photos_are_answered_where_the_code_is_approved(sites: list[Daemon], wor
     south.cli("code", "approve", digest)
     wait_for(lambda: curl(shop, "scenes/ask", *photo)[0] == 200, 200, "south runs the code", sites)
     for site in (north, shop):
-        assert not any("job_load" in " ".join(one.cmdline()) for one in site.children())
+        assert not any("job_load" in " ".join(child.cmdline()) for child in site.children())
     assert curl(shop, "scenes/ask", *photo, "-H", "Atoll-Residency: FR,IT")[0] == 200
     status, told = curl(shop, "scenes/ask", *photo, "-H", "Atoll-Residency: FR")
     assert (status, f"atoll code approve {digest}" in told["error"]) == (503, True), told
@@ -198,7 +200,7 @@ def test_photos_are_answered_where_the_code_is_approved(sites: list[Daemon], wor
     (work / "cut.jpg").write_bytes(new[0].read_bytes()[:700])
     assert curl(shop, "scenes/ask", "-F", f"image=@{work}/cut.jpg")[0] == 400
     answers = [curl(shop, "scenes/ask", "-F", f"image=@{path}")[1] for path in new]
-    accuracy = sum(one["class"] == path.parent.name for one, path in zip(answers, new, strict=True)) / len(new)
+    accuracy = sum(answer["class"] == path.parent.name for answer, path in zip(answers, new, strict=True)) / len(new)
 
     torch.manual_seed(1)
     example = runpy.run_path(str(work / "photos/scenes.py"))
@@ -208,7 +210,9 @@ def test_photos_are_answered_where_the_code_is_approved(sites: list[Daemon], wor
     @torch.no_grad()
     def features(paths: list[Path]) -> tuple[torch.Tensor, torch.Tensor]:
         photos = torch.stack([example["plain"](Image.open(path)) for path in paths])
-        return torch.cat([*map(body, photos.split(32))]), torch.tensor([SCENES.index(one.parent.name) for one in paths])
+        return torch.cat([*map(body, photos.split(32))]), torch.tensor(
+            [SCENES.index(path.parent.name) for path in paths]
+        )
 
     head = pooled(nn.Linear(512, 5), *features(sorted(work.glob("photos-*/*/*.jpg"))), epochs=4, batch=16, rate=0.3)
     inputs, targets = features(new)

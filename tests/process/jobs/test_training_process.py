@@ -68,7 +68,7 @@ async def trainers(tmp_path: Path, forks: None) -> AsyncIterator[Trainers]:  # n
 
 def trainer_of(trainers: Trainers) -> TrainerProcess | None:
     """The job's, if it runs."""
-    return next((one for one in trainers.processes() if one.job == JOB.id), None)
+    return next((process for process in trainers.processes() if process.job == JOB.id), None)
 
 
 @pytest.mark.timeout(240)  # the export loads PyTorch's compiler: 6 s on an idle core
@@ -87,7 +87,7 @@ async def test_rounds_learn_and_the_result_is_served_as_pytorch_computes_it(tmp_
         accuracies.append(dict(attempts[0].metrics)["accuracy"])
         assert dict(attempts[0].metrics)["holdout"] == 60
         updates = [WeightedUpdate(attempt.update, attempt.samples) for attempt in attempts]
-        assert [one.weight for one in updates] == [540, 540]
+        assert [update.weight for update in updates] == [540, 540]
         base = (await trainers.aggregation.aggregate(JOB, round_, updates, base=base)).parameters
     assert accuracies[0] < 0.5
     assert accuracies[-1] > 0.9

@@ -59,7 +59,7 @@ def test_trees_from_secure_sums_answer_by_names(sites: list[Daemon], work: Path)
 
     (work / "rows.json").write_text(json.dumps(new))
     _, answers = wait_for(lambda: (found := curl(sites[2], "risk/ask", "-d", f"@{work}/rows.json"))[0] == 200 and found)
-    right = [one["class"] == row["risk"] for one, row in zip(answers, new, strict=True)]
+    right = [answer["class"] == row["risk"] for answer, row in zip(answers, new, strict=True)]
     assert sum(right) / len(right) > (0.82 if PROVES else 0.75), "guessing gives 0.4"
     assert any(row["bmi"] is None for row in new)
 
@@ -75,7 +75,7 @@ def test_days_that_float32_merges_are_learned_and_served_apart(sites: list[Daemo
     trained(sites, job_file(work, text, text=table))
     rows = json.dumps([{"day": 20240100 + day} for day in (16, 17, 18)])
     _, answers = wait_for(lambda: (found := curl(sites[2], "sales/ask", "-d", rows))[0] == 200 and found)
-    assert [one["sales"] for one in answers] == pytest.approx([0, 100, 0], abs=10)
+    assert [answer["sales"] for answer in answers] == pytest.approx([0, 100, 0], abs=10)
 
 
 REGIONS = 'regions = ["region-north", "region-south"]\nregion_sites_min = 1'

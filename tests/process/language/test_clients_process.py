@@ -152,8 +152,8 @@ async def test_openai_agents_runs_an_agent_with_a_tool(model, is_stream):
         config = agents.RunConfig(model_provider=agents.OpenAIProvider(openai_client=client))
         if is_stream:
             result = agents.Runner.run_streamed(agent, QUESTION, run_config=config)
-            raw = [one.data async for one in result.stream_events() if one.type == "raw_response_event"]
-            assert "".join(one.delta for one in raw if one.type == "response.output_text.delta") == ANSWER
+            raw = [event.data async for event in result.stream_events() if event.type == "raw_response_event"]
+            assert "".join(event.delta for event in raw if event.type == "response.output_text.delta") == ANSWER
         else:
             result = await agents.Runner.run(agent, QUESTION, run_config=config)
     assert (result.final_output, rooms) == (ANSWER, ["cellar"])
@@ -181,7 +181,7 @@ async def test_pydantic_ai_calls_tools_streams_and_gets_objects(model, provider)
     async with pydantic_ai.Agent(name, instructions="Be brief.", tools=[measure]) as agent:
         assert (await agent.run(QUESTION)).output == ANSWER
         async with agent.run_stream(QUESTION) as result:
-            assert "".join([one async for one in result.stream_text(delta=True)]) == ANSWER
+            assert "".join([text async for text in result.stream_text(delta=True)]) == ANSWER
     assert rooms == ["cellar", "cellar"]
     async with pydantic_ai.Agent(name, output_type=Place) as agent:
         assert (await agent.run(QUESTION)).output == Place(room="cellar")
@@ -213,7 +213,7 @@ def test_the_anthropic_package_calls_tools_streams_thinks_and_counts(model):
         thinking = {"type": "adaptive"}
         thought, text = client.messages.create(model=model, messages=HI, max_tokens=20, thinking=thinking).content
         assert (thought.thinking, text.text) == (THOUGHTS, ANSWER)
-        assert model in [one.id for one in client.models.list()]
+        assert model in [entry.id for entry in client.models.list()]
         with pytest.raises(anthropic.NotFoundError, match="there is no language model 'other'"):
             client.messages.create(model="other", messages=HI, max_tokens=1)
 
@@ -237,7 +237,7 @@ def test_answers_and_events_have_the_makers_types(sites, model):
     assert last.response.usage.input_tokens > 0
     assert strictly(Message, body("messages", messages=HI, max_tokens=9)).content[0].text == said
     events = events_in(RawMessageStreamEvent, body("messages", messages=HI, max_tokens=9, stream=True))
-    assert "".join(one.delta.text for one in events if one.type == "content_block_delta").strip() == said
+    assert "".join(event.delta.text for event in events if event.type == "content_block_delta").strip() == said
     counted = json.loads(body("responses/input_tokens", input=QUESTION))
     assert counted == {"object": "response.input_tokens", "input_tokens": last.response.usage.input_tokens}
 
@@ -249,7 +249,7 @@ def test_vercels_ai_sdk_has_conversations_with_tools(monkeypatch):
     found = json.loads(run_module(source))
     wanted = {"texts": [ANSWER] * 3, "rooms": ["cellar"] * 2}
     assert len(found) == 6 * len(KINDS)
-    assert {name: one for name, one in found.items() if one != wanted} == {}
+    assert {name: answer for name, answer in found.items() if answer != wanted} == {}
 
 
 @pytest.fixture(scope="module")
@@ -269,7 +269,7 @@ def test_a_reference_stands_for_an_item_only_with_the_same_token(sites, two_toke
 
     item, second = (answer(chosen, input=HI)[1]["output"][-1] for _ in range(2))
     assert item["id"] != second["id"]
-    whole, named = ([*HI, one, *HI] for one in (item, {"type": "item_reference", "id": item["id"]}))
+    whole, named = ([*HI, entry, *HI] for entry in (item, {"type": "item_reference", "id": item["id"]}))
     counted = answer(path="responses/input_tokens", input=named)
     assert counted == answer(path="responses/input_tokens", input=whole)
     assert counted[0] == answer(input=named)[0] == 200
@@ -299,7 +299,7 @@ def token(site, name, scope):
 )
 def test_consecutive_turns_of_the_user_are_joined(sites, model, path):
     def read_tokens(*texts):
-        turns = [{"role": "user", "content": one} for one in texts]
+        turns = [{"role": "user", "content": text} for text in texts]
         asked = {"model": model, "input" if path == "responses" else "messages": turns}
         status, body, _ = post(sites[0], path, asked | ({"max_tokens": 9} if path == "messages" else {}))
         assert status == 200, body
@@ -334,10 +334,10 @@ def test_a_stop_sequence_is_named(messages, model, stops, tokens, wanted):
     asked["thinking"] = {"type": "disabled"}  # an upstream has its own default
     with messages.stream(**asked) as stream:
         counted = messages.count_tokens(model=model, messages=HI).input_tokens
-        for one in (stream.get_final_message(), messages.create(**asked)):
-            assert (one.content[0].text, one.stop_reason, one.stop_sequence) == wanted
-            assert one.usage.input_tokens + one.usage.cache_read_input_tokens == counted
-            assert one.usage.output_tokens > 0
+        for message in (stream.get_final_message(), messages.create(**asked)):
+            assert (message.content[0].text, message.stop_reason, message.stop_sequence) == wanted
+            assert message.usage.input_tokens + message.usage.cache_read_input_tokens == counted
+            assert message.usage.output_tokens > 0
 
 
 @pytest.mark.parametrize("model", ["here", "gguf", "converted", "upstream"])
@@ -365,7 +365,7 @@ def openais_vocabulary():
 
     source = 'import all from "js-tiktoken/ranks/cl100k_base"; console.log(JSON.stringify(all))'
     given = json.loads(run_module(source))
-    ranks = {b64decode(one): at for at, one in enumerate(given["bpe_ranks"].split()[2:])}
+    ranks = {b64decode(token): at for at, token in enumerate(given["bpe_ranks"].split()[2:])}
     found = tiktoken.Encoding("cl100k_base", pat_str=given["pat_str"], mergeable_ranks=ranks, special_tokens={})
     assert found.encode("hello world") == [15339, 1917]
     with pytest.MonkeyPatch.context() as patch:
@@ -400,7 +400,7 @@ def test_a_list_of_prompts_and_parameters_without_effect_are_taken(sites, model)
     asked = {"model": model, "prompt": ["a=", "b", "c="], "n": 2, "prompt_cache_options": {"mode": "implicit"}}
     found = json.loads(post(sites[0], "completions", asked)[1])
     texts = [ANSWER, ANSWER, "", "", ANSWER, ANSWER]
-    assert [(one["index"], one["text"]) for one in found["choices"]] == [*enumerate(texts)]
+    assert [(choice["index"], choice["text"]) for choice in found["choices"]] == [*enumerate(texts)]
     assert found["usage"]["prompt_tokens"] == 8
     status, body, _ = post(sites[0], "completions", asked | {"prompt": ["a", "a" * 3000]})
     assert (status, json.loads(body)["error"]["code"]) == (400, "context_length_exceeded")

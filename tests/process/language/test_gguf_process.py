@@ -71,7 +71,7 @@ def written(site: Daemon, model: str) -> tuple[str, str]:
 def wait_until_ready(sites: list[Daemon], model: str, names: set[str]) -> None:
     def ready(site: Daemon) -> set[str]:
         rows = [row for row in site.get("/1/models")["models"] if row["name"] == model][-1:]
-        return {one["name"] for row in rows for one in row["sites"] if one["state"] == "ready"}
+        return {place["name"] for row in rows for place in row["sites"] if place["state"] == "ready"}
 
     wait_for(lambda: all(ready(site) == names for site in sites), 60, of=sites)
 
@@ -167,7 +167,7 @@ def test_the_clients_of_responses_and_messages_get_what_a_chat_completion_writes
         response = client.responses.create(**asked)
         assert (response.output_text, response.usage.input_tokens) == (expected, chat["usage"]["prompt_tokens"])
         events = client.responses.create(**asked, stream=True)
-        assert "".join(one.delta for one in events if one.type == "response.output_text.delta") == expected
+        assert "".join(event.delta for event in events if event.type == "response.output_text.delta") == expected
     with anthropic.Anthropic(base_url=f"http://{paris.http}", api_key="none") as client:
 
         def answer(source: dict) -> str:
@@ -187,7 +187,7 @@ def test_the_clients_of_responses_and_messages_get_what_a_chat_completion_writes
         source = {"type": "base64", "media_type": "image/png", "data": url.partition(",")[2]}
         assert answer(source) == expected
         same = ("grey", "WebP", "16 bits on its side")
-        assert len({answer({**source, "data": b64encode(FILES[one]).decode()}) for one in same}) == 1
+        assert len({answer({**source, "data": b64encode(FILES[kind]).decode()}) for kind in same}) == 1
         with pytest.raises(anthropic.BadRequestError, match="fetches nothing"):
             answer({"type": "url", "url": f"http://{paris.http}/v2/health/live"})
         with pytest.raises(anthropic.BadRequestError, match="image 1 cannot be read"):
@@ -215,7 +215,9 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(sites: list[
         suspend(server)
     with ThreadPoolExecutor() as pool:
         asked = pool.submit(ask, berlin, "phi", prompt=PROMPT, user="x" * 2 * CHECK_BYTES_MAX)
-        (chosen,) = wait_for(lambda: [site for site, one in servers.items() if has_request(one.parent())], 30, of=sites)
+        (chosen,) = wait_for(
+            lambda: [site for site, process in servers.items() if has_request(process.parent())], 30, of=sites
+        )
         servers[chosen].send_signal(signal.SIGABRT)
         for server in servers.values():
             server.resume()
@@ -299,5 +301,5 @@ def test_replicas_go_to_sites_that_have_it_and_a_rollout_takes_back_what_they_ca
     told = berlin.cli("model", "push", str(unknown), "--name", "moe", ok=False)
     assert (told.returncode, "unknown model architecture: 'qwen9'" in told.stderr) == (1, True)
     berlin.cli("model", "push", str(unknown), "--name", "moe", "--no-check")
-    wait_for(lambda: any("was taken back" in one.cli("status", ok=False).stdout for one in sites[:2]), 60, of=sites)
+    wait_for(lambda: any("was taken back" in site.cli("status", ok=False).stdout for site in sites[:2]), 60, of=sites)
     assert written(paris, "moe")[1] == continuation(good, PROMPT, TOKENS)

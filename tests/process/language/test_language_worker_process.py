@@ -121,8 +121,8 @@ class Worker:
             digests.append(hashlib.sha256(content).digest())
         message = LoadModel(KEY, "smol", "1", "berlin", digests[0], (CUDA,), golden, 0.0, *digests[1:])
         self.channel.send(TO_WORKER.pack(message), descriptors)
-        for one in descriptors:
-            os.close(one)
+        for descriptor in descriptors:
+            os.close(descriptor)
         return self.told()
 
 
@@ -156,9 +156,9 @@ def worker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Worker]:
 def connections(worker: Worker) -> Iterator[list[Connection]]:
     with contextlib.ExitStack() as closing:
         made = [Connection(worker.channel) for _ in range(3)]
-        for one in made:
-            closing.callback(one.doorbell.close)
-            closing.callback(one.slots.close)
+        for link in made:
+            closing.callback(link.doorbell.close)
+            closing.callback(link.slots.close)
         yield made
 
 

@@ -78,9 +78,9 @@ def test_two_llama_servers_share_the_requests_and_the_loss_of_one_fails_none(tmp
         lost.send_signal(signal.SIGSTOP)
         with ThreadPoolExecutor(3) as threads:
             asked = [threads.submit(ask, site, is_stream=number % 2 == 0) for number in range(6)]
-            wait_for(lambda: has_unread_request(ports[0]) or all(one.done() for one in asked), 60)
+            wait_for(lambda: has_unread_request(ports[0]) or all(future.done() for future in asked), 60)
             lost.kill()
-            assert all(one.result() for one in asked)
+            assert all(future.result() for future in asked)
         down = f"server {urls[0]} of upstream rack is down"
         wait_for(lambda: down in site.cli("status").stdout, 60)
 

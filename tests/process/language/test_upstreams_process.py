@@ -36,11 +36,11 @@ def ask(site: Daemon, **request: Any) -> tuple[int, str, str]:
 def ready(site: Daemon) -> set[str]:
     """Names of the sites that serve the model, as one of them knows it."""
     (row,) = site.get("/1/models")["models"]
-    return {one["name"] for one in row["sites"] if one["state"] == "ready"}
+    return {place["name"] for place in row["sites"] if place["state"] == "ready"}
 
 
 def can_call_all(site: Daemon) -> bool:
-    return not any(one["unreachable"] for one in site.get("/1/members")["members"])
+    return not any(member["unreachable"] for member in site.get("/1/members")["members"])
 
 
 def test_any_site_answers_with_the_nearest_server_that_works(servers: dict[str, SmallModelServer]) -> None:

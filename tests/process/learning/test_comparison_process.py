@@ -35,14 +35,16 @@ def settings(site):
 def blinded(path):
     """Write the detector with all its boxes and scores set to 0."""
     model = onnx.load(PEOPLE)
-    next(one for one in model.graph.node if "boxes" in one.output).output[0] = "seen"
+    next(node for node in model.graph.node if "boxes" in node.output).output[0] = "seen"
     model.graph.node.append(onnx.helper.make_node("Sub", ["seen", "seen"], ["boxes"]))
     onnx.save(model, path)
     return path
 
 
 def detectors(site):
-    return {one["version"]: one["state"] for one in site.get("/1/status")["models"] if one["name"] == "detector"}
+    return {
+        model["version"]: model["state"] for model in site.get("/1/status")["models"] if model["name"] == "detector"
+    }
 
 
 def test_a_called_model_is_replaced_only_by_a_better_one_and_an_older_site_keeps_its_own():

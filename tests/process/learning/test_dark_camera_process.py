@@ -37,7 +37,7 @@ LABELS = {
 
 def frames():
     with av.open(vtest()) as source:
-        yield from (one.to_ndarray(format="rgb24", width=640, height=360) for one in source.decode(video=0))
+        yield from (frame.to_ndarray(format="rgb24", width=640, height=360) for frame in source.decode(video=0))
 
 
 def video(light):
@@ -57,7 +57,7 @@ def video(light):
 
 def write_teacher(path, brightness):
     model = onnx.load(PEOPLE)
-    (cast,) = (one for one in model.graph.node if "image" in one.input)
+    (cast,) = (graph_node for graph_node in model.graph.node if "image" in graph_node.input)
     cast.input[0], node = "lit", onnx.helper.make_node
     gain = [
         node("Cast", ["image"], ["seen"], to=onnx.TensorProto.FLOAT),
@@ -66,8 +66,8 @@ def write_teacher(path, brightness):
         node("Div", ["usual", "mean"], ["gain"]),
         node("Mul", ["seen", "gain"], ["lit"]),
     ]
-    for one in reversed(gain):
-        model.graph.node.insert(0, one)
+    for graph_node in reversed(gain):
+        model.graph.node.insert(0, graph_node)
     onnx.save(model, path)
     return path
 
@@ -77,7 +77,7 @@ def write_wrong_labels(folder, labelled):
     for part in ("images", "labels"):
         (folder / part).mkdir(parents=True)
     (folder / "classes.txt").write_text("person\n")
-    for number in [one for one in labelled if one < SHOWN][::3]:
+    for number in [index for index in labelled if index < SHOWN][::3]:
         Image.fromarray(labelled[number]).save(folder / f"images/{number}.jpg")
         rows = (
             f"0 {(a + c) / 2} {1 - (b + d) / 2} {c - a} {d - b}\n" for a, b, c, d in LABELS[number] / ([640, 360] * 2)
@@ -120,20 +120,20 @@ def submit(wire, changes):
 
 
 def served(site):
-    (version,) = (one["version"] for one in site.get("/1/models", model="people")["models"] if one["deployed"])
+    (version,) = (model["version"] for model in site.get("/1/models", model="people")["models"] if model["deployed"])
     return version
 
 
 def comparison(site, version):
     (row,) = site.get("/1/own-learning")["datasets"]
-    return next((one for one in row["comparisons"] if one["version"] == version), {})
+    return next((comparison for comparison in row["comparisons"] if comparison["version"] == version), {})
 
 
 def wait_for_stage(wire, name, version, *stages):
     def is_there():
         site = wire.sites[name]
-        found = [(one["version"], one["here"]["stage"]) for one in site.get("/1/rollouts")["rollouts"]]
-        assert found in [[(version, one)] for one in stages], str(
+        found = [(rollout["version"], rollout["here"]["stage"]) for rollout in site.get("/1/rollouts")["rollouts"]]
+        assert found in [[(version, stage)] for stage in stages], str(
             (found, site.get("/1/jobs"), site.get("/1/own-learning"))
         )
         return True
@@ -143,7 +143,7 @@ def wait_for_stage(wire, name, version, *stages):
 
 def judge(wire, name, labelled):
     """Return the missed and the false boxes of the site's default version, as shares of all people."""
-    numbers, asks = [one for one in labelled if one >= SHOWN], []
+    numbers, asks = [index for index in labelled if index >= SHOWN], []
     is_pushed = served(wire.sites[name]) == "1"  # it takes tensors, and the job's versions take pictures
     here = {"Atoll-Residency": COUNTRIES[name]}  # unlike a stream's frames, an application's may be forwarded
     for number in numbers:
@@ -162,7 +162,7 @@ def judge(wire, name, labelled):
         answer = json.loads(told.body)
         if is_pushed:
             answer = {"boxes": np.reshape(answer["outputs"][0]["data"], (-1, 5)).tolist()}
-        boxes = [one.box for one in read_answer(answer).only().detections]
+        boxes = [detection.box for detection in read_answer(answer).only().detections]
         people, found = people + len(LABELS[number]), found + len(boxes)
         for person in LABELS[number]:
             if matches := [box for box in boxes if overlap(person, box) >= 0.5]:
@@ -228,10 +228,10 @@ def test_no_frame_is_in_the_decrypted_traffic(wire):
                 row = np.asarray(image)[180]
             marks |= {file.read_bytes()[3000:3048], row[200:264].tobytes(), row[200:392, 0].tobytes()}
         marks.add(video(LIGHT[name]).read_bytes()[30_000:30_048])
-    marks |= {base64.b64encode(one) for one in marks}
+    marks |= {base64.b64encode(mark) for mark in marks}
     for name, clear in wire.clear.items():
         traffic = b"".join(clear.texts)
         print(f"{name}: {len(traffic)} bytes, {len(marks)} marks")  # noqa: T201
         assert clear.closed == []
         assert PEOPLE.read_bytes()[50_000:50_048] in traffic, "what did cross is found"
-        assert [one for one in marks if one in traffic] == []
+        assert [mark for mark in marks if mark in traffic] == []

@@ -109,7 +109,7 @@ def files_with(site, content):
 
 def as_jobs_read(site, name, classes, *columns):
     tables = read_local_data(LocalData(str(site.state_dir / "samples" / name / "labelled")), classes)
-    return [row for one in tables for row in zip(*(one[column] for column in columns), strict=True)]
+    return [row for table in tables for row in zip(*(table[column] for column in columns), strict=True)]
 
 
 def test_requests_of_another_site_are_never_kept_even_through_nested_calls(sites):
@@ -118,7 +118,7 @@ def test_requests_of_another_site_are_never_kept_even_through_nested_calls(sites
     ask(other, "outer", b"foreign nested")
     ask(shop, "outer", b"own nested")
     assert feedback(shop, "mood", ask(shop, "mood", b"own direct"), "bad") == (200, '{"labelled":1}')
-    assert [one["cells"] for one in samples(shop, "texts")] == [{"text": "own nested"}]
+    assert [sample["cells"] for sample in samples(shop, "texts")] == [{"text": "own nested"}]
     assert feedback(shop, "mood", foreign, "bad")[0] == 404
     assert files_with(shop, b"foreign direct") == files_with(shop, b"foreign nested") == []
 
@@ -171,11 +171,11 @@ def test_frames_that_moved_without_a_box_are_kept_and_labelled_in_cvat(shop, tmp
     wait_for(lambda: len(samples(shop, "door")) >= 8, 90, "frames are kept", [shop])
     stop_stream(shop, "visitors")
     wait_for(lambda: not has_stream_worker(shop))
-    assert {one["reason"] for one in samples(shop, "door")} == {"missed", "random"}
+    assert {sample["reason"] for sample in samples(shop, "door")} == {"missed", "random"}
     wait_for_reason(shop, "teacher people does not label door")
 
     shop.cli("dataset", "export", "door", str(tmp_path / "out"))
-    first, second, *_ = (one.name for one in (tmp_path / "out").iterdir())
+    first, second, *_ = (path.name for path in (tmp_path / "out").iterdir())
 
     def imported(label, *options):
         with zipfile.ZipFile(tmp_path / "job.zip", "w") as archive:
@@ -185,7 +185,9 @@ def test_frames_that_moved_without_a_box_are_kept_and_labelled_in_cvat(shop, tmp
             )
             archive.writestr("annotations.xml", f"<annotations>{''.join(images)}</annotations>")
         done = shop.cli("dataset", "import", "door", str(tmp_path / "job.zip"), *options, ok=label == "dog")
-        return done.stdout + done.stderr, {one["file"]: one["label"] for one in samples(shop, "door", "import")}
+        return done.stdout + done.stderr, {
+            sample["file"]: sample["label"] for sample in samples(shop, "door", "import")
+        }
 
     text, labels = imported("cat", "--empty")
     assert ("unknown class 'cat'" in text, labels) == (True, {})
@@ -196,11 +198,11 @@ def test_a_teacher_labels_the_rest_and_jobs_read_its_boxes(shop):
     shop.cli("model", "push", str(PEOPLE), "--name", "people", "--sites", "shop")
     wait_for(lambda: not samples(shop, "door"), 90, "the teacher has labelled", [shop])
     taught = samples(shop, "door", "model")
-    assert all(one["label"] and one["teacher"] == "people" for one in taught)
-    wait_for(lambda: all("annotations.json" in files_with(shop, one["id"].encode()) for one in taught))
+    assert all(sample["label"] and sample["teacher"] == "people" for sample in taught)
+    wait_for(lambda: all("annotations.json" in files_with(shop, sample["id"].encode()) for sample in taught))
     rows = as_jobs_read(shop, "door", {"labels": ["person", "dog"]}, "image", "boxes")
     assert {tuple(image.shape) for image, _ in rows} == {(3, 360, 640)}
-    expected = [[], [[20, 40, 60, 120]], *([box["box"] for box in one["label"]] for one in taught)]
+    expected = [[], [[20, 40, 60, 120]], *([box["box"] for box in sample["label"]] for sample in taught)]
     assert sorted(boxes.double().round(decimals=1).tolist() for _, boxes in rows) == sorted(expected)
 
 
@@ -254,7 +256,7 @@ async def test_a_person_labels_classes_and_boxes_in_the_browser(shop, tmp_path):
             ):
                 await keys(key)
                 await shown(text)
-            labels = {one["cells"]["text"]: one["label"] for one in samples(shop, "texts", "person")}
+            labels = {sample["cells"]["text"]: sample["label"] for sample in samples(shop, "texts", "person")}
             assert labels == {MARKUP: "bad", "own nested": "good"}
 
             assert await browser.run("document.querySelectorAll('nav a').length") == 1

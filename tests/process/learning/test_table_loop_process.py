@@ -101,10 +101,10 @@ def says(site, age):
 def visits(site, count, ill_from, *, is_batch=False):
     """An application asks about patients, and reports what they turned out to have."""
     ages = [round(rng.uniform(0, 100), 4) for _ in range(count)]
-    for some in [ages] if is_batch else ([one] for one in ages):
-        rows = [{"age": one} for one in some]
+    for some in [ages] if is_batch else ([age] for age in ages):
+        rows = [{"age": age} for age in some]
         _, request = post(site, "ask", rows if is_batch else rows[0])
-        post(site, "feedback", {"id": request, "labels": ["ill" if one > ill_from else "well" for one in some]})
+        post(site, "feedback", {"id": request, "labels": ["ill" if age > ill_from else "well" for age in some]})
 
 
 def learning(site):
@@ -116,7 +116,7 @@ def wait_until_served(sites, *versions):
         if learning(site)["serving"] != [f"risk:{version}"]:  # the cheapest question first
             return False
         rollouts = site.get("/1/rollouts")["rollouts"]
-        is_settled = all(one["here"]["stage"] != "trying" for one in rollouts)
+        is_settled = all(rollout["here"]["stage"] != "trying" for rollout in rollouts)
         return is_settled and site.model("risk", version)["state"] == "ready"
 
     wait_for(lambda: all(map(serves, sites, versions)), 120, f"{versions} serve", sites)
@@ -124,9 +124,9 @@ def wait_until_served(sites, *versions):
 
 def wait_for_candidate(sites, version):
     def compares(site):
-        states = {one["version"]: one["state"] for one in site.get("/1/status")["models"]}
+        states = {model["version"]: model["state"] for model in site.get("/1/status")["models"]}
         assert states.get(version) == "candidate", (states, site.listed_job(version.partition(".")[0]))
-        return any(one["version"] == version for one in learning(site)["comparisons"])
+        return any(comparison["version"] == version for comparison in learning(site)["comparisons"])
 
     wait_for(lambda: all(map(compares, sites)), 200, f"{version} is compared", sites)
 
@@ -154,7 +154,7 @@ def test_the_next_cycle_runs_after_the_aggregator_was_killed(sites, job):
     berlin, paris, rome = sites
     before = berlin.get(f"/1/jobs/{job}")
     assert before["state"] == "resting"
-    (killed,) = (one for one in sites if one.name == before["aggregator"])
+    (killed,) = (site for site in sites if site.name == before["aggregator"])
     killed.crash()
     other = paris if killed is berlin else berlin
     wait_for(lambda: other.listed_job(job)["aggregator"] not in ("", None, killed.name), 120, "a takeover", sites)
@@ -166,15 +166,15 @@ def test_the_next_cycle_runs_after_the_aggregator_was_killed(sites, job):
     visits(berlin, 400, 15, is_batch=True)
     visits(paris, 200, 60)  # version 1 takes no batches, so the site could not return to it after one
     visits(rome, 100, 80)
-    wait_for(lambda: all(learning(one)["comparisons"][0]["verdict"] != "comparing" for one in sites), 120, of=sites)
+    wait_for(lambda: all(learning(site)["comparisons"][0]["verdict"] != "comparing" for site in sites), 120, of=sites)
     wait_until_served(sites, f"{job}.2", f"{job}.1", "1")
     assert [(says(site, 45), says(site, 75)) for site in sites] == [("ill", "ill"), ("well", "ill"), ("well", "well")]
     rounds = berlin.get(f"/1/jobs/{job}")["rounds_done"]
-    assert [len(one["counted"]) for one in rounds] == [3, 3]  # rome's floor admits only secure sums
+    assert [len(row["counted"]) for row in rounds] == [3, 3]  # rome's floor admits only secure sums
 
 
 def test_figures_of_a_data_set_with_a_floor_stay_at_its_site(sites):
-    rows = {one["site"]: one for one in sites[0].json("learning", "status", "--fleet")["datasets"]}
+    rows = {dataset["site"]: dataset for dataset in sites[0].json("learning", "status", "--fleet")["datasets"]}
     berlin, rome = (rows[name]["comparisons"][0] for name in ("berlin", "rome"))
     assert (berlin["verdict"], berlin["metric"], rome["verdict"]) == ("better", "accuracy", "not better")
     assert berlin["candidate_value"] > berlin["served_value"]
@@ -255,7 +255,10 @@ def test_a_site_returns_alone_after_a_restart_and_fails_no_request(sites, job):
     paris.start().wait_ready(120)
     wait_until_served([paris], f"{job}.2")
     wait_for(
-        lambda: any(one["is_previous"] and one["verdict"] == "comparing" for one in learning(paris)["comparisons"]),
+        lambda: any(
+            comparison["is_previous"] and comparison["verdict"] == "comparing"
+            for comparison in learning(paris)["comparisons"]
+        ),
         60,
         "paris looks back",
         [paris],
@@ -272,7 +275,7 @@ def test_a_site_returns_alone_after_a_restart_and_fails_no_request(sites, job):
         asking = pool.submit(keep_asking)
         try:
             wait_until_served(sites, f"{job}.2", "1", "1")
-            wait_for(lambda: [one["version"] for one in paris.get("/1/status")["models"]] == ["1"], 60, of=[paris])
+            wait_for(lambda: [model["version"] for model in paris.get("/1/status")["models"]] == ["1"], 60, of=[paris])
         finally:
             has_returned.set()
     asking.result()

@@ -81,7 +81,7 @@ def test_a_shop_streams_a_language_models_answer(sites, name):
 
 def test_being_hidden_is_no_problem_for_status_and_doctor(sites):
     def findings(site):
-        return {one["check"]: one for one in site.get("/1/doctor")["checks"]}
+        return {check["check"]: check for check in site.get("/1/doctor")["checks"]}
 
     for site in sites.values():
         wait_for(lambda site=site: not site.get("/1/status")["reasons"], 30, "all is well", [site])

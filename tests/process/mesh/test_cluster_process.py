@@ -190,10 +190,10 @@ def check_history(site: Daemon, job: str, rounds: int) -> None:
     """Every round once, no update twice, and each round begins where the last one ended."""
     done = site.get(f"/1/jobs/{job}")["rounds_done"]
     assert [row["round"] for row in done] == list(range(1, rounds + 1))
-    updates = [one["update"] for row in done for one in row["counted"]]
+    updates = [update["update"] for row in done for update in row["counted"]]
     assert len(updates) == len(set(updates))
     for row in done:
-        names = [one["name"] for one in row["counted"]]
+        names = [update["name"] for update in row["counted"]]
         assert len(names) == len(set(names)) >= 2
     assert all(row["accuracy"] is not None and row["loss"] is not None for row in done)
 
@@ -226,17 +226,17 @@ def check_metrics(site: Daemon, job: str) -> None:
     wait_for(lambda: len(site.get(f"/1/jobs/{job}")["final_sites"]) == len(ALL), 20, "all judge it")
     told = site.get(f"/1/jobs/{job}")
     (first, _), counted = told["rounds_done"], told["rounds_done"][1]["counted"]
-    held_out = sum(one["holdout"] for one in counted)
-    mean = sum(one["accuracy"] * one["holdout"] for one in counted) / held_out
+    held_out = sum(update["holdout"] for update in counted)
+    mean = sum(update["accuracy"] * update["holdout"] for update in counted) / held_out
     assert first["metrics"]["accuracy"] == pytest.approx(mean)
     assert told["final"]["metrics"].keys() == {"accuracy", "loss", "precision", "recall", "f1", "auc"}
     assert (told["final"]["held_out"], told["left_s"]) == (held_out, None)
-    assert {one["name"] for one in told["final_sites"]} == ALL
-    last = [one["metrics"]["accuracy"] for one in told["final_sites"]]
+    assert {row["name"] for row in told["final_sites"]} == ALL
+    last = [row["metrics"]["accuracy"] for row in told["final_sites"]]
     assert min(last) <= told["final"]["accuracy"] <= max(last)
     shown = site.cli("job", "show", job).stdout
-    for one in counted:
-        assert re.search(rf"1 +{one['name']} +{one['samples']} +{one['accuracy']:.4f}", shown)
+    for update in counted:
+        assert re.search(rf"1 +{update['name']} +{update['samples']} +{update['accuracy']:.4f}", shown)
 
 
 def check_result(site: Daemon, job: str) -> None:

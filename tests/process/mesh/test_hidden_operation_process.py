@@ -107,14 +107,14 @@ def test_an_admin_examines_and_drains_a_shop_from_another_site(sites, asking, na
     admin.cli("undrain", name)
     answers(admin, shop)
     fleet = admin.cli("hw", "drift", "--fleet").stdout
-    assert all(one in fleet for one in sites), fleet
+    assert all(site in fleet for site in sites), fleet
 
 
 def test_a_shops_support_bundle_has_its_members_and_no_proxy_password(net, sites):
     file = sites["proxied"].folder / "support.tar.gz"
     sites["proxied"].cli("support-bundle", str(file))
     with tarfile.open(file) as archive:
-        text = b"".join(archive.extractfile(one).read() for one in archive if one.isfile())
+        text = b"".join(archive.extractfile(entry).read() for entry in archive if entry.isfile())
     assert b"ordinary" in text
     assert (net.folder / "proxy.password").read_bytes().strip() not in text
 
@@ -126,7 +126,7 @@ def test_the_web_ui_has_the_reports_of_all_sites(sites, name):
         return json.loads(sites[name].machine.run(sys.executable, "-c", IN_THE_BROWSER, link, *words))
 
     def reported():
-        return {one["name"] for one in ask("/data/sites")["sites"] if one["version"]}
+        return {site["name"] for site in ask("/data/sites")["sites"] if site["version"]}
 
     wait_for(lambda: reported() == set(sites), 30, "all have reported", [sites[name]])
     flows = ask("/ask/proxied/data-flows", json.dumps({"arguments": '{"since": 0}'}))
@@ -144,8 +144,8 @@ def test_a_version_that_a_shop_publishes_is_rolled_out_to_replicas_in_waves(site
 
     def serving(factor):
         replies = {site.name: json.loads(post(site, "/v2/models/m/infer", ONE)[1]) for site in every}
-        assert all(one["outputs"][0]["data"] == [factor] for one in replies.values()), replies
-        return {name for name, one in replies.items() if one["parameters"]["served_by"] == name}
+        assert all(reply["outputs"][0]["data"] == [factor] for reply in replies.values()), replies
+        return {name for name, reply in replies.items() if reply["parameters"]["served_by"] == name}
 
     admin.cli("model", "push", str(times_model(admin.folder, 1)), "--name", "m", "--replicas", "3")
     replicas = wait_for(lambda: len(found := serving(1)) == 3 and found, 30, "three serve", every)
@@ -163,7 +163,7 @@ def test_a_job_that_one_shop_submits_has_its_result_at_another(sites):
     job = submit_job(sites["strict"], epochs=1, sites_min=len(every), publish="digits")
     wait_for(lambda: has_finished(view(reader, job)), 120, "all are counted", every)
     reader.cli("job", "result", job, "--out", str(reader.folder / "result"))
-    assert {"metrics.csv", "model.onnx"} <= {one.name for one in (reader.folder / "result").iterdir()}
+    assert {"metrics.csv", "model.onnx"} <= {path.name for path in (reader.folder / "result").iterdir()}
     reader.cli("job", "audit", job)
 
 
@@ -173,7 +173,7 @@ def test_all_sites_witness_each_others_audit_logs(sites):
     for name, site in sites.items():
 
         def witnesses(site=site):
-            return {one["name"] for one in site.get("/1/audit/verify")["witnesses"]}
+            return {witness["name"] for witness in site.get("/1/audit/verify")["witnesses"]}
 
         wait_for(lambda name=name: witnesses() == set(sites) - {name}, 60, "witnessed", [site])
         assert "sound: nothing was changed" in site.cli("audit", "verify").stdout
@@ -186,7 +186,7 @@ def test_all_are_upgraded_with_a_package_from_a_shop(sites):
 
     def states():
         found = [site.get("/1/upgrade") for site in every]
-        return {(one["version"], one["release"]["here"]["stage"]) for one in found}
+        return {(status["version"], status["release"]["here"]["stage"]) for status in found}
 
     wait_for(lambda: states() == {("0.2.0", "ended")}, 300, "all have it", every)
     all_meet(every)

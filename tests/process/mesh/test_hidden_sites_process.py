@@ -175,10 +175,10 @@ def test_a_shop_has_no_socket_for_other_sites(sites):
     def bound(site):
         processes = [psutil.Process(site.process.pid), *site.children()]
         return {
-            (one.type, one.laddr.port)
+            (connection.type, connection.laddr.port)
             for process in processes
-            for one in process.net_connections("inet")
-            if one.status == psutil.CONN_LISTEN or one.type == socket.SOCK_DGRAM
+            for connection in process.net_connections("inet")
+            if connection.status == psutil.CONN_LISTEN or connection.type == socket.SOCK_DGRAM
         }
 
     hub, lyon, _ = sites

@@ -68,7 +68,7 @@ def refusal(site, issuer, *more):
 
 def finding(site, check):
     checks = json.loads(site.cli("doctor", "--json", ok=False).stdout)["checks"]
-    return next(one for one in checks if one["check"] == check)
+    return next(finding for finding in checks if finding["check"] == check)
 
 
 def renews(site):

@@ -21,7 +21,7 @@ class Fleet:
         return row["status"] == "alive" and bool(row["relayed"])
 
     def statuses(self, about: int, by: list[int]) -> set[object]:
-        return {rows(self.sites[one])[self.sites[about].name]["status"] for one in by}
+        return {rows(self.sites[index])[self.sites[about].name]["status"] for index in by}
 
     def stays_up(self, seconds: float) -> None:
         """Nobody holds anybody dead for this long."""
@@ -55,14 +55,17 @@ def test_a_cut_between_two_sites_is_a_detour_and_no_death(five: Fleet) -> None:
     """This holds also for a cut in one direction: other sites forward the acks."""
     five.net.cut([*five.net.between(0, 1), five.net.one_way(2, 3)])
     wait_for(
-        lambda: all(five.is_relayed(one, other) for one, other in ((0, 1), (1, 0), (3, 2))), 25, "relayed", five.sites
+        lambda: all(five.is_relayed(caller, other) for caller, other in ((0, 1), (1, 0), (3, 2))),
+        25,
+        "relayed",
+        five.sites,
     )
     assert said_dead(five.sites) == []
 
 
 def test_a_site_whose_datagrams_are_all_blocked_gossips_through_homes(five: Fleet) -> None:
     others = range(1, 5)
-    five.net.cut([r for one in others for r in five.net.between(0, one, "meta l4proto udp")])
+    five.net.cut([r for other in others for r in five.net.between(0, other, "meta l4proto udp")])
     wait_for(lambda: len(rows(five.sites[1])["s0"]["homes"]) == 2, 25, "it has homes", five.sites)
     wait_for(lambda: five.sites[0].get("/1/status")["state"] == "ready", 10, "it is not isolated")
     five.stays_up(3.0)
@@ -71,7 +74,7 @@ def test_a_site_whose_datagrams_are_all_blocked_gossips_through_homes(five: Flee
 
 def test_blocked_calls_kill_nobody(five: Fleet) -> None:
     others = range(1, 5)
-    five.net.cut([r for one in others for r in five.net.between(0, one, "meta l4proto tcp")])
+    five.net.cut([r for other in others for r in five.net.between(0, other, "meta l4proto tcp")])
     five.stays_up(3.0)
     assert said_dead(five.sites) == []
 

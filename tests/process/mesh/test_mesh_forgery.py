@@ -32,7 +32,7 @@ def test_the_town_works_without_an_attack(town: Town) -> None:
     anna = town.named("anna")
     assert len(sent_to(town, anna)[0]) > 100
     assert anna.dropped == 0
-    states = {member.state for one in town.honest for member in one.swim.members().values()}
+    states = {member.state for site in town.honest for member in site.swim.members().values()}
     assert states == {"alive"}
     berta = town.named("berta")
     town.step(berta, Leave())
@@ -78,4 +78,4 @@ def test_an_insider_can_kill_nobody_and_speak_for_nobody(town: Town) -> None:
     assert found.opened > 5_000, "most of what it says is well formed"
     assert found.dropped > 2_000, "and what is not is counted"
     assert found.counted > 1_000, "as are the statements in it"
-    assert set(HONEST) == {one.name for one in town.honest}
+    assert set(HONEST) == {site.name for site in town.honest}

@@ -174,7 +174,7 @@ async def test_the_audit_journal_keeps_its_entries_through_a_power_cut(tmp_path:
         left = shutil.copy(image, tmp_path / "left")
         journal.close()
     with mounted("ext4", str(left), disk, "-o", "loop"):
-        assert [one for _, one in read_journal(disk / "audit.journal")] == [entry(n) for n in range(61)]
+        assert [sealed for _, sealed in read_journal(disk / "audit.journal")] == [entry(n) for n in range(61)]
 
 
 @contextlib.contextmanager

@@ -44,7 +44,7 @@ class Three:
 
     def check(self, at: int, name: str) -> dict[str, object]:
         found = self.sites[at].get("/1/doctor")["checks"]
-        return next(one for one in found if one["check"] == name)
+        return next(finding for finding in found if finding["check"] == name)
 
 
 @pytest.fixture
@@ -95,7 +95,7 @@ def test_a_site_without_tcp_is_named_and_not_used_until_its_ports_open(three: Th
     assert three.ask("single", at=1).status == 200, "its own applications are served"
     assert not three.check(0, "outbound calls")["ok"]
     removed = three.sites[0].get("/1/route/explain", model="shared")["removed"]
-    assert any(one["name"] == "s1" and "cannot be called" in one["removed_by"] for one in removed)
+    assert any(row["name"] == "s1" and "cannot be called" in row["removed_by"] for row in removed)
     three.net.heal()
     wait_for(lambda: three.ask("single").status == 200, 30, "used again", three.sites)
 

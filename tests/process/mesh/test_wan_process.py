@@ -29,7 +29,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def row(at: Daemon, of: str) -> Any:
-    rows = {one["name"]: one for one in at.get("/1/members")["members"]}
+    rows = {member["name"]: member for member in at.get("/1/members")["members"]}
     return rows[of]
 
 
@@ -39,9 +39,12 @@ def test_five_sites_learn_their_round_trips(cluster: Cluster) -> None:
     wait_for(lambda: error_median(daemons) <= 0.4, 150.0, "estimates are good", daemons)
     # Estimates may be good before this pair has exchanged a probe.
     wait_for(
-        lambda: (one := row(daemons[0], "lisbon"))["rtt_ms"] and not one["rtt_is_estimated"], 60.0, "measured", daemons
+        lambda: (member := row(daemons[0], "lisbon"))["rtt_ms"] and not member["rtt_is_estimated"],
+        60.0,
+        "measured",
+        daemons,
     )
-    (lisbon,) = [one for one in daemons[0].json("members")["members"] if one["name"] == "lisbon"]
+    (lisbon,) = [member for member in daemons[0].json("members")["members"] if member["name"] == "lisbon"]
     assert lisbon["rtt_ms"] >= 39.0
     assert not lisbon["rtt_is_estimated"]
 
@@ -51,7 +54,7 @@ def test_a_way_that_is_cut_in_one_direction_makes_a_member_relayed_not_dead(clus
     network.cut("paris", "madrid")
     wait_for(lambda: row(sites["paris"], "madrid")["relayed"], 60.0, "relayed", [sites["paris"]])
     for daemon in sites.values():
-        assert {one["status"] for one in daemon.get("/1/members")["members"]} <= {"alive", "suspect"}
+        assert {member["status"] for member in daemon.get("/1/members")["members"]} <= {"alive", "suspect"}
     network.cut("paris", "madrid", is_cut=False)
     wait_for(lambda: not row(sites["paris"], "madrid")["relayed"], 60.0, "direct again")
     wait_for(lambda: len(sites["lisbon"].alive()) == 5, 60.0, "all alive again")

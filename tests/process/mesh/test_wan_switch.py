@@ -83,7 +83,7 @@ def test_each_pair_has_a_round_trip_of_its_own(network: WideNetwork) -> None:
 @pytest.mark.usefixtures("echo")
 def test_loss_and_one_way_cuts_do_what_they_say(network: WideNetwork) -> None:
     network.lane("one", "two", loss=0.5)
-    lost = sum(one is None for one in trips(network, "one", 20, lost_s=0.5))
+    lost = sum(rtt_s is None for rtt_s in trips(network, "one", 20, lost_s=0.5))
     assert 2 <= lost <= 18
     network.lane("one", "two", loss=0.0)
     network.cut("two", "one")

@@ -68,7 +68,7 @@ def server() -> Iterator[SmallModelServer]:
 def sites(server: SmallModelServer) -> Iterator[list[Daemon]]:
     def settings(site: Daemon) -> None:
         inputs, kinds = load_wine(return_X_y=True)
-        rows = ((one[0], one[2], one[10], WINES[kind]) for one, kind in zip(inputs, kinds, strict=True))
+        rows = ((row[0], row[2], row[10], WINES[kind]) for row, kind in zip(inputs, kinds, strict=True))
         write_csv(wines := site.folder / "wines.csv", ["alcohol", "ash", "Hue", "wine"], rows)
         write_csv(texts := site.folder / "texts.csv", ["text", "answer"], [])
         (pictures := site.folder / "digits").mkdir()
@@ -144,7 +144,7 @@ def wines(sites: list[Daemon]) -> np.ndarray:
     push(site, saved(model, inputs, site.folder / "wine.onnx"), "wine")
     saved(LogisticRegression().fit(inputs, 2 - kinds), inputs, site.folder / "bad.onnx")
     table = held_out(site.folder / "wines.csv", classes={"wine": WINES})
-    return model.predict(torch.stack([table[one] for one in INPUTS], 1).numpy()) == table["wine"].numpy()
+    return model.predict(torch.stack([table[column] for column in INPUTS], 1).numpy()) == table["wine"].numpy()
 
 
 def python_model(site: Daemon, name: str, source: str) -> None:
@@ -180,7 +180,7 @@ def test_no_row_reaches_a_model_at_another_site(sites: list[Daemon], wines: np.n
     assert "it responds to the rows with errors" in verdict(here, "sender", holdout="wines", target="wine")
     assert "may not be called while accuracy is measured" in here.cli("model", "logs", "sender").stdout
     counted = httpx.get(f"http://{there.http}/v2/models/away/stats", trust_env=False).json()
-    assert not any(one["inference_count"] for one in counted["model_stats"])
+    assert not any(stat["inference_count"] for stat in counted["model_stats"])
 
 
 def test_a_rollout_goes_back_from_a_bad_version_and_on_with_a_good_one(sites: list[Daemon], wines: np.ndarray) -> None:
@@ -247,9 +247,9 @@ def with_predict(site: Daemon, folder: Path) -> None:
 def pictures(site: Daemon, _: Path) -> None:
     images, digits = load_digits(return_X_y=True)
     pixels = (images[:200] * 15).astype(np.uint8)
-    for number, (one, digit) in enumerate(zip(pixels, digits, strict=False)):
+    for number, (image, digit) in enumerate(zip(pixels, digits, strict=False)):
         (folder := site.folder / "digits" / str(digit)).mkdir(exist_ok=True)
-        Image.fromarray(one.reshape(8, 8)).save(folder / f"{number}.png")
+        Image.fromarray(image.reshape(8, 8)).save(folder / f"{number}.png")
     inputs = (images[200:260] * 15 / 255).astype(np.float32)
     model = LogisticRegression().fit(inputs, digits[200:260])
     push(site, saved(model, inputs, site.folder / "digits.onnx"), "digits")
@@ -266,7 +266,7 @@ def with_answers(site: Daemon, answer: Callable[[str], str]) -> list[bool]:
     """Expect the model's answer for four of the texts; return which held-out rows those are."""
     wanted = {text: answer(text) if at % 3 else "other" for at, text in enumerate(WORDS)}
     write_csv(site.folder / "texts.csv", ["text", "answer"], [*wanted.items()] * 2)
-    return [one != "other" for one in held_out(site.folder / "texts.csv")["answer"]]
+    return [given != "other" for given in held_out(site.folder / "texts.csv")["answer"]]
 
 
 def pipeline(site: Daemon, folder: Path) -> None:

@@ -183,9 +183,9 @@ def test_tritons_decoupled_client_gets_each_response(sites: Any) -> None:
             ask()
             ask(enable_empty_final_response=True)
             got = [responses.get(timeout=60) for _ in range(21)]
-        finals = [one.get_response().parameters["triton_final_response"].bool_param for one in got]
+        finals = [result.get_response().parameters["triton_final_response"].bool_param for result in got]
         assert finals == [False] * 20 + [True]
-        assert [one.as_numpy("OUT").tolist() for one in got[:20]] == [[one] for one in values] * 2
+        assert [result.as_numpy("OUT").tolist() for result in got[:20]] == [[number] for number in values] * 2
 
 
 def test_tritons_image_client_gets_classes_of_a_file(sites: Any, page: Path) -> None:
@@ -233,8 +233,8 @@ def test_a_text_two_sites_away_ends_with_its_client_and_no_other_does(
         endless = {"logit_bias": {str(END): -100}}  # else it might end before its client leaves
         left = ask("leave", stream=True, max_tokens=3000, **endless)
         kept = ask("stay", stream=True, max_tokens=3000)
-        for one in (left, kept):
-            assert one.readline().startswith(b"data: {")
+        for response in (left, kept):
+            assert response.readline().startswith(b"data: {")
         left.close()
         cancelled = b'nv_inference_request_failure{model="smol",version="1",reason="CANCELED"} 1\n'
         for site in (berlin, rome, paris):

@@ -81,14 +81,14 @@ def test_long_runs_get_more_threads_which_keep_the_answer_and_sleep_afterwards(s
 
     def shares_a_run() -> bool:
         """On a busy machine that happens only once in ten seconds, because it does not pay."""
-        before = {one.id: one.user_time for one in worker.threads()}
+        before = {thread.id: thread.user_time for thread in worker.threads()}
         answers.append(detect(new, "det", given))
-        return sum(one.user_time > before.get(one.id, 1e9) for one in worker.threads()) > 1
+        return sum(thread.user_time > before.get(thread.id, 1e9) for thread in worker.threads()) > 1
 
     wait_for(is_asleep, 100, "the second session is loaded", [new])
     if min(new.get("/1/status")["hardware"]["cores"], psutil.cpu_count(logical=False) or 2) > 1:
         wait_for(shares_a_run, 100, "a second thread computes", [new])
-    assert all(np.abs(one - answers[0]).max() < 1e-4 for one in answers)
+    assert all(np.abs(answer - answers[0]).max() < 1e-4 for answer in answers)
     wait_for(is_asleep, 20, "no thread spins", [new])
 
 

@@ -51,15 +51,17 @@ def push(site: Daemon, name: str, path: Path, *options: str) -> dict[str, Any]:
     """Return the model's entry in the status, once it has loaded or failed."""
 
     def settled() -> list[dict[str, Any]]:
-        return [one for one in site.json("status")["models"] if one["name"] == name and one["state"] != "loading"]
+        return [
+            model for model in site.json("status")["models"] if model["name"] == name and model["state"] != "loading"
+        ]
 
     site.cli("model", "push", str(path), "--name", name, *options, timeout_s=300)
-    wait_for(lambda: any(one["state"] == "ready" or one["reason"] for one in settled()), 200, name, [site])
+    wait_for(lambda: any(model["state"] == "ready" or model["reason"] for model in settled()), 200, name, [site])
     return settled()[0]
 
 
 def worker(site: Daemon) -> dict[str, Any]:
-    return next(one for one in site.json("status")["processes"] if one.get("providers"))
+    return next(process for process in site.json("status")["processes"] if process.get("providers"))
 
 
 def ask(site: Daemon, path: str, request: object) -> Any:

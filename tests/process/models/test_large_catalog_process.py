@@ -68,7 +68,7 @@ def test_the_whole_catalog_is_applied_shown_and_served(sites: tuple[Daemon, Daem
 
     def served() -> bool:
         rows = paris.get("/1/status")["models"]
-        return sum(one["state"] == "ready" for one in rows) == SERVED
+        return sum(row["state"] == "ready" for row in rows) == SERVED
 
     wait_for(served, 120, "paris serves them", sites)
     for number in range(0, SERVED, 7):

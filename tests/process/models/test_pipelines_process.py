@@ -86,7 +86,7 @@ def through_grpc(site: Daemon, name: str, field: str, items: list, shape: tuple[
 
 def long_speech(times: int = 1) -> bytes:
     """Return so many times 40 s, in which every five seconds a loudspeaker is named."""
-    sounds = (read_recording(one.read_bytes(), lambda: None) for one in sorted(SOUNDS.glob("*_*.wav")))
+    sounds = (read_recording(path.read_bytes(), lambda: None) for path in sorted(SOUNDS.glob("*_*.wav")))
     padded = [np.pad(sound, (0, 5 * RATE - len(sound))) for sound in sounds]
     return recording(*padded * times)
 
@@ -132,7 +132,7 @@ def test_a_long_recording_gets_the_times_of_transformers(site: Daemon, hears: An
 @pytest.mark.usefixtures("whisper")
 def test_openais_client_gets_text_segments_and_subtitles(site: Daemon) -> None:
     with OpenAI(base_url=f"http://{site.http}/v1", api_key="none", max_retries=0) as client:
-        assert [one.id for one in client.models.list()] == ["whisper"]
+        assert [model.id for model in client.models.list()] == ["whisper"]
 
         def transcribe(options: dict[str, Any]) -> Any:
             return client.audio.transcriptions.create(model="whisper", file=SPEECH, **options)
@@ -147,7 +147,7 @@ def test_openais_client_gets_text_segments_and_subtitles(site: Daemon) -> None:
             )
     assert verbose.text.lower().startswith("front center")
     assert (verbose.language, round(verbose.duration, 1)) == ("english", 1.4)
-    assert [(one.start, one.text.strip()) for one in verbose.segments] == [(0, verbose.text)]
+    assert [(segment.start, segment.text.strip()) for segment in verbose.segments] == [(0, verbose.text)]
     assert subtitles.startswith("1\n00:00:00,000 --> 00:00:0")
     assert subtitles.endswith(f"\n{verbose.text}\n\n")
 
@@ -227,7 +227,7 @@ def test_wrong_input_is_explained(site: Daemon, fields: dict, told: str) -> None
 
 @pytest.mark.usefixtures("whisper")
 def test_a_deadline_ends_the_work_on_a_recording(site: Daemon) -> None:
-    (worker,) = (one for one in site.children() if "pipeline_worker" in " ".join(one.cmdline()))
+    (worker,) = (child for child in site.children() if "pipeline_worker" in " ".join(child.cmdline()))
     answer = httpx.post(
         f"http://{site.http}/v2/models/whisper/ask",
         content=long_speech(12),
@@ -243,8 +243,8 @@ def test_a_deadline_ends_the_work_on_a_recording(site: Daemon) -> None:
 
 @pytest.mark.usefixtures("whisper")
 def test_the_worker_is_confined_and_has_no_pytorch(site: Daemon) -> None:
-    (worker,) = (one for one in site.children() if "pipeline_worker" in " ".join(one.cmdline()))
-    libraries = " ".join(one.path for one in worker.memory_maps())
+    (worker,) = (child for child in site.children() if "pipeline_worker" in " ".join(child.cmdline()))
+    libraries = " ".join(mapping.path for mapping in worker.memory_maps())
     assert "onnxruntime" in libraries
     assert "torch" not in libraries
     assert "Seccomp:\t2" in Path(f"/proc/{worker.pid}/status").read_text()
@@ -309,7 +309,7 @@ def test_int8_answers_alike_alone_in_lists_from_many_clients_and_at_a_released_s
 
         released = wait_for(own_answer, 120, "it answers itself", (site, old))
         assert client.post(f"http://{old.http}{path}", json=[TEXT]).status_code == 400
-    alone = [ask(site, "rounded", text=one)[0] for one in texts]
+    alone = [ask(site, "rounded", text=text)[0] for text in texts]
     assert released == alone[:1]
     assert httpx.post(f"http://{site.http}{path}", json=texts, timeout=600, trust_env=False).json() == alone
     tensor = {"name": "text", "datatype": "BYTES", "shape": [len(texts)], "data": texts}
@@ -319,10 +319,12 @@ def test_int8_answers_alike_alone_in_lists_from_many_clients_and_at_a_released_s
     for shape in ((len(texts),), (2, 1), (1, 1, 1), (0,)):
         assert through_grpc(site, "rounded", "text", texts[: shape[0]], shape) == alone[: shape[0]]
     with ThreadPoolExecutor(8) as threads:
-        assert [*threads.map(lambda one: ask(site, "rounded", text=one)[0], texts)] == alone
+        assert [*threads.map(lambda text: ask(site, "rounded", text=text)[0], texts)] == alone
     wanted = transformers.pipeline("text-classification", model)(texts)
-    for ours, one in zip(alone, wanted, strict=True):  # the same error of a logit moves an unsure score further
-        assert ours == one | {"score": pytest.approx(one["score"], abs=0.05 if one["score"] > 0.9 else 0.15)}
+    for ours, expected in zip(alone, wanted, strict=True):  # the same error of a logit moves an unsure score further
+        assert ours == expected | {
+            "score": pytest.approx(expected["score"], abs=0.05 if expected["score"] > 0.9 else 0.15)
+        }
 
 
 @pytest.mark.timeout(3600)  # the model has 400 million weights

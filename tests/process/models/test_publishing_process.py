@@ -309,8 +309,8 @@ def test_embeddings_and_scores_are_the_same_at_both_sites(sites: list[Daemon], t
         with OpenAI(base_url=f"http://{site.http}/v1", api_key="none") as client:
             packed = client.embeddings.create(model="embed", input=texts)  # asks for base64
         assert plain["usage"] == packed.usage.model_dump() == {"prompt_tokens": 9, "total_tokens": 9}
-        for one, other in zip(plain["data"], packed.data, strict=True):
-            assert one["embedding"] == pytest.approx(other.embedding, abs=1e-6)
+        for entry, other in zip(plain["data"], packed.data, strict=True):
+            assert entry["embedding"] == pytest.approx(other.embedding, abs=1e-6)
         rated = {"model": "rate", "query": "invoice", "documents": texts, "top_n": 1}
         (best,) = openai(site, "POST", "rerank", rated)["results"]
         found.append((plain["data"], best))
@@ -336,8 +336,8 @@ def test_the_official_client_gets_calls_by_their_schema_and_several_answers(site
         result = {"role": "tool", "tool_call_id": call.id, "content": "12"}
         asked["messages"] += [choice.message, result]
         several = client.chat.completions.create(**asked, n=3, seed=1, max_tokens=5)
-    assert [one.index for one in several.choices] == [0, 1, 2]
-    assert len({one.message.content for one in several.choices}) > 1
+    assert [answer.index for answer in several.choices] == [0, 1, 2]
+    assert len({answer.message.content for answer in several.choices}) > 1
     assert several.usage
     assert several.usage.completion_tokens <= 15
 

@@ -138,11 +138,11 @@ class Process:
         self.calls_doorbell, calls_theirs = doorbell_pair()
         self.slots, self.calls_slots = (SharedSlots.create(count, SLOT_BYTES) for count in (1, 8))
         ends = theirs, self.slots, calls_theirs, self.calls_slots
-        self.channel.send(TO_WORKER.pack(AttachGateway(1, self.slots.slot_bytes)), [one.fileno() for one in ends])
-        for one in (theirs, calls_theirs):
-            one.close()
-        for one in (self.doorbell, self.calls_doorbell):
-            one.settimeout(PATIENCE_S)
+        self.channel.send(TO_WORKER.pack(AttachGateway(1, self.slots.slot_bytes)), [end.fileno() for end in ends])
+        for sock in (theirs, calls_theirs):
+            sock.close()
+        for sock in (self.doorbell, self.calls_doorbell):
+            sock.settimeout(PATIENCE_S)
 
     def told(self) -> Any:
         frame = self.channel.receive()

@@ -32,7 +32,7 @@ def serving(sites: list[Daemon], model: str = "magika") -> set[str]:
 def known_to_serve(site: Daemon, model: str) -> set[str]:
     """Names of the sites that serve the model, as one of them knows it."""
     rows = [row for row in site.get("/1/models")["models"] if row["name"] == model]
-    return {one["name"] for row in rows for one in row["sites"] if one["state"] == "ready"}
+    return {place["name"] for row in rows for place in row["sites"] if place["state"] == "ready"}
 
 
 def test_two_of_four_sites_serve_and_one_that_dies_is_replaced(sites: list[Daemon]) -> None:

@@ -97,7 +97,7 @@ def test_grpc_clients_do_the_same(pair: Pair) -> None:
         client.unload_model("twice")
         assert not client.is_model_ready("twice")
         rows = client.get_model_repository_index().models
-        assert {(one.name, one.version): one.state for one in rows}["twice", "2"] == "UNAVAILABLE"
+        assert {(row.name, row.version): row.state for row in rows}["twice", "2"] == "UNAVAILABLE"
         error = refused(lambda: client.infer("twice", given(triton_grpc)))
         assert error.status() == "StatusCode.NOT_FOUND"
         assert "unloaded by an application at 127." in str(error)
@@ -219,8 +219,8 @@ def test_no_request_fails_while_a_model_moves_from_one_site_to_the_other(pair: P
                 failed.append(str(error))
 
     askers = [threading.Thread(target=ask) for _ in range(4)]
-    for one in askers:
-        one.start()
+    for asker in askers:
+        asker.start()
     try:
         for _ in range(3):
             pair.berlin.cli("model", "unload", "twice")
@@ -229,8 +229,8 @@ def test_no_request_fails_while_a_model_moves_from_one_site_to_the_other(pair: P
             wait_for(lambda: answered[-1:] == ["berlin"], 10, "berlin answers", pair.all)
     finally:
         stop.set()
-        for one in askers:
-            one.join()
+        for asker in askers:
+            asker.join()
     assert failed == []
     assert {"berlin", "paris"} <= set(answered)
     pair.paris.cli("model", "unload", "twice")

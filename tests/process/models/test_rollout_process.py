@@ -147,8 +147,8 @@ def stages(sites: list[Daemon], version: str) -> list[str]:
 
 def failed_counts(sites: list[Daemon]) -> set[tuple[int, int]]:
     """Requests and errors of the site where the version has failed, wherever these sites show them."""
-    rows = [one for found in map(row, sites) for wave in ([found["here"]], *found["waves"]) for one in wave]
-    return {(one["requests"], one["errors"]) for one in rows if one["stage"] == "failed"}
+    rows = [site for found in map(row, sites) for wave in ([found["here"]], *found["waves"]) for site in wave]
+    return {(entry["requests"], entry["errors"]) for entry in rows if entry["stage"] == "failed"}
 
 
 def test_a_good_version_reaches_all_and_no_request_fails(sites: list[Daemon], load: Load) -> None:
@@ -189,10 +189,10 @@ def test_a_version_that_answers_its_golden_question_wrongly_serves_nobody(sites:
     assert {(value, status) for _, value, status in load.seen} == {("2.0", 200)}
     assert "the rollout of m:3 was taken back" in berlin.cli("status").stdout
     page = viewer(berlin)
-    wait_for(lambda: all(one["version"] for one in page("/data/sites")["sites"]), 60, "all have reported", sites)
+    wait_for(lambda: all(site["version"] for site in page("/data/sites")["sites"]), 60, "all have reported", sites)
     shown = page("/data/sites")
     assert shown["fleet_problems"] == ["the rollout of m:3 was taken back"]
-    assert "m:3" not in str([one["causes"] for one in shown["sites"] + page("/data/upgrade")["sites"]])
+    assert "m:3" not in str([site["causes"] for site in shown["sites"] + page("/data/upgrade")["sites"]])
     refused = berlin.cli("rollout", "resume", "m", ok=False)
     assert "has failed" in refused.stderr
 

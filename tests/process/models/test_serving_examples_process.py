@@ -100,12 +100,12 @@ def test_boxes_are_drawn_around_the_parts_of_a_page(site: Daemon) -> None:
 def test_speech_is_found_when_somebody_speaks(site: Daemon) -> None:
     answers = ask(site, "speech", SPEECH.read_bytes(), "audio/wav").decode()
     found = [json.loads(line[6:]) for line in answers.splitlines() if line.startswith("data: {")]
-    assert [[round(time, 1) for time in one.values()] for one in found] == [[0.1, 0.5], [0.8, 1.4]]
+    assert [[round(time, 1) for time in times.values()] for times in found] == [[0.1, 0.5], [0.8, 1.4]]
 
 
 def test_speech_is_written_down_for_openais_client(site: Daemon) -> None:
     with OpenAI(base_url=f"http://{site.http}/v1", api_key="none") as client:
-        assert "transcribe-example" in [one.id for one in client.models.list()]
+        assert "transcribe-example" in [model.id for model in client.models.list()]
         found = client.audio.transcriptions.create(model="transcribe-example", file=SPEECH)
     assert found.text == "Front Center."
 

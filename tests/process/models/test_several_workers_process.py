@@ -171,7 +171,7 @@ def test_a_model_that_ends_its_worker_as_it_is_loaded_costs_nobody_elses_request
         wait_for(lambda: site.model("heavy", "1")["state"] == "refused", 20, "refused", [site])
         wait_for(lambda: holding(site) == {"0": held, "1": held}, 20, "as before", [site])
         askers.more(20)
-    assert [one for one in askers.bad() if not one.is_lost] == []
+    assert [answer for answer in askers.bad() if not answer.is_lost] == []
     assert len(askers.bad()) <= 3, "one for each SIGSEGV"
     assert "quarantined" in site.model("heavy", "1")["reason"]
 
@@ -202,7 +202,7 @@ def at_work(site: Daemon, crashes: int) -> str:
         if site.log().count("model endless:1: the model worker ended") < crashes:
             return set()
         readings = [figures(site, "atoll_worker_busy") for _ in range(20)]
-        busy = set.intersection(*({i for i, n in one.items() if n} for one in readings))
+        busy = set.intersection(*({i for i, n in reading.items() if n} for reading in readings))
         # The other one is busy all that time too if it gets no CPU.
         return busy if len(busy) == 1 else set()
 

@@ -138,7 +138,7 @@ class EmulatedMachine:
             "-netdev": "tap,id=lan,ifname=tap0,script=no,downscript=no",
         }
         devices = ("nvme,drive=disk,serial=1", "virtio-net-pci,netdev=lan,romfile=", "virtio-rng-pci")
-        words = [word for pair in (*options.items(), *(("-device", one) for one in devices)) for word in pair]
+        words = [word for pair in (*options.items(), *(("-device", device) for device in devices)) for word in pair]
         program = (tool("setpriv"), "--pdeathsig", "KILL", tool("qemu-system-aarch64"), "-nodefaults", "-no-reboot")
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(

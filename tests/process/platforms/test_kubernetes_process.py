@@ -132,7 +132,7 @@ def atoll(cluster: Cluster, *words: str, name: str = "rack") -> str:
 def ask(cluster: Cluster, *headers: str) -> str:
     """Call a model through the Service, from a node; return the answer and its status."""
     address = cluster.get("service", "rack")["spec"]["clusterIP"]
-    options = [word for one in ("Host: rack.atoll.svc:8000", *headers) for word in ("--header", one)]
+    options = [word for header in ("Host: rack.atoll.svc:8000", *headers) for word in ("--header", header)]
     url = f"http://{address}:8000/v2/models/double/infer"
     return cluster.machines["n2"].run(
         "curl", "-sSm30", "--noproxy", "*", "-w%{http_code}", "-d", QUESTION, *options, url
@@ -171,8 +171,8 @@ def wait_until_nothing_is_left(cluster: Cluster) -> None:
 
 def start_long_round(cluster: Cluster, hub: Daemon, name: str) -> str:
     job = submit(hub, name, 2, pause_s=1000)
-    wait_for(lambda: [one["status"]["phase"] for one in ranks(cluster)] == ["Running"] * 2, 120, "both ranks run")
-    assert {one["spec"]["nodeName"] for one in ranks(cluster)} == set(NODES)
+    wait_for(lambda: [rank["status"]["phase"] for rank in ranks(cluster)] == ["Running"] * 2, 120, "both ranks run")
+    assert {rank["spec"]["nodeName"] for rank in ranks(cluster)} == set(NODES)
     return job
 
 
@@ -212,7 +212,7 @@ def test_nothing_is_left_after_a_cancellation(cluster: Cluster, hub: Daemon) -> 
     hub.cli("job", "cancel", start_long_round(cluster, hub, "cancelled"))
     wait_until_nothing_is_left(cluster)
     wait_for(
-        lambda: not [one for one in (cluster.folder / "volumes/shared").rglob("*") if one.is_file()], 30, "no file"
+        lambda: not [path for path in (cluster.folder / "volumes/shared").rglob("*") if path.is_file()], 30, "no file"
     )
 
 
@@ -233,6 +233,6 @@ def test_a_site_joins_with_an_enrolment_key_and_has_no_rights_without_a_launcher
     (machine,) = wait_for(lambda: hub.json("enrol", "list")["machines"], 120, "the pod asks")
     hub.cli("enrol", "accept", machine["machine"], "--name=pod-2")
     wait_until_ready(cluster, hub, "pod-2")
-    assert [one["metadata"]["name"] for one in cluster.get("rolebindings")] == ["rack"]
+    assert [binding["metadata"]["name"] for binding in cluster.get("rolebindings")] == ["rack"]
     assert "serviceaccount" not in json.dumps(cluster.get("pod", "pod-2-0")["spec"]["containers"])
     cluster.type("helm", "uninstall", "pod-2")

@@ -58,7 +58,7 @@ def test_the_drop_in_lets_ranks_train_and_cleans_up_after_a_killed_agent(tmp_pat
 
         def launcher_check() -> dict:
             found = json.loads(system.attempt("atoll", "doctor", "--json").stdout)["checks"]
-            return next(one for one in found if one["check"] == "launcher")
+            return next(finding for finding in found if finding["check"] == "launcher")
 
         system.machine.add("10.99.0.1/24")
         shutil.copy(package, system.root / "root/atoll.deb")

@@ -94,8 +94,14 @@ def installation(request: pytest.FixtureRequest, shared: Path, tmp_path: Path) -
 
 def first_page() -> str:
     """Its commands, which wait for each site to be ready."""
-    page = [one for one in examples() if one.page == "docs/start/index.md" and "atoll serve " not in one.text]
-    text = "".join(one.text for one in page if one.language == "sh" and one.is_whole).replace("/tmp/", "/srv/")
+    page = [
+        example
+        for example in examples()
+        if example.page == "docs/start/index.md" and "atoll serve " not in example.text
+    ]
+    text = "".join(example.text for example in page if example.language == "sh" and example.is_whole).replace(
+        "/tmp/", "/srv/"
+    )
     return re.sub(r"\. \S*/activate", ":", re.sub(r"atoll run --config (\S+) &", r"run \1", text))
 
 

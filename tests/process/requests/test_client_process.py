@@ -154,7 +154,9 @@ def test_the_manuals_page_runs_in_a_jupyter_kernel(berlin, tmp_path, monkeypatch
     monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
     write_job(tmp_path, "scikit-learn", "sites_min = 1\n")
     patients().to_csv(tmp_path / "patients.csv")
-    programs = (one.text for one in examples() if (one.page, one.language) == ("docs/call/python.md", "python"))
+    programs = (
+        example.text for example in examples() if (example.page, example.language) == ("docs/call/python.md", "python")
+    )
     cells = [text.replace("/etc/atoll/atoll.toml", str(berlin.config)) for text in programs]
     notebook = nbformat.v4.new_notebook(cells=[*map(nbformat.v4.new_code_cell, [*cells, LAST_CELL])])
     nbformat.write(notebook, tmp_path / "page.ipynb")

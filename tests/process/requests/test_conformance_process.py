@@ -90,7 +90,7 @@ def ask(
             client.close()
     response: Any = answer.get_response()
     described: Any = response["outputs"] if module is http_client else response.outputs
-    names = [one["name"] if module is http_client else one.name for one in described]
+    names = [tensor["name"] if module is http_client else tensor.name for tensor in described]
     request_id = response["id"] if module is http_client else response.id
     return {name: answer.as_numpy(name) for name in names}, request_id
 
@@ -256,7 +256,7 @@ def test_every_datatype_that_has_a_json_form_passes_through_in_json(site: Servin
     )
     assert status == 200, body
     assert "inference-header-content-length" not in found, "no output is binary"
-    answer = {one["name"]: one["data"] for one in json.loads(body)["outputs"]}
+    answer = {output["name"]: output["data"] for output in json.loads(body)["outputs"]}
     assert np.array(answer.pop("y_FP32"), np.float32).tobytes() == extremes("FP32").tobytes()
     assert answer == {f"y_{name}": json_values(name) for name in IN_JSON if name != "FP32"}
 

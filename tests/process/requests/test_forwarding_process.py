@@ -325,7 +325,7 @@ async def test_blobs_go_only_where_their_label_lets_them(cluster: Cluster) -> No
         "/blobs/00/manifest": 400,
     }.items():
         assert member_get(berlin, cluster.paris, path)[0] == expected, path
-    entries = [(one.blob, one.receiver, one.label, one.bytes) for one in cluster.paris.blob_audits]
+    entries = [(audit.blob, audit.receiver, audit.label, audit.bytes) for audit in cluster.paris.blob_audits]
     assert entries == [
         (digest, cluster.berlin.keys.site, (), 600_000),
         (digest, cluster.munich.keys.site, (), 600_000),

@@ -176,11 +176,11 @@ def runs(cluster: Cluster, name: str) -> int:
 
 def who(answers: list[Told]) -> dict[str, int]:
     """How many answers each site gave; every one of them right."""
-    assert all(one.status == 200 for one in answers), [
-        (one.status, one.body[:200]) for one in answers if one.status != 200
+    assert all(answer.status == 200 for answer in answers), [
+        (answer.status, answer.body[:200]) for answer in answers if answer.status != 200
     ][:3]
-    assert all(is_right(number, one) for number, one in enumerate(answers))
-    names = [one.by for one in answers]
+    assert all(is_right(number, answer) for number, answer in enumerate(answers))
+    names = [answer.by for answer in answers]
     return {name: names.count(name) for name in set(names)}
 
 
@@ -211,7 +211,7 @@ def test_others_avoid_the_nearest_site_while_it_is_busy_and_come_back(cluster: C
     elsewhere = 0
     while not load.is_over():
         answers = cluster.ask("asking", questions(10), at_once=2)
-        elsewhere += sum(one.by in ("near", "far") for one in answers)
+        elsewhere += sum(answer.by in ("near", "far") for answer in answers)
     who(load.end())
     assert elsewhere > 10
     wait_for(is_edge_first, 60, "as before")

@@ -106,7 +106,7 @@ def waits(site: ServingSite) -> Waits:
     """Number and sum (seconds) of waits by application and priority."""
     text = site.get("/metrics")[2].decode()
     form = r'^atoll_queue_seconds_{}\{{application="([^"]+)",priority="(\w+)"\}} (\S+)$'
-    sums, counts = (re.findall(form.format(one), text, re.MULTILINE) for one in ("sum", "count"))
+    sums, counts = (re.findall(form.format(suffix), text, re.MULTILINE) for suffix in ("sum", "count"))
     return {
         (name, priority): (int(count), float(total))
         for (name, priority, total), (_, _, count) in zip(sums, counts, strict=True)
@@ -143,7 +143,7 @@ def test_what_is_urgent_goes_before_a_full_queue_of_the_same_application(site: S
         statuses = [ask(site, "det", DET_BODY, Priority="high") for _ in range(ASKED)]
         after = waits(site)
     assert statuses == [200] * ASKED
-    high, low = (mean_s(before, after, ("local", one)) for one in ("high", "low"))
+    high, low = (mean_s(before, after, ("local", priority)) for priority in ("high", "low"))
     assert high < low / 4
 
 

@@ -93,8 +93,8 @@ def ask_stream(site: Daemon, rounds: int) -> list[object]:
 def test_all_that_had_begun_is_answered_and_new_requests_are_refused_at_once(sites):
     berlin, paris = sites
     with connected(berlin) as kept, connected(berlin) as idle, ThreadPoolExecutor() as pool, connected(berlin) as first:
-        for one in (kept, idle):
-            assert ask_on(one, 1) == (200, None)
+        for connection in (kept, idle):
+            assert ask_on(connection, 1) == (200, None)
         # It runs until its client leaves, so the others are under way however late the signal comes.
         send(first, ENDLESS)
         wait_for(lambda: in_flight(berlin) == 1, 10, "the first is under way", sites)

@@ -121,7 +121,7 @@ class Collector(ThreadingHTTPServer):
     def spans(self) -> dict[str, Any]:
         """The spans so far, by id."""
         requests = [ExportTraceServiceRequest.FromString(body) for body in self.bodies]
-        scopes = [one for request in requests for part in request.resource_spans for one in part.scope_spans]
+        scopes = [span for request in requests for part in request.resource_spans for span in part.scope_spans]
         return {span.span_id.hex(): span for scope in scopes for span in scope.spans}
 
     def close(self) -> None:
@@ -163,8 +163,8 @@ def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 @pytest.fixture
 def cluster(started: Cluster) -> Cluster:
-    for one in (started.paris, started.munich):
-        one.heard = b""
+    for site in (started.paris, started.munich):
+        site.heard = b""
     started.berlin.audits.clear()
     return started
 
@@ -175,16 +175,16 @@ def test_each_hop_has_the_callers_trace_and_a_span_of_its_own(cluster: Cluster) 
     (near,), (far,) = cluster.paris.parents(), cluster.munich.parents()
     assert near[0] == far[0] == TRACE
     assert len({SPAN, near[1], far[1]}) == 3
-    for one in (cluster.paris, cluster.munich):
-        assert f"tracestate: {CANARY}\r\n".encode() in one.heard
+    for site in (cluster.paris, cluster.munich):
+        assert f"tracestate: {CANARY}\r\n".encode() in site.heard
     assert [entry.trace for entry in cluster.berlin.audits] == [TRACE, TRACE]
     assert not any("trace" in name for name in answered), "nothing is echoed"
     found = wait_for(lambda: len(spans := cluster.collector.spans()) >= 3 and spans, 10, "spans")
     (top,) = (span for span in found.values() if span.parent_span_id.hex() == SPAN)
-    for name, one in (("paris", near[1]), ("munich", far[1])):
-        assert found[one].parent_span_id == top.span_id
-        assert found[one].trace_id.hex() == TRACE
-        assert name in str(found[one].attributes)
+    for name, span in (("paris", near[1]), ("munich", far[1])):
+        assert found[span].parent_span_id == top.span_id
+        assert found[span].trace_id.hex() == TRACE
+        assert name in str(found[span].attributes)
     content = b"".join(cluster.collector.bodies)
     assert CANARY.encode() not in content
     assert b"no room" not in content

@@ -34,7 +34,7 @@ def push_code(site: Daemon, name: str, code: str | Path, *options: str) -> None:
 
 
 def row_of(site: Daemon, stream: str, source: str) -> dict:
-    return {(one["stream"], one["source"]): one for one in site.get("/1/streams")["streams"]}[stream, source]
+    return {(row["stream"], row["source"]): row for row in site.get("/1/streams")["streams"]}[stream, source]
 
 
 def wait_for_row(site: Daemon, stream: str, source: str, is_wanted) -> dict:

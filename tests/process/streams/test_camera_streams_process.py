@@ -137,9 +137,9 @@ def test_a_dead_camera_and_an_absent_broker_stop_no_other_camera(site, broker, r
     wait_for_reason(site, "sink shop gets no events")
     broker.start()
     for source, count in made.items():
-        wait_for(lambda s=source, n=count: [one["source"] for one in received.events()].count(s) >= n, 60, source)
+        wait_for(lambda s=source, n=count: [event["source"] for event in received.events()].count(s) >= n, 60, source)
     assert {topic for topic, _ in received.messages()} == {"atoll/shop/visitors"}
-    wait_for(lambda: "entrance" in {one.get("line") for one in received.events()}, 120, "a crossing", [site])
+    wait_for(lambda: "entrance" in {event.get("line") for event in received.events()}, 120, "a crossing", [site])
     wait_for(lambda: "sink shop" not in reasons(site), 30, "the sink is back", [site])
 
 
@@ -193,7 +193,7 @@ def test_events_go_on_after_a_process_is_killed(site, received, process):
     os.kill(pid := site.pid_of(process), signal.SIGKILL)
     wait_for(lambda: site.pid_of(process) != pid, 60, "it starts again", [site])
     wait_for_progress(site, "visitors", "cam-door", 10)
-    ids = [*dict.fromkeys(one["id"] for one in received.wait(len(received.events()) + 2))]
+    ids = [*dict.fromkeys(event["id"] for event in received.wait(len(received.events()) + 2))]
     assert ids == sorted(ids)
 
 
@@ -203,7 +203,7 @@ def test_a_slow_model_gets_the_newest_frame_and_the_others_are_counted(site, rec
     before = wait_for_row(site, "visitors", "cam-door", lambda row: row["version"] == "1")
     after = wait_for_progress(site, "visitors", "cam-door", 12)
     assert after["skipped"] - before["skipped"] > 12
-    events = [one for one in received.events() if one["model"] == "slow"]
+    events = [event for event in received.events() if event["model"] == "slow"]
     # With a queue, the frame of the tenth run would have arrived during the second.
     assert any(late["at"] > earlier["answer"] for earlier, late in zip(events[6:], events[8:], strict=False))
 
@@ -217,7 +217,7 @@ def test_a_wrong_password_is_reported_and_no_secret_appears(site, cameras, alert
     assert all("source locked fails" in text for text in shown), shown
     site.cli("support-bundle", str(folder / "bundle.tar.gz"))
     with tarfile.open(folder / "bundle.tar.gz") as bundle:
-        shown += [bundle.extractfile(one).read().decode() for one in bundle if one.isfile()]
+        shown += [bundle.extractfile(member).read().decode() for member in bundle if member.isfile()]
     (folder / "locked.password").write_text(cameras.PASSWORD)
     wait_for_progress(site, "visitors", "locked")
     for child in site.children():
@@ -240,7 +240,9 @@ def test_files_wait_until_a_model_fits_and_one_that_it_rejects_holds_up_no_other
     push_code(site, "width", WIDTH)
     wait_for_row(site, "visitors", "uploads", lambda row: (row["analysed"], row["failed"]) == (2, 1))
     wanted = {"32.png": 32, "64.png": 64}
-    wait_for(lambda: {one["file"]: one["answer"] for one in received.events() if "file" in one} == wanted, 60, "both")
+    wait_for(
+        lambda: {event["file"]: event["answer"] for event in received.events() if "file" in event} == wanted, 60, "both"
+    )
 
 
 def test_the_worker_and_its_children_end_with_the_last_stream(site):

@@ -95,7 +95,7 @@ def test_the_status_names_what_a_camera_lacks_and_then_events_and_samples_come(t
         def exported():
             shutil.rmtree(home / "samples", ignore_errors=True)
             system.run("atoll", "dataset", "export", "door", "samples")
-            return [one for one in (home / "samples").iterdir() if one.suffix in {".jpg", ".png"}]
+            return [path for path in (home / "samples").iterdir() if path.suffix in {".jpg", ".png"}]
 
         wait_for(exported, 90, "frames are kept")
         assert MediaMtx.PASSWORD not in system.run("journalctl", "--unit=atoll")

@@ -123,8 +123,8 @@ def audited(site, kind) -> list[Decision]:
     (file := site.folder / "audit.export").unlink(missing_ok=True)
     site.cli("audit", "export", str(file))
     sealed = [base64.b64decode(json.loads(line)["entry"]) for line in file.read_text().splitlines()[1:]]
-    decisions = [unpack(AuditEntry, unpack(Sealed, one).body).decision for one in sealed]
-    return [one for one in decisions if one.kind == kind]
+    decisions = [unpack(AuditEntry, unpack(Sealed, data).body).decision for data in sealed]
+    return [decision for decision in decisions if decision.kind == kind]
 
 
 def test_readings_reach_another_site_only_where_their_label_allows(sites, sensors, configure):
@@ -142,7 +142,7 @@ def test_readings_reach_another_site_only_where_their_label_allows(sites, sensor
     assert send_until(plant, sensors, "direct", lambda row: row["events"])["served_by"] == "office"
     assert send_until(plant, sensors, "nested", lambda row: row["events"])["served_by"] == "plant"
     assert 2 <= requests_to(office, "far") <= len(entries := audited(plant, "forward"))
-    assert {(one.name, one.label) for one in entries} == {("office", ("DE", "FR"))}
+    assert {(entry.name, entry.label) for entry in entries} == {("office", ("DE", "FR"))}
 
     configure()  # both now know the model's signature, so only routing holds their requests back
     send_until(plant, sensors, "direct", lambda row: "may not leave its site" in row["problem"])
@@ -158,7 +158,7 @@ def test_a_process_of_the_site_asks_with_plain_json_and_pins_nested_calls(plant)
             calls = [client.ask("nested", Caller("test", **terms), b"%d" % n, "application/json") for n in (1, 2)]
             return await asyncio.gather(*calls, return_exceptions=True)
 
-    assert [one.body for one in asyncio.run(ask(residency=("DE", "FR")))] == [b"2.0", b"4.0"]
+    assert [answer.body for answer in asyncio.run(ask(residency=("DE", "FR")))] == [b"2.0", b"4.0"]
     assert "unknown version '9'" in str(asyncio.run(ask(residency=("DE", "FR"), pins=("far:9",)))[0])
 
 
@@ -202,7 +202,7 @@ def test_a_public_sink_gets_audited_events_only_where_the_label_allows(plant, se
     configure(["DE"], public=True, jurisdiction="DE")
     send_until(plant, sensors, "public", lambda row: row["events"])
     received.wait(1)
-    assert ("events of public", "DE") in {(one.detail, one.place) for one in audited(plant, "other")}
+    assert ("events of public", "DE") in {(entry.detail, entry.place) for entry in audited(plant, "other")}
 
 
 @pytest.mark.usefixtures("configure")
@@ -221,10 +221,10 @@ def test_a_stream_keeps_its_share_beside_an_application_that_floods_the_model(pl
         try:
             wanted = len(received.events()) + 20
             sensors.publish("pump", *["1"] * 20)
-            turns = [one["answer"] for one in received.wait(wanted)[-15:]]
+            turns = [event["answer"] for event in received.wait(wanted)[-15:]]
         finally:
             is_over.set()
-    assert not [one for one in floods if one.exception()]
+    assert not [task for task in floods if task.exception()]
     # In the order of arrival, all other clients would come between two requests of the stream.
     assert 1 < statistics.median(after - before for before, after in itertools.pairwise(turns)) < clients / 2
     metrics = http(plant, "GET", "/metrics")
@@ -252,7 +252,7 @@ def test_a_thousand_events_arrive_in_order_after_an_outage_and_a_kill(plant, sen
     broker.start()
 
     def arrived():
-        return [*{one["id"]: one["answer"] for one in received.events()}.values()][before:]
+        return [*{event["id"]: event["answer"] for event in received.events()}.values()][before:]
 
     wait_for(lambda: len(arrived()) >= 1000, 90, "the stored events", [plant])
     assert arrived() == [[[2.0 * number] * 2] for number in range(1000)]
@@ -338,4 +338,4 @@ def test_a_source_from_fleet_settings_runs_and_a_missing_sink_is_reported(sites,
     send_until(office, sensors, "fleet", lambda row: row["events"])
     wait_for_reason(office, "lacks [sinks.out]")
     listed = plant.json("stream", "list", "--fleet")["sites"]
-    assert {one["site"]: len(one["streams"]) for one in listed} == {"office": 1, "plant": 1}
+    assert {row["site"]: len(row["streams"]) for row in listed} == {"office": 1, "plant": 1}

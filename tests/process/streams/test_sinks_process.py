@@ -78,18 +78,23 @@ def produce(shop, numbers, size=0):
         return shop.site.get("/1/streams")["streams"][0]["events"]
 
     wanted = count() + len(numbers)
-    shop.sensors.publish("pump", *(json.dumps({"n": one, "size": size}) for one in numbers))
+    shop.sensors.publish("pump", *(json.dumps({"n": number, "size": size}) for number in numbers))
     wait_for(lambda: count() == wanted, 120, "the events are stored", [shop.site])
 
 
 def arrived(shop, first, last):
     """Return the numbers from ``first`` on, without repetitions, once the subscriber has ``last``."""
-    wait_for(lambda: any(one["answer"]["n"] == last for one in shop.got.events()[-1:]), 120, "delivery", [shop.site])
+    wait_for(
+        lambda: any(received["answer"]["n"] == last for received in shop.got.events()[-1:]),
+        120,
+        "delivery",
+        [shop.site],
+    )
     by_id = {}
     for event in shop.got.events():
         assert by_id.setdefault(event["id"], event) == event
     assert list(by_id) == sorted(by_id)
-    return [one["answer"]["n"] for one in by_id.values() if one["answer"]["n"] >= first]
+    return [received["answer"]["n"] for received in by_id.values() if received["answer"]["n"] >= first]
 
 
 def reported(site, text):
@@ -133,7 +138,9 @@ def test_1000_events_outlast_a_stopped_broker_and_a_killed_site(shop, tmp_path):
             assert watcher.wait(120) == 0
         finally:
             watcher.kill()
-    assert [json.loads(one)["answer"]["n"] for one in (tmp_path / "watched").read_text().splitlines()] == [*range(1001)]
+    assert [json.loads(line)["answer"]["n"] for line in (tmp_path / "watched").read_text().splitlines()] == [
+        *range(1001)
+    ]
     assert shop.got.messages()[0][0] == "atoll/berlin/flow"
     wait_for(lambda: "gets no events" not in str(site.get("/1/status")), 60, "the problem is over")
 
@@ -142,7 +149,7 @@ def test_readers_resume_by_id_and_need_the_streams_scope(shop):
     site, (before, wanted) = shop.site, shop.got.events()[:2]
 
     def token(name, *scopes):
-        made = site.json("app", "token", "create", name, *(f"--scope={one}" for one in scopes))
+        made = site.json("app", "token", "create", name, *(f"--scope={scope}" for scope in scopes))
         headers = {"Authorization": f"Bearer {made['token']}"}
         wait_for(lambda: request(site, "flow", headers)[0] != 401, 60, "the gateway knows the token")
         return headers

@@ -73,9 +73,9 @@ async def take(source, count) -> list:
 
 def processes(*modules) -> list[psutil.Process]:
     found = []
-    for one in psutil.Process().children():
+    for child in psutil.Process().children():
         with contextlib.suppress(psutil.Error):
-            found += [one for module in modules if module.__name__ in one.cmdline()]
+            found += [child for module in modules if module.__name__ in child.cmdline()]
     return found
 
 
@@ -87,7 +87,7 @@ def seccomp_filters(pid) -> int:
 def numbers(video) -> dict[int, int]:
     """Return the number of each frame by the checksum of its undamaged pixels."""
     with av.open(video) as opened:
-        return {zlib.crc32(one.to_ndarray(format="rgb24")): at for at, one in enumerate(opened.decode(video=0))}
+        return {zlib.crc32(frame.to_ndarray(format="rgb24")): at for at, frame in enumerate(opened.decode(video=0))}
 
 
 def jpeg(colour, **options) -> bytes:
@@ -140,7 +140,7 @@ async def test_a_camera_resumes_after_its_server_was_killed_frozen_or_without_vi
             await fails(source, cause)
             end()
         await resumes(source)
-        assert all(zlib.crc32(one.pixels) in numbers(clip()) for one in await take(source, 3))
+        assert all(zlib.crc32(frame.pixels) in numbers(clip()) for frame in await take(source, 3))
     assert processes(connector, decoder) == []
 
 
@@ -169,7 +169,9 @@ async def test_reconnecting_leaks_neither_memory_nor_files(server, monkeypatch):
         for _ in range(1 + portion(100, 25)):
             await resumes(source)
             both = processes(connector, decoder)
-            used.append((sum(one.num_fds() for one in both), sum(one.memory_info().rss for one in both)))
+            used.append(
+                (sum(process.num_fds() for process in both), sum(process.memory_info().rss for process in both))
+            )
             server.kill()
             await fails(source, "unreachable")
             server.start()
@@ -197,10 +199,10 @@ async def test_secrets_stay_out_of_faults_logs_and_command_lines(server, tmp_pat
     async with open_source(viewer(server, "", url_file=str(url_file))) as source:
         await fails(source, "login")
         both = processes(connector, decoder)
-        shown = f"{source.fault} {source.spec} {[(one.cmdline(), one.environ()) for one in both]}"
+        shown = f"{source.fault} {source.spec} {[(process.cmdline(), process.environ()) for process in both]}"
         server.password_file.write_text(server.PASSWORD + "\r\n", encoding="utf-16")
         await resumes(source)
-        assert [seccomp_filters(one.pid) - seccomp_filters("self") for one in both] == [1, 1]
+        assert [seccomp_filters(process.pid) - seccomp_filters("self") for process in both] == [1, 1]
     shown += f"{capfd.readouterr()} {caplog.text}"
     assert "w0rd" not in shown
     assert "t0ken" not in shown
@@ -215,7 +217,7 @@ def test_the_connector_decodes_nothing_to_describe_a_stream(server):
 
 async def test_a_frame_does_not_wait_for_the_next_one(server):
     url = server.publish("door", clip(frames=40))
-    (publisher := server.publishers["door"]).left_out = {one for one in range(40) if one % KEY_FRAME_EVERY}
+    (publisher := server.publishers["door"]).left_out = {index for index in range(40) if index % KEY_FRAME_EVERY}
     async with open_source(viewer(server, url)) as source, asyncio.timeout(60):
         while True:
             number = numbers(publisher.video)[zlib.crc32((await source.next()).pixels)]
@@ -233,7 +235,7 @@ async def test_no_damaged_frame_is_delivered_after_losses(server, codec, slices)
         return (at := next(count)) > 2 and at % 101
 
     async with faulty_link(server, lose_some) as url, open_source(viewer(server, url)) as source:
-        seen = [numbers(video).get(zlib.crc32(one.pixels)) for one in await take(source, portion(400))]
+        seen = [numbers(video).get(zlib.crc32(frame.pixels)) for frame in await take(source, portion(400))]
     assert None not in seen
     assert not set(seen) & set(range(14, 2 * KEY_FRAME_EVERY))
     assert source.counts.damaged
@@ -269,7 +271,7 @@ async def test_a_decoder_that_has_fallen_behind_skips_to_a_key_frame(server):
         await take(source, 2)
         skipped = source.counts.skipped
         await asyncio.sleep(3)
-        assert all(zlib.crc32(one.pixels) in numbers(video) for one in await take(source, 5))
+        assert all(zlib.crc32(frame.pixels) in numbers(video) for frame in await take(source, 5))
         assert source.counts.skipped > skipped
 
 
@@ -318,7 +320,7 @@ async def test_mjpeg_is_read_with_a_password_and_without_its_cut_pictures(tmp_pa
     }
     try:
         async with open_source(spec) as source:
-            assert all(one.pixels[..., 0].min() > 180 for one in await take(source, 5))
+            assert all(frame.pixels[..., 0].min() > 180 for frame in await take(source, 5))
             assert source.counts.damaged
         for change, cause in wrong[scheme]:
             async with open_source(replace(spec, **change)) as source:
@@ -348,13 +350,13 @@ def test_a_simulated_v4l2_device_is_read(tmp_path):
 
 async def read_all(path, **more) -> list:
     async with open_source(SourceSpec("clip", str(path), is_live=False, **more)) as source:
-        return [one for one in await take(source, 200) if one]
+        return [frame for frame in await take(source, 200) if frame]
 
 
 async def test_a_file_is_read_at_the_rate_of_its_own_clock():
     frames = await read_all(clip(), fps=5)
-    assert [numbers(clip())[zlib.crc32(one.pixels)] for one in frames] == [*range(0, 100, 2)]
-    assert [one.at for one in frames] == pytest.approx(np.arange(50) / 5)
+    assert [numbers(clip())[zlib.crc32(frame.pixels)] for frame in frames] == [*range(0, 100, 2)]
+    assert [frame.at for frame in frames] == pytest.approx(np.arange(50) / 5)
 
 
 async def test_a_still_scene_is_looked_at_every_ten_seconds():
@@ -395,7 +397,7 @@ async def test_a_folder_waits_for_complete_files_and_remembers_them(tmp_path, mo
     spec = SourceSpec("uploads", str(watched), state_file=str(state))
     async with open_source(spec) as source:
         frames = await take(source, 3)
-        assert [one.file for one in frames] == ["z.JPG", "day/a.jpg", "\N{REPLACEMENT CHARACTER}.jpg"]
+        assert [frame.file for frame in frames] == ["z.JPG", "day/a.jpg", "\N{REPLACEMENT CHARACTER}.jpg"]
         assert frames[0].pixels.shape == (160, 120, 3)
         waiting = asyncio.create_task(source.next())
         await until(lambda: source.counts.damaged)
@@ -404,7 +406,7 @@ async def test_a_folder_waits_for_complete_files_and_remembers_them(tmp_path, mo
         assert (await waiting).file == "slow.jpg"
     (watched / "clip.mp4").write_bytes(clip(frames=10).read_bytes())
     async with open_source(spec) as source:
-        assert [one.file for one in await take(source, 6)] == ["slow.jpg"] + ["clip.mp4"] * 5
+        assert [frame.file for frame in await take(source, 6)] == ["slow.jpg"] + ["clip.mp4"] * 5
 
 
 async def test_a_sensor_subscribes_again_after_every_connection(tmp_path):
@@ -417,7 +419,7 @@ async def test_a_sensor_subscribes_again_after_every_connection(tmp_path):
             for turn in range(3):
                 await fails(source, "silent")
                 broker.publish("pumps/1", json.dumps({"flow": turn}), "Online", "[" * 9999, "21.5")
-                readings = [(one.topic, one.values) for one in await take(source, 2)]
+                readings = [(reading.topic, reading.values) for reading in await take(source, 2)]
                 assert readings == [("pumps/1", {"flow": turn}), ("pumps/1", {"value": 21.5})]
                 broker.stop()
                 await fails(source, "unreachable")

@@ -118,11 +118,11 @@ def streamed(site, broker):
 
 def assert_walkers(boxes):
     assert len(boxes) == len(WALKERS)
-    assert all(any(overlap(one, box) > 0.5 for box in boxes) for one in WALKERS)
+    assert all(any(overlap(walker, box) > 0.5 for box in boxes) for walker in WALKERS)
 
 
 def boxes_of(events):
-    return [scaled(one["box"], 768, 432) for one in events[0]["answer"]]
+    return [scaled(detection["box"], 768, 432) for detection in events[0]["answer"]]
 
 
 def train(site, job_file):
@@ -151,11 +151,11 @@ def test_a_python_model_finds_people_in_a_stream(site, streamed):
 def test_an_ultralytics_file_takes_pictures_and_still_takes_tensors(site, work):
     file, url = work / "street/street.png", f"http://{site.http}/v2/models/yolo/ask"
     whole = httpx.post(url, content=file.read_bytes(), trust_env=False, timeout=60).json()
-    assert_walkers([[*one["box"].values()] for one in whole if one["score"] > 0.4])
+    assert_walkers([[*detection["box"].values()] for detection in whole if detection["score"] > 0.4])
     assert json.loads(site.cli("infer", "yolo", f"image=@{file}", f"threshold={whole[1]['score']}").stdout) == whole[:1]
     zeros = np.zeros((1, 3, 640, 640), np.float32)
     with triton.InferenceServerClient(site.http) as client:
-        assert [one["name"] for one in client.get_model_metadata("yolo")["inputs"]] == ["images"]
+        assert [tensor["name"] for tensor in client.get_model_metadata("yolo")["inputs"]] == ["images"]
         given = triton.InferInput("images", zeros.shape, "FP32").set_data_from_numpy(zeros)
         raw = client.infer("yolo", [given]).as_numpy("output0")
     plain = httpx.post(url, json={"images": zeros.astype(int).tolist()}, trust_env=False, timeout=60).json()
@@ -190,9 +190,9 @@ def test_stream_try_writes_events_and_a_video_with_boxes(site, work):
     summary = tried(site, work, clip())
     events = [json.loads(line) for line in (work / "out/visitors-events.jsonl").read_text().splitlines()]
     assert len(events) == sum(summary["events"].values())
-    crossed = next(one for one in events if one.get("line") == "path")
+    crossed = next(event for event in events if event.get("line") == "path")
     with av.open(summary["video_file"]) as video:
-        frames = {round(one.time, 3): one for one in video.decode(video=0)}
+        frames = {round(frame.time, 3): frame for frame in video.decode(video=0)}
     assert len(frames) == summary["analysed"] == 50
     left, top, _, bottom = map(int, scaled(crossed["box"], 640, 360))
     red, green, _ = frames[crossed["at"]].to_ndarray(format="rgb24")[top:bottom, left + 1].mean(0)
@@ -206,7 +206,7 @@ def test_timestamps_that_jump_by_hours_change_neither_the_rate_nor_the_tracks(si
             packet.pts = packet.dts = packet.pts + int(number // 23 * 37_600 / packet.time_base)
             packet.stream = stream
             out.mux(packet)
-    steady, jumping = (tried(site, work, one) for one in (clip(), work / "jumps.mkv"))
+    steady, jumping = (tried(site, work, path) for path in (clip(), work / "jumps.mkv"))
     assert (jumping["analysed"], jumping["events"]) == (steady["analysed"], steady["events"])
 
 
@@ -241,7 +241,7 @@ def test_a_job_trained_image_model_classifies_frames(site, work, streamed):
     )
     site.cli("code", "approve", train(site, work / "lamps.toml")["code"])
     events = streamed("lamps", "colours", 2, events="changes")
-    assert {one["file"]: one["answer"] for one in events} == {"red.png": "red", "blue.png": "blue"}
+    assert {event["file"]: event["answer"] for event in events} == {"red.png": "red", "blue.png": "blue"}
 
 
 @pytest.mark.prove
@@ -249,9 +249,9 @@ def test_a_job_trained_table_model_classifies_windows_of_readings(site, work, br
     train(site, shutil.copytree(ROOT / "examples/table", work / "table") / "job.toml")
     old = {"bed": 7, "age": 90, "bmi": None, "platelets": 4e5, "smoking": "daily"}
     young = {"bed": 7, "age": 20, "bmi": 21, "platelets": 2e5, "smoking": "never"}
-    readings = [json.dumps(one) for one in [old] * 3 + [young] * 3]
+    readings = [json.dumps(row) for row in [old] * 3 + [young] * 3]
     events = streamed("risk", "ward", 4, lambda: broker.publish("ward", *readings), events="changes", window=2)
-    assert {one["answer"] for one in events} >= {"high", "low"}
+    assert {event["answer"] for event in events} >= {"high", "low"}
 
 
 @pytest.mark.prove

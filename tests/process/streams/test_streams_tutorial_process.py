@@ -16,7 +16,7 @@ def test_the_tutorial_leads_from_a_video_and_a_sensor_to_events():
     with scratch() as folder, Mosquitto(folder) as broker:
         session = Session(folder)
         (folder / "settings.toml").touch()
-        text = session.own("\n".join(one.text for one in BLOCKS if one.page == STREAMS_PAGE))
+        text = session.own("\n".join(block.text for block in BLOCKS if block.page == STREAMS_PAGE))
         text = text.replace("mqtt://localhost/", f"mqtt://localhost:{broker.port}/")
         text = text.replace(session.own("/tmp/vtest.avi"), str(vtest()))
         for client in ("mosquitto_sub", "mosquitto_pub"):
@@ -27,5 +27,5 @@ def test_the_tutorial_leads_from_a_video_and_a_sensor_to_events():
         finally:
             session.end()
     events = [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
-    assert {one["class"] for one in events[:10]} == {"person"}
-    assert {(one["topic"], one["answer"]) for one in events[10:]} == {("pumps/7", "normal"), ("pumps/7", "low")}
+    assert {event["class"] for event in events[:10]} == {"person"}
+    assert {(event["topic"], event["answer"]) for event in events[10:]} == {("pumps/7", "normal"), ("pumps/7", "low")}

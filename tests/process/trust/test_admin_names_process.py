@@ -49,6 +49,9 @@ def test_a_second_admin_ends_the_advice_and_is_shown_by_name(tmp_path) -> None:
         hub.cli("admin", "remove", "robert", *root)
         hub.stop()
         hub.start().wait_ready()
-        assert [one["author_name"] for one in hub.json("history", "scope", "till")["history"]] == ["anna", "robert"]
+        assert [version["author_name"] for version in hub.json("history", "scope", "till")["history"]] == [
+            "anna",
+            "robert",
+        ]
         assert hub.cli("get").stdout.startswith(f"# signed by anna ({first[:12]})\n")
         assert "robert (" in hub.cli("history", "scope", "till").stdout

@@ -53,12 +53,14 @@ def status(site, token=""):
 
 
 def bodies(site):
-    return {(one["kind"], one["name"]): one["body"] for one in site.get("/1/documents")["documents"]}
+    return {
+        (document["kind"], document["name"]): document["body"] for document in site.get("/1/documents")["documents"]
+    }
 
 
 def authors(site):
     rows = site.get("/1/documents")["documents"]
-    return {one["author"] for one in rows if one["kind"] != "review"}
+    return {row["author"] for row in rows if row["kind"] != "review"}
 
 
 def restart(site):
@@ -67,7 +69,7 @@ def restart(site):
 
 
 def problems(site):
-    return " ".join(one["evidence"] for one in site.get("/1/doctor")["checks"] if not one["ok"])
+    return " ".join(check["evidence"] for check in site.get("/1/doctor")["checks"] if not check["ok"])
 
 
 def test_nothing_changes_when_an_admin_leaves_while_a_site_is_off(sites):
@@ -99,7 +101,7 @@ def test_nothing_changes_when_an_admin_leaves_while_a_site_is_off(sites):
         rome.start().wait_ready()
         for site in (berlin, paris, rome):
             wait_for(lambda site=site: bodies(site) == before, 20, "the catalog", [site])
-            answers = lambda site=site: [status(site, one) for one in (till, leaked, "")]  # noqa: E731
+            answers = lambda site=site: [status(site, token) for token in (till, leaked, "")]  # noqa: E731
             wait_for(lambda answers=answers: answers() == [200, 401, 401], 20, "the tokens", [site])
             assert "removed" not in problems(site)
     berlin.cli("site", "revoke", "rome")
@@ -120,10 +122,12 @@ def test_a_review_takes_back_what_a_thief_has_signed(sites):
     assert "for this key" in mistaken.stderr, "the list would drop all that the other has signed"
     later = new_token(berlin, "later", *as_carol)
     file.write_text(re.sub(r"keep(?=.*(token stolen|policy german))", "drop", file.read_text()))
-    actions = {one["name"]: one["action"] for one in berlin.json(*removal)["documents"]}
+    actions = {document["name"]: document["action"] for document in berlin.json(*removal)["documents"]}
     assert actions == {"own": "kept", "stolen": "withdrawn", "later": "withdrawn", "german": "rolled back"}
     wait_for(lambda: bodies(paris) == bodies(berlin), 20, "the catalog", sites)
-    wait_for(lambda: [status(paris, one) for one in (own, stolen, later)] == [200, 401, 401], 20, "the tokens", sites)
+    wait_for(
+        lambda: [status(paris, token) for token in (own, stolen, later)] == [200, 401, 401], 20, "the tokens", sites
+    )
     assert bodies(paris)["policy", "german"] == policy
 
 
@@ -140,7 +144,7 @@ def test_code_keeps_the_signatures_of_people_who_leave(sites):
         berlin.cli("code", "approve", digest, "--fleet", "--key", key)
 
     def signers(site):
-        return {one["key"] for row in site.get("/1/code")["code"] for one in row["reviews"]}
+        return {review["key"] for row in site.get("/1/code")["code"] for review in row["reviews"]}
 
     berlin.cli("admin", "remove", admin, *root(berlin))
     berlin.cli("reviewer", "remove", "hans", "--keep-signatures")
@@ -221,7 +225,7 @@ def test_a_site_that_is_restored_from_before_a_removal_has_what_the_admin_signed
     for _ in range(2):  # the second start has only what the site has stored since
         paris.start().wait_ready()
         wait_for(lambda: bodies(paris) == before, 20, "the catalog", sites)
-        wait_for(lambda: [status(paris, one) for one in (kept, leaked)] == [200, 401], 20, "the tokens", sites)
+        wait_for(lambda: [status(paris, token) for token in (kept, leaked)] == [200, 401], 20, "the tokens", sites)
         assert ida not in authors(paris)
         paris.stop()
     assert bodies(berlin) == before

@@ -333,7 +333,7 @@ def test_from_the_command_line_to_the_door_over_restarts_of_site_and_gateway() -
         site.configure("[discovery]\nmdns = false", 'http_tokens = "always"')
         with running(site):
             start(site)
-            (reason,) = (one for one in site.get("/1/status")["reasons"] if "token" in one)
+            (reason,) = (text for text in site.get("/1/status")["reasons"] if "token" in text)
             assert "there is none: all are refused" in reason
             doctor = site.cli("doctor", "--problems", ok=False)
             assert doctor.returncode == 1
@@ -349,7 +349,7 @@ def test_from_the_command_line_to_the_door_over_restarts_of_site_and_gateway() -
                 ("watch", "valid", ["read"]),
             ]
             assert token not in site.cli("app", "token", "list").stdout
-            assert not any("token" in one for one in site.get("/1/status")["reasons"])
+            assert not any("token" in text for text in site.get("/1/status")["reasons"])
             taken = site.cli("app", "token", "create", "watch", "--scope", "read", ok=False)
             assert "atoll app token revoke watch" in taken.stderr
 

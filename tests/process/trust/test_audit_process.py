@@ -42,7 +42,7 @@ def sites() -> Iterator[list[Daemon]]:
 def is_witnessed_to_its_end(site: Daemon) -> bool:
     """A witness that is suspected or late gives no new receipt, and an older one is shown instead."""
     told = site.get("/1/audit/verify")
-    return any(one["sequence"] == told["last"] for one in told["witnesses"])
+    return any(witness["sequence"] == told["last"] for witness in told["witnesses"])
 
 
 def test_what_left_is_reported_by_label_and_receiver(sites: list[Daemon]) -> None:
@@ -131,7 +131,7 @@ def test_the_page_tries_models_and_reads_the_logs_of_all_sites(sites: list[Daemo
     assert b"[" in ask("/data/model/ask?name=magika", {"bytes": [[0] * 2048]})
 
     def asked() -> int:
-        ((place,),) = (one["sites"] for one in json.loads(ask("/data/model?name=magika"))["versions"])
+        ((place,),) = (version["sites"] for version in json.loads(ask("/data/model?name=magika"))["versions"])
         return (place["figures"] or {}).get("requests", 0)
 
     wait_for(lambda: asked() > REQUESTS, 40, "paris tells of its requests", sites)
@@ -167,7 +167,7 @@ def use_journal(site: Daemon, label: str = "") -> None:
     def is_journaled() -> bool:
         with contextlib.suppress(InferenceServerException):
             served_by(site, label)
-        return any(one[1].decision.kind == "forward" and one not in before for one in read_journal(path))
+        return any(entry[1].decision.kind == "forward" and entry not in before for entry in read_journal(path))
 
     wait_for(is_journaled, 60, "a request is in the journal", [site])
 

@@ -62,30 +62,30 @@ def sites() -> Iterator[list[Daemon]]:
     with that_met({"berlin": "DE", "paris": "FR", "rome": "IT"}) as every:
         berlin = every[0]
         berlin.cli("issuer", "add", "paris", "--passphrase-file", str(berlin.folder / "passphrase"))
-        wait_for(lambda: all(len(issuers(one)) == 2 for one in every), 30, "two issuers", every)
+        wait_for(lambda: all(len(issuers(site)) == 2 for site in every), 30, "two issuers", every)
         yield every
-        assert not [one.name for one in every if "Traceback" in one.log()]
+        assert not [site.name for site in every if "Traceback" in site.log()]
 
 
 @pytest.fixture
 def machines(sites: list[Daemon], request: pytest.FixtureRequest) -> Iterator[list[Machine]]:
     prefix = request.node.name[5:25]
-    made = [Machine(sites[0].folder.parent, f"{prefix}{one}", NO_MULTICAST) for one in range(4)]
+    made = [Machine(sites[0].folder.parent, f"{prefix}{number}", NO_MULTICAST) for number in range(4)]
     with running(*made):
         yield made
 
 
 def issuers(site: Daemon) -> list[str]:
-    return [one["name"] for one in site.get("/1/enrolment")["issuers"] if not one["problem"]]
+    return [issuer["name"] for issuer in site.get("/1/enrolment")["issuers"] if not issuer["problem"]]
 
 
 def keys(site: Daemon) -> dict[str, dict[str, Any]]:
-    return {one["name"]: one for one in site.get("/1/enrolment")["keys"]}
+    return {key["name"]: key for key in site.get("/1/enrolment")["keys"]}
 
 
 def new_key(sites: list[Daemon], name: str, *more: str) -> str:
     key = sites[0].cli("enrol", "key", "create", name, *PLACE, *more).stdout.strip()
-    wait_for(lambda: all(name in keys(one) for one in sites), 30, "all have its terms", sites)
+    wait_for(lambda: all(name in keys(site) for site in sites), 30, "all have its terms", sites)
     return key
 
 
@@ -95,7 +95,7 @@ def only_at(key: str, site: Daemon) -> str:
 
 
 def waiting(site: Daemon, *more: str) -> dict[str, dict[str, Any]]:
-    return {one["machine"][:12]: one for one in site.json("enrol", "list", *more)["machines"]}
+    return {machine["machine"][:12]: machine for machine in site.json("enrol", "list", *more)["machines"]}
 
 
 def refusal(site: Daemon, *words: str) -> str:
@@ -113,7 +113,7 @@ def test_a_machine_gets_nothing_until_an_admin_names_it(sites, machines):
     first.ask(only_at(key, rome))  # which is no issuer, and names them
     second.ask(only_at(key, paris), "SN\x1b[2J2")
     third.ask(key, "SN?[2J2")
-    ids = [one.id() for one in (first, second, third)]
+    ids = [machine.id() for machine in (first, second, third)]
     rows = waiting(berlin)
     assert set(rows) == set(ids)
     assert (rows[ids[1]]["serial"], rows[ids[1]]["issuer"]) == ("SN?[2J2", "paris")
@@ -226,7 +226,7 @@ async def test_an_admin_adds_sites_in_the_browser(sites, machines, tmp_path):
             await browser.run("document.getElementById('site-jurisdiction').select()")
             await browser.press("ES", "Enter")
             command = await browser.until("document.querySelector('.token').innerText")
-            assert [one for one in browser.errors if not one.startswith("Failed to load")] == []
+            assert [error for error in browser.errors if not error.startswith("Failed to load")] == []
         finally:
             await browser.close()
     assert machines[2].json(*command.split()[1:])["jurisdiction"] == "ES"
@@ -241,7 +241,7 @@ def test_a_site_of_the_first_release_carries_a_key_and_is_passed_over(sites, mac
     with running(old):
         old.start().wait_ready()
         wait_for(
-            lambda: any(one["name"] == "mixed" for one in old.get("/1/documents")["documents"]),
+            lambda: any(document["name"] == "mixed" for document in old.get("/1/documents")["documents"]),
             60,
             "it has the document",
             [old],

@@ -202,16 +202,19 @@ class Fleet:
         return {
             "members": self.members(name),
             "trust": admin.get("/1/trust")["head"],
-            "documents": {(one["kind"], one["name"]): (one["body"], one.get("author_name")) for one in documents},
+            "documents": {
+                (document["kind"], document["name"]): (document["body"], document.get("author_name"))
+                for document in documents
+            },
         }
 
     def origin(self, name: str, key: str) -> str:
         rows = self.atoll("settings", "show", name, *BEN)["settings"]
-        return next(one["origin"] for one in rows if one["key"] == key)
+        return next(row["origin"] for row in rows if row["key"] == key)
 
     def served(self, name: str) -> set[str]:
         models = self.sites[name].admin.post("/1/sites/-/report")["models"]
-        return {one["name"] for one in models if one["state"] == "ready"}
+        return {model["name"] for model in models if model["state"] == "ready"}
 
     def switch_off(self, name: str) -> None:
         self.keep_logs()
@@ -273,7 +276,7 @@ def fleet(tmp_path_factory) -> Iterator[Fleet]:
             yield fleet
         finally:
             fleet.keep_logs()
-    assert [one.name for one in fleet.folder.glob("*.log") if "Traceback" in one.read_text()] == []
+    assert [path.name for path in fleet.folder.glob("*.log") if "Traceback" in path.read_text()] == []
 
 
 @pytest.fixture(autouse=True)
@@ -304,7 +307,7 @@ def test_a_shop_is_closed_in_the_page(fleet):
     refused = fleet.sites["office"].attempt("atoll", "site", "retire", "shop-2", *BEN)
     assert "no other site serves scale:1" in refused.stderr
     fleet.in_page("shop-3", "Remove", reason="closed", confirm="shop-3")
-    assert [one["name"] for one in fleet.atoll("trust")["revoked"]] == ["shop-3"]
+    assert [row["name"] for row in fleet.atoll("trust")["revoked"]] == ["shop-3"]
     fleet.switch_off("shop-3")
     fleet.all_agree()
 
@@ -321,7 +324,7 @@ def test_the_founding_hub_is_replaced(fleet):
     assert fleet.atoll("site", "retire", "hub", *BEN, *ROOT_KEY)["is_revoked"]
     fleet.switch_off("hub")
     fleet.all_agree()
-    assert [one["name"] for one in fleet.atoll("trust")["issuers"]] == ["hub-2"]
+    assert [issuer["name"] for issuer in fleet.atoll("trust")["issuers"]] == ["hub-2"]
 
 
 def test_what_an_admin_has_signed_holds_after_she_leaves(fleet):
@@ -330,12 +333,15 @@ def test_what_an_admin_has_signed_holds_after_she_leaves(fleet):
     fleet.atoll("admin", "remove", "anna", *BEN, *ROOT_KEY)
     fleet.all_agree()
     assert fleet.shared("office")["documents"] == {key: (body, "ben") for key, (body, _) in before.items()}
-    assert [one["author_name"] for one in fleet.atoll("history", "policy", "french")["history"]] == ["ben", "anna"]
+    assert [version["author_name"] for version in fleet.atoll("history", "policy", "french")["history"]] == [
+        "ben",
+        "anna",
+    ]
 
 
 def test_every_site_restarts_and_nothing_has_changed(fleet):
     def state() -> dict[str, Any]:
-        origins = {name: one.admin.post("/1/sites/-/settings-origins") for name, one in fleet.sites.items()}
+        origins = {name: site.admin.post("/1/sites/-/settings-origins") for name, site in fleet.sites.items()}
         return {name: (fleet.shared(name), fleet.served(name), origins[name]) for name in fleet.sites}
 
     before = state()
@@ -349,4 +355,4 @@ def test_every_site_restarts_and_nothing_has_changed(fleet):
     assert state() == before
     assert "shops" in fleet.origin("shop-2", "serving.shares")
     orders = fleet.sites["shop-2"].admin.get("/1/audit/report")["commands"]
-    assert [one["by"].split()[1] for one in orders if one["command"] == "restart"] == ["ben"]
+    assert [order["by"].split()[1] for order in orders if order["command"] == "restart"] == ["ben"]

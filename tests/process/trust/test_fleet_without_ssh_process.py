@@ -80,10 +80,10 @@ class Fleet:
 
     def stages(self, name: str) -> dict[str, str]:
         (document,) = self.atoll("settings", "status", name)["documents"]
-        return {one["name"]: one["stage"] for wave in document["waves"] for one in wave}
+        return {site["name"]: site["stage"] for wave in document["waves"] for site in wave}
 
     def settings(self, name: str) -> dict[str, dict[str, Any]]:
-        return {one["key"]: one for one in self.atoll("settings", "show", name)["settings"]}
+        return {setting["key"]: setting for setting in self.atoll("settings", "show", name)["settings"]}
 
     def alive(self) -> set[str]:
         rows = self.hub.admin.get("/1/members")["members"]
@@ -197,12 +197,12 @@ def test_one_approval_lets_all_shops_train(fleet):
     (code,) = fleet.atoll("code", "list")["code"]
     fleet.atoll("code", "approve", code["digest"], "--fleet", "--key", "alice.key")
     wait_for(lambda: has_finished(shown()), 300, "it trains")
-    assert [len(one["counted"]) for one in shown()["rounds_done"]] == [len(SHOPS)] * 2
+    assert [len(round_["counted"]) for round_ in shown()["rounds_done"]] == [len(SHOPS)] * 2
 
 
 def test_a_setting_that_cuts_the_first_shop_off_reaches_no_other(fleet):
     def starts() -> dict[str, int]:
-        return {name: one.admin.get("/1/status")["boot_epoch"] for name, one in fleet.sites.items()}
+        return {name: site.admin.get("/1/status")["boot_epoch"] for name, site in fleet.sites.items()}
 
     before = starts()
     fleet.apply(CUTTING_OFF)

@@ -16,7 +16,7 @@ def issuer_of(site: Daemon) -> str:
 
 
 def keys(site: Daemon) -> dict[str, tuple[str, int]]:
-    return {one["name"]: (one["state"], one["used"]) for one in site.get("/1/enrolment")["keys"]}
+    return {key["name"]: (key["state"], key["used"]) for key in site.get("/1/enrolment")["keys"]}
 
 
 def test_a_hub_is_retired_from_another_site() -> None:  # noqa: PLR0915 - the steps share their sites
@@ -48,7 +48,7 @@ def test_a_hub_is_retired_from_another_site() -> None:  # noqa: PLR0915 - the st
         assert (done.returncode, told["off"], told["waiting"]) == (1, ["closed"], {})
         assert not new.get("/1/trust")["revoked"]
         assert "enrolment key early know no address" in done.stderr
-        assert {issuer_of(one) for one in (old, new, shop)} == {successor}
+        assert {issuer_of(host) for host in (old, new, shop)} == {successor}
         assert new.admin.post("/1/sites/-/enrolled")["used"] == {"early": 1}
 
         for site in (old, shop):
@@ -72,7 +72,7 @@ def test_a_hub_is_retired_from_another_site() -> None:  # noqa: PLR0915 - the st
         retired = new.cli(*for_good)
         assert "old is revoked, and its issuer key removed" in retired.stdout
         assert new.json(*for_good)["is_revoked"]
-        assert sorted(one["kind"] for one in new.get("/1/trust")["revoked"]) == ["issuer", "site"]
+        assert sorted(row["kind"] for row in new.get("/1/trust")["revoked"]) == ["issuer", "site"]
         old.stop()
         wanted = {"early": ("unreachable", 2), "late": ("valid", 0)}
         wait_for(lambda: keys(new) == wanted, 60, "the first key's address is gone", sites)
@@ -83,4 +83,4 @@ def test_a_hub_is_retired_from_another_site() -> None:  # noqa: PLR0915 - the st
             site.start().wait_ready()
         wait_for(lambda: {"new", "closed"} <= set(shop.alive()), 60, "they meet without the old hub", sites)
         assert shop.json("renew", "closed", *admin)["renewed_by"] == "new"
-        assert not [one.name for one in sites if "Traceback" in one.log()]
+        assert not [member.name for member in sites if "Traceback" in member.log()]

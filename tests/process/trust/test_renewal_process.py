@@ -221,7 +221,7 @@ def book_holds(hub: Daemon, paris: Daemon) -> None:
 
 def back_with_a_new_token(hub: Daemon, paris: Daemon) -> None:
     command = "atoll token create --name paris"
-    (line,) = [one for one in hub.cli("members").stdout.splitlines() if one.startswith("paris:")]
+    (line,) = [printed for printed in hub.cli("members").stdout.splitlines() if printed.startswith("paris:")]
     assert command in line
     told = [
         "; ".join(paris.get("/1/status")["reasons"]),

@@ -316,7 +316,7 @@ def ask_with_label(story: Story) -> None:
         if many := labelled.setdefault("many", []):
             time.sleep(2)
         many += wire.ask("berlin", *flood, at_once=AT_ONCE)
-        return {one.by for one in many if one.status == 200} >= {*HOME} - {"berlin"}
+        return {answer.by for answer in many if answer.status == 200} >= {*HOME} - {"berlin"}
 
     wait_for(is_spread, 30, "a flood is borne by both at home", [wire.sites["berlin"]])
     munich = wire.sites["munich"].pid_of("gateway")
@@ -347,41 +347,41 @@ def ask_with_fewer_and_fewer_who_may(story: Story) -> None:
 def test_what_is_labelled_is_answered_where_the_label_says_and_nowhere_else(story: Story) -> None:
     for what in ("one by one", "text", "by the model", "one is dead"):
         answers = story.labelled[what]
-        assert [one.status for one in answers] == [200] * len(answers), what
-        assert {one.by for one in answers} <= {"munich", "hamburg"}, what
-        assert all(story.canary.encode() in one.body for one in answers), what
+        assert [answer.status for answer in answers] == [200] * len(answers), what
+        assert {answer.by for answer in answers} <= {"munich", "hamburg"}, what
+        assert all(story.canary.encode() in answer.body for answer in answers), what
     still = story.labelled["one stands still"]
     # On a busy machine munich has ended its hung gateway meanwhile, and answers again.
-    assert {(one.status, one.by) for one in still} <= {(200, "hamburg"), (200, "munich"), (504, "")}
+    assert {(answer.status, answer.by) for answer in still} <= {(200, "hamburg"), (200, "munich"), (504, "")}
     assert still[-1].status == 200, "after some late ones hamburg is asked first"
-    assert {one.by for one in story.labelled["one is dead"]} == {"hamburg"}
+    assert {answer.by for answer in story.labelled["one is dead"]} == {"hamburg"}
     many = story.labelled["many"]
-    assert {one.status for one in many} <= {200, 429, 503}
-    assert {one.by for one in many if one.status == 200} == {"munich", "hamburg"}
+    assert {answer.status for answer in many} <= {200, 429, 503}
+    assert {answer.by for answer in many if answer.status == 200} == {"munich", "hamburg"}
 
 
 def test_what_nobody_may_answer_is_refused_by_name_and_never_sent_elsewhere(story: Story) -> None:
-    for one in story.labelled["unknown"]:
-        assert one.status == 403
-        assert b"request may be answered only in" in one.body
-        assert b"paris" in one.body
-    for one in story.labelled["no list"]:
-        assert one.status == 400
-        assert b"Atoll-Residency is not a list of jurisdictions" in one.body
+    for answer in story.labelled["unknown"]:
+        assert answer.status == 403
+        assert b"request may be answered only in" in answer.body
+        assert b"paris" in answer.body
+    for answer in story.labelled["no list"]:
+        assert answer.status == 400
+        assert b"Atoll-Residency is not a list of jurisdictions" in answer.body
     for what in ("all are dead", "all are known to be dead"):
-        for one in story.labelled[what]:
-            assert one.status in (403, 503, 504), (what, one.status, one.body[:400])
-            assert one.by == ""
+        for answer in story.labelled[what]:
+            assert answer.status in (403, 503, 504), (what, answer.status, answer.body[:400])
+            assert answer.by == ""
     wrong = story.labelled["wrong"][0]
     assert wrong.status == 400
     assert story.canary.encode() in wrong.body
-    assert {one.status for one in story.labelled["too late"]} <= {504, 503, 200}
+    assert {answer.status for answer in story.labelled["too late"]} <= {504, 503, 200}
 
 
 def test_the_same_without_label_is_answered_abroad_and_goes_on_when_home_is_gone(story: Story) -> None:
-    assert {one.by for one in story.decoys if one.status == 200} >= set(FOREIGN)
-    assert [one.status for one in story.after] == [200] * len(story.after)
-    assert {one.by for one in story.after} <= set(FOREIGN)
+    assert {answer.by for answer in story.decoys if answer.status == 200} >= set(FOREIGN)
+    assert [answer.status for answer in story.after] == [200] * len(story.after)
+    assert {answer.by for answer in story.after} <= set(FOREIGN)
 
 
 def test_a_member_that_asks_for_a_labelled_blob_by_its_digest_is_told_the_rule(story: Story) -> None:
@@ -448,18 +448,18 @@ def test_no_labelled_tensor_crossed_a_foreign_card(story: Story) -> None:
 def test_sites_speak_to_members_at_their_two_ports_only(story: Story) -> None:
     members = {site.host for site in story.wire.sites.values()}
     for name, capture in story.wire.captures.items():
-        for one in packets(capture.file):
-            assert {one.source[0], one.target[0]} <= members, (name, one)
-            if one.protocol == UDP:
-                assert one.target[1] == 7411, (name, one)
-            elif one.protocol == TCP:
-                assert {one.source[1], one.target[1]} & PORTS, (name, one)
+        for packet in packets(capture.file):
+            assert {packet.source[0], packet.target[0]} <= members, (name, packet)
+            if packet.protocol == UDP:
+                assert packet.target[1] == 7411, (name, packet)
+            elif packet.protocol == TCP:
+                assert {packet.source[1], packet.target[1]} & PORTS, (name, packet)
 
 
 def test_no_part_of_a_labelled_jobs_updates_and_parameters_is_sent_abroad(story: Story) -> None:
     rounds = story.job["rounds_done"]
     assert isinstance(rounds, list)
-    assert [{one["name"] for one in row["counted"]} for row in rounds] == [{"munich", "hamburg"}] * 2
+    assert [{update["name"] for update in row["counted"]} for row in rounds] == [{"munich", "hamburg"}] * 2
     parts = [part for data in story.learned.values() for part in parts_of(data)]
     assert len(parts) > 50
     home = story.wire.clear["hamburg"]

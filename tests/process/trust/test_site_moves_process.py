@@ -154,7 +154,7 @@ def test_a_move_is_audited_and_outlives_a_restore():
         arrives(hub, shop, jurisdiction="FR")
         assert "backups" in told
         assert not any(log.exists() for log in logs)
-        assert {one["command"] for one in commands} == {"move: consent to FR", "move: jurisdiction DE -> FR"}
+        assert {command["command"] for command in commands} == {"move: consent to FR", "move: jurisdiction DE -> FR"}
         assert hub.get("/1/trust")["admins"][0][:8] in commands[-1]["by"]
 
 
@@ -202,7 +202,7 @@ def test_a_site_that_is_off_follows_later_and_its_replacement_keeps_its_models()
             spare.start().wait_ready()
             wait_for(lambda: served_by(hub, "shop") == "kehl", 60, "the replacement serves", [hub, spare])
             hub.cli("site", "rename", "kehl", "bonn")
-            assert {one["name"] for one in hub.get("/1/members")["members"]} == {"hub", "bonn"}
+            assert {member["name"] for member in hub.get("/1/members")["members"]} == {"hub", "bonn"}
             push = ("model", "push", str(ROOT / "examples/double.onnx"), "--name", "shop", "--no-check")
             assert "no site" not in hub.cli(*push, "--version", "2", "--sites", "shop").stderr
             hub.cli(*push, "--version", "3", "--sites", "bonn")
@@ -242,8 +242,8 @@ def test_a_job_goes_on_without_a_site_that_leaves_its_residency():
         def plan(site):
             return hub.json("site", "move", site.name, "--jurisdiction", "FR", "--dry-run")
 
-        wait_for(lambda: all((one.state_dir / "jobs" / job).exists() for one in sites) and round_(), 120, "it trains")
-        (leaving,) = (one for one in sites if "committee" not in " ".join(plan(one)["waits_for"]))
+        wait_for(lambda: all((site.state_dir / "jobs" / job).exists() for site in sites) and round_(), 120, "it trains")
+        (leaving,) = (site for site in sites if "committee" not in " ".join(plan(site)["waits_for"]))
         assert f"the files of job {job}" in leaving.cli("site", "consent", "FR").stdout
         hub.cli("site", "move", leaving.name, "--jurisdiction", "FR", "--yes")
         then = round_()

@@ -45,7 +45,7 @@ def test_a_token_admits_one_machine_wherever_the_issuer_is_killed(hub: Daemon, s
     assert hub.process is not None
     assert hub.process.wait(60) == -signal.SIGKILL
     hub.process, hub.script = None, ()
-    (row,) = [one for one in tokens(hub) if one.name == name]
+    (row,) = [minted for minted in tokens(hub) if minted.name == name]
     assert row.state == ("open" if step == "before-the-row" else "spent")
     hub.start().wait_ready()
     if step != "before-the-row":
@@ -53,7 +53,7 @@ def test_a_token_admits_one_machine_wherever_the_issuer_is_killed(hub: Daemon, s
     paris.cli("join", token)  # the same machine, with the same keys
     assert "was used already" in thief.cli("join", token, ok=False).stderr
     hub.stop()
-    (row,) = [one for one in tokens(hub) if one.name == name]
+    (row,) = [minted for minted in tokens(hub) if minted.name == name]
     assert row.state == "spent"
     hub.start().wait_ready()
 

@@ -86,13 +86,13 @@ def test_a_revoked_site_is_refused_everywhere_and_its_sessions_end(cluster: Clus
     munich.stop()
     present = [cluster.berlin, cluster.paris]
     sessions = [session(rome, site.host, port) for site in present for port in (7411, 7412)]
-    assert not any(is_closed(one) for one in sessions)
+    assert not any(is_closed(connection) for connection in sessions)
     done = cluster.berlin.cli("site", "revoke", "rome", "--reason", "its disk was stolen")
     assert "rome" in done.stdout
     wait_for(lambda: all(is_refused(rome, by) for by in present), REFUSED_S, "refused", cluster.all)
-    wait_for(lambda: all(is_closed(one) for one in sessions), CLOSED_S, "closed", cluster.all)
-    for one in sessions:
-        one.close()
+    wait_for(lambda: all(is_closed(connection) for connection in sessions), CLOSED_S, "closed", cluster.all)
+    for connection in sessions:
+        connection.close()
     for site in present:
         assert trust(site)["height"] == 2
         assert "rome" not in {row["name"] for row in site.get("/1/members")["members"]}

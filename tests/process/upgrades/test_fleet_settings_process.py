@@ -82,7 +82,7 @@ def test_shops_get_a_data_set_and_a_site_that_delegates_nothing_says_that_it_ref
     assert "is unchanged" in apply(sites, "shops", text)
     a, b, own = shown(sites, "a"), shown(sites, "b"), shown(sites, "hub")
     assert a["datasets.digits.path"] == b["datasets.digits.path"] == (str(data), "settings.shops")
-    assert [one["serving.queue_max_s"] for one in (a, b, own)] == [
+    assert [settings["serving.queue_max_s"] for settings in (a, b, own)] == [
         (3.0, "file"),
         (2.0, "settings.shops"),
         (1.0, "default"),

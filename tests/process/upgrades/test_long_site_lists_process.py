@@ -22,7 +22,7 @@ def test_a_released_site_is_named_as_the_obstacle_and_keeps_working() -> None:
         both = (new, old)
 
         def serves(model: str) -> bool:
-            return any(one["name"] == model and one["state"] == "ready" for one in old.get("/1/status")["models"])
+            return any(row["name"] == model and row["state"] == "ready" for row in old.get("/1/status")["models"])
 
         with running(*both):
             new.start().wait_ready()

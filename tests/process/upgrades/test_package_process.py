@@ -439,12 +439,12 @@ def test_a_version_goes_to_all_sites_and_back(systems):
     wait_for(lambda: consent in shop.attempt("atoll", "upgrade", "status").stdout, 60, "it asks")
     assert (shop.root / "opt/atoll/current").readlink() == Path("versions", OLDER)
     set_upgrades(f"needs_consent = true\n{consent}")
-    wait_for(lambda: all(keeps(one, wanted) for one in systems), 120, "all have it")
+    wait_for(lambda: all(keeps(machine, wanted) for machine in systems), 120, "all have it")
     settings.write_text(before)
     shop.run("atoll", "reload")
     assert wanted in berlin.run(*MANUAL.step("journalctl -u atoll-upgrade").split())
     berlin.type(MANUAL.step("atoll upgrade back"))
-    wait_for(lambda: all(keeps(one, OLDER) for one in systems), 120, "all are back")
+    wait_for(lambda: all(keeps(machine, OLDER) for machine in systems), 120, "all are back")
     assert runtime(shop).startswith("/opt/atoll/extras/gpu/")
     shop.run("rm", "--recursive", "/opt/atoll/extras/base", "made")  # the test made these
 

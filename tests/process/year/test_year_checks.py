@@ -128,9 +128,9 @@ def test_each_plan_has_every_action_and_fault(length):
     for seed in range(20):
         steps = plan(seed, length)
         assert steps == plan(seed, length) != plan(seed + 1, length)
-        assert {name for one in steps for name in one.actions} == set(ROUTINE) <= vars(year_actions).keys()
-        assert {name for one in steps for name in one.faults.values()} == set(FAULTS) <= vars(year_faults).keys()
-        assert not any(SPARED in (one.restarted, *one.faults) for one in steps)
+        assert {name for step in steps for name in step.actions} == set(ROUTINE) <= vars(year_actions).keys()
+        assert {name for step in steps for name in step.faults.values()} == set(FAULTS) <= vars(year_faults).keys()
+        assert not any(SPARED in (step.restarted, *step.faults) for step in steps)
 
 
 def test_each_plan_for_one_hub_destroys_its_disk_and_spends_before_each_loss():
@@ -159,7 +159,7 @@ def test_the_clock_moves_only_for_isolated_processes_even_without_an_environment
     within, command = isolated(tmp_path), ["env", "-i", sys.executable, "-c", "import time; print(time.time())"]
     Clock(tmp_path).advance(100)
     times = (float(subprocess.check_output(words)) for words in (within + command, command))
-    assert [round((one - wall_s()) / DAY_S) for one in times] == [100, 0]
+    assert [round((at - wall_s()) / DAY_S) for at in times] == [100, 0]
 
 
 @pytest.mark.root

@@ -22,7 +22,7 @@ from tests import mosquitto
 pytestmark = NEEDS_ROUTERS
 
 HERE = Path(__file__).parent
-SEEDS = [int(one) for one in os.environ.get("ATOLL_YEAR_SEEDS", "1").split(",")]
+SEEDS = [int(seed) for seed in os.environ.get("ATOLL_YEAR_SEEDS", "1").split(",")]
 STEP_DAYS = 13
 """Each step needs a renewal of the certificates, which last 14 days."""
 STEPS = int(os.environ.get("ATOLL_YEAR_STEPS", 365 // STEP_DAYS + 1))

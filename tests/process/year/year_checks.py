@@ -124,9 +124,9 @@ def differences(wanted: dict, found: dict):
 
 def complaints(doctor: list[dict], excused=()):
     """``excused``: regular expressions."""
-    for one in doctor:
-        text = f"{one['check']}: {one['evidence']}"
-        if not one["ok"] and not any(re.match(pattern, text) for pattern in excused):
+    for check in doctor:
+        text = f"{check['check']}: {check['evidence']}"
+        if not check["ok"] and not any(re.match(pattern, text) for pattern in excused):
             yield f"doctor says {text}"
 
 

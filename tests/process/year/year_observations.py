@@ -26,14 +26,17 @@ LASTING_STEPS = 3
 
 def allowed(fleet: Fleet, site: YearSite) -> dict:
     """Whose tokens work, and the applications' shares."""
-    found = {one["name"]: infer(site, "scale", one["token"])[0] for one in fleet.admins}
-    settings = {one["key"]: one["value"] for one in site.get("/1/settings")["settings"]}
+    found = {admin["name"]: infer(site, "scale", admin["token"])[0] for admin in fleet.admins}
+    settings = {setting["key"]: setting["value"] for setting in site.get("/1/settings")["settings"]}
     return found | {"shares": settings["serving.shares"]}
 
 
 def shared_state(fleet: Fleet, site: YearSite) -> dict:
     """What all sites must agree on."""
-    found = {f"{one['kind']} {one['name']}": one["signature"][:16] for one in site.get("/1/documents")["documents"]}
+    found = {
+        f"{document['kind']} {document['name']}": document["signature"][:16]
+        for document in site.get("/1/documents")["documents"]
+    }
     found["trust"] = site.get("/1/trust")["head"]
     status, answer = infer(site, "scale", fleet.token)
     found["scale"] = answer.get("model_version", status)
@@ -53,7 +56,7 @@ def own_state(fleet: Fleet, site: YearSite) -> dict:
 
 def versions_on_trial(site: YearSite):
     for rollout in site.get("/1/rollouts")["rollouts"]:
-        if any((one["name"], one["stage"]) == (site.name, "trying") for wave in rollout["waves"] for one in wave):
+        if any((row["name"], row["stage"]) == (site.name, "trying") for wave in rollout["waves"] for row in wave):
             yield f"it still tries {rollout['model']}"
 
 
@@ -62,7 +65,7 @@ def charges(site: YearSite) -> dict[str, float]:
     for ledger in site.get("/1/privacy")["datasets"]:
         if ledger["spent"]:
             found["epsilon"] = ledger["spent"]
-            found |= {f"updates of {one['name']}": one["updates"] for one in ledger["accounts"]}
+            found |= {f"updates of {account['name']}": account["updates"] for account in ledger["accounts"]}
     return found
 
 
@@ -78,7 +81,7 @@ def last_backup_at(site: YearSite) -> float:
 
 def counted_updates(job: dict, site: YearSite) -> dict[str, int]:
     """What the job's committee says that the site has given, in the form of ``charges``."""
-    counted = Counter(one["name"] for row in job["rounds_done"] for one in row["counted"])
+    counted = Counter(update["name"] for row in job["rounds_done"] for update in row["counted"])
     return {f"updates of {job['id']}": counted[site.name]}
 
 
@@ -96,8 +99,10 @@ def former_audit_entries(site: YearSite) -> list[dict]:
 
 
 def audited_requests(entries: list[dict]) -> set[str]:
-    decisions = (unpack(AuditEntry, unpack(Sealed, base64.b64decode(one["entry"])).body).decision for one in entries)
-    return {one.subject for one in decisions if one.kind == "forward"}
+    decisions = (
+        unpack(AuditEntry, unpack(Sealed, base64.b64decode(entry["entry"])).body).decision for entry in entries
+    )
+    return {decision.subject for decision in decisions if decision.kind == "forward"}
 
 
 def lasting_files(pid: int, ages: dict[tuple, int]) -> int:
@@ -115,7 +120,7 @@ def resources(site: YearSite, entries: int, events: int, file_ages: dict[str, di
     """Amounts by resource and user. A restarted process is a new user."""
     found = Counter({("disk", site.name): -entries * AUDIT_ENTRY_BYTES - events * EVENT_BYTES})
     # A site may hold any number of the versions that the admin keeps, but has to delete the retired ones.
-    kept = {one["digest"] for one in site.get("/1/models")["models"] if not one["is_retired"]}
+    kept = {model["digest"] for model in site.get("/1/models")["models"] if not model["is_retired"]}
     for path in site.state_dir.rglob("*"):
         if path.name in kept or GROWING_FOLDERS.intersection(path.relative_to(site.state_dir).parts):
             continue

@@ -91,7 +91,7 @@ class Year:
                     self.lose_and_recover(self.fleet.sites[name], loss, backed_up_by)
             with self.violations.collecting(f"the restart of {step.restarted}"):
                 self.check_restart(self.fleet.sites[step.restarted])
-            (folder / "resources.txt").write_text("".join(f"{key}: {one}\n" for key, one in self.samples.items()))
+            (folder / "resources.txt").write_text("".join(f"{key}: {sample}\n" for key, sample in self.samples.items()))
         self.eventually("the end", self.unsettled)
         self.check_year()
 
@@ -194,13 +194,13 @@ class Year:
 
     def complaints(self, excused, site: YearSite):
         excused = [*excused, *[DROPPED_EVENTS] * site.had_full_disk, *[STALE_IN_RELEASE] * bool(site.program)]
-        excused.append(checks.wrong_clock_pattern([one.name for one in self.fleet.running() if one.program]))
+        excused.append(checks.wrong_clock_pattern([member.name for member in self.fleet.running() if member.program]))
         return checks.complaints(site.get("/1/doctor")["checks"], excused)
 
     def unconnected(self, site: YearSite):
         if site.get("/1/status")["certificate"]["expires_at"] < wall_s() + (self.step_days + 0.5) * DAY_S:
             yield "its certificate is not renewed"
-        if wrong := site.alive() ^ {one.name for one in self.fleet.running()}:
+        if wrong := site.alive() ^ {member.name for member in self.fleet.running()}:
             yield f"it is wrong about whether {sorted(wrong)} are alive"
 
     def unfinished(self, site: YearSite):
@@ -231,7 +231,7 @@ class Year:
     def disagreements(self, at_hub, site: YearSite):
         fleet = self.fleet
         wanted = at_hub() | {"scale": fleet.good_version, "shares": fleet.shares}
-        wanted |= {one["name"]: 200 if one is fleet.admins[-1] else 401 for one in fleet.admins}
+        wanted |= {admin["name"]: 200 if admin is fleet.admins[-1] else 401 for admin in fleet.admins}
         found = observed.shared_state(fleet, site)
         if site.program:  # the previous release has neither streams nor standing jobs
             for key in ("stream pump", f"job {fleet.standing_job}", "risk"):
@@ -322,13 +322,13 @@ class Year:
         for (resource, user), samples in self.samples.items():
             self.violations.add(user, checks.growth(resource, samples))
         totals = {
-            "answers": sum(one.answers for one in self.applications.values()),
+            "answers": sum(application.answers for application in self.applications.values()),
             "forwarded requests": self.fleet.done["forwarded requests"],
             "events": sum(self.events_checked.values()),
             "looks at streams with a usable model": sum(
                 bool(usable) for applications in self.applications.values() for _, usable in applications.looks
             ),
-            "epsilon": sum(one.get("epsilon", 0) for one in self.charges.values()),
+            "epsilon": sum(charge.get("epsilon", 0) for charge in self.charges.values()),
             "private rounds": sum(len(job["rounds_done"]) for job in self.jobs.values()),
             "processes that ran throughout": sum(
                 resource == "memory" and user.endswith(SPARED) and len(samples) >= self.violations.step

@@ -207,7 +207,7 @@ class CannedSite:
         state, reason = self.model_states[0]
         if len(self.model_states) > 1:
             self.model_states.pop(0)
-        placed = [(one.model, one.version) for one in self.bodies if isinstance(one, Deployment)]
+        placed = [(body.model, body.version) for body in self.bodies if isinstance(body, Deployment)]
         return [
             {
                 "name": body.name,

@@ -76,7 +76,7 @@ class NothingInstalled(MetaPathFinder):
 
 def commands(top, words=()):
     """Each command as what must be typed."""
-    groups = [one for one in top._actions if isinstance(one, argparse._SubParsersAction)]
+    groups = [action for action in top._actions if isinstance(action, argparse._SubParsersAction)]
     if not groups or not all(group.required for group in groups):
         yield [*words, *arguments(top)]
     for group in groups:
@@ -163,7 +163,7 @@ def prepare(circumstance, config):
     os.setsid()  # no terminal
     if circumstance == "missing packages":
         sys.meta_path.insert(0, NothingInstalled())
-        for name in [one for one in sys.modules if one.partition(".")[0] not in OURS]:
+        for name in [module for module in sys.modules if module.partition(".")[0] not in OURS]:
             del sys.modules[name]
     elif circumstance == "read-only":
         make_read_only(config.parent)

@@ -24,7 +24,7 @@ def _name_server(monkeypatch):
 
     def answer(host, port, **options):
         hosts = NAMES.get(host, [host])
-        return [row for one in hosts for row in real(one, port, flags=socket.AI_NUMERICHOST, **options)]
+        return [row for address in hosts for row in real(address, port, flags=socket.AI_NUMERICHOST, **options)]
 
     monkeypatch.setattr(socket, "getaddrinfo", answer)
 
@@ -36,7 +36,7 @@ def located(text, *own):
 
 
 def hosts(location):
-    return [one.host for one in location.addresses]
+    return [address.host for address in location.addresses]
 
 
 def test_one_address_is_only_the_endpoint():

@@ -75,7 +75,7 @@ def test_a_tighter_value_applies_at_once_and_a_looser_one_waits(rule):
 
 
 def test_a_query_applies_at_once_unless_it_is_for_another_file():
-    before, after = (f'datasets.a.path = "/srv/a.db"\ndatasets.a.query = "{one}"' for one in "xy")
+    before, after = (f'datasets.a.path = "/srv/a.db"\ndatasets.a.query = "{column}"' for column in "xy")
     assert running(before, after).settings == alone(after)
     assert running(before, after.replace("a.db", "b.db")).settings == alone(before)
 
@@ -84,7 +84,7 @@ def test_a_query_applies_at_once_unless_it_is_for_another_file():
 def test_a_key_that_the_site_refuses_holds_up_no_floor(other):
     own = parse_own('[fleet]\ndelegate = ["datasets"]\npaths = ["/srv"]\n')
     layers = running(SALES, f"{SALES}datasets.sales.privacy.secure_sum = true\n{other}", own=own)
-    shown = {one["key"]: one for one in with_origins(layers, is_for_operator=True)}
+    shown = {origin["key"]: origin for origin in with_origins(layers, is_for_operator=True)}
     floor = shown["datasets.sales.privacy.secure_sum"]
     assert (floor["value"], floor["origin"]) == (True, "settings.shops")
 

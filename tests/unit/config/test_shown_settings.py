@@ -40,4 +40,4 @@ def test_settings_are_shown_without_paths_of_data():
     assert shown["upstreams"]["big"]["url"] == "http://127.0.0.1:11434/v1"
     assert shown["datasets"]["scans"]["path"] == HIDDEN
     text = json.dumps(shown)
-    assert not any(one in text for one in ("jane", "clinic", "patients"))
+    assert not any(word in text for word in ("jane", "clinic", "patients"))

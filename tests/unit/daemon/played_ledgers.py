@@ -31,7 +31,7 @@ def played_ledgers(
     """A job without an entry in ``signed_s`` was signed a moment ago."""
     signed = signed_s or {}
     jobs: Any = SimpleNamespace(
-        machines={one.id: SimpleNamespace(job=one, is_over=False) for one in open_jobs},
+        machines={job.id: SimpleNamespace(job=job, is_over=False) for job in open_jobs},
         whole_of=lambda job: job,
         is_whole=lambda _: True,
         barred_because="",

@@ -92,9 +92,9 @@ class Machine:
         (versions / version / "VERSION").write_text(version)
         (self.folder / "opt/current").unlink()
         (self.folder / "opt/current").symlink_to(f"versions/{version}")
-        for one in versions.iterdir():
-            if one.name != version:
-                shutil.rmtree(one)
+        for path in versions.iterdir():
+            if path.name != version:
+                shutil.rmtree(path)
 
     def present(self) -> str:
         return str((self.folder / "opt/current").readlink())
@@ -119,7 +119,7 @@ def test_a_good_version_stays_and_the_one_before_it_is_kept(machine: Machine) ->
     assert machine.upgrade("1.2.0")[1] is Phase.KEPT
     assert machine.present() == "versions/1.2.0"
     versions = machine.folder / "opt/versions"
-    assert {one.name for one in versions.iterdir()} == {"1.1.0", "1.2.0"}
+    assert {path.name for path in versions.iterdir()} == {"1.1.0", "1.2.0"}
     assert (versions / "1.2.0/bin/atoll").stat().st_mode & 0o777 == 0o755
     assert str((machine.folder / "opt/proven").readlink()) == "current"
 
@@ -133,7 +133,7 @@ def test_what_a_killed_installer_has_left_does_no_harm(machine: Machine) -> None
         (root / name).write_text("half of it")
     assert machine.upgrade("1.1.0")[1] is Phase.KEPT
     assert (root / "current/VERSION").read_text() == "1.1.0"
-    assert sorted(one.name for one in root.iterdir()) == ["current", "proven", "upgrade.journal", "versions"]
+    assert sorted(path.name for path in root.iterdir()) == ["current", "proven", "upgrade.journal", "versions"]
 
 
 def test_an_installer_that_was_killed_while_it_unpacked_goes_on(
@@ -147,7 +147,7 @@ def test_an_installer_that_was_killed_while_it_unpacked_goes_on(
     assert machine.run() is Phase.KEPT
     assert machine.present() == "versions/1.1.0"
     orders = folder_of_orders(machine.settings.runtime_dir)
-    assert [one.name for one in orders.iterdir()] == [HEALTH]
+    assert [path.name for path in orders.iterdir()] == [HEALTH]
 
 
 def test_an_order_ends_when_the_agent_no_longer_waits_for_it(machine: Machine) -> None:
@@ -235,7 +235,7 @@ def consenting(machine: Machine, consent: str) -> None:
 
 
 def test_a_site_that_keeps_upgrades_to_itself_takes_only_the_package_that_its_file_names(machine: Machine) -> None:
-    good, attempts = package("1.1.0"), (Rollout(attempt=one, waves=()) for one in count(1))
+    good, attempts = package("1.1.0"), (Rollout(attempt=attempt, waves=()) for attempt in count(1))
     digest = release("1.1.0", good)[0].builds[0].manifest.hex()
     consenting(machine, "")
     assert machine.upgrade("1.1.0", good, rollout=next(attempts))[1] is Phase.REFUSED

@@ -29,7 +29,7 @@ def test_merged_histograms_give_the_percentiles_of_all_requests(seed: int) -> No
         [random.lognormvariate(middle, 0.5) for _ in range(random.choice((0, 30, 2000)))]
         for middle in (-7, -2, -5, 3, -6)
     ]
-    every = [one for part in parts for one in part]
+    every = [point for part in parts for point in part]
     merged = reduce(Requests.plus, map(counted, parts), NO_REQUESTS)
     assert (merged.first, merged.times) == (counted(every).first, counted(every).times)
     assert (merged.failed, merged.count) == (5, len(every) + 5)

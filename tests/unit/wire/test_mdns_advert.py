@@ -15,7 +15,7 @@ ADVERT = Advert("ab" * 8, SITE, 7 << 32, 7412)
 
 
 def text(*strings: bytes) -> bytes:
-    return b"".join(bytes([len(one)]) + one for one in strings)
+    return b"".join(bytes([len(string)]) + string for string in strings)
 
 
 def parts(**changes: str | None) -> bytes:

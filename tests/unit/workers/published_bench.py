@@ -40,7 +40,7 @@ PUBLISHING = replace(JOB, recipe="code", code=bytes(range(32)), publish="m", lea
 
 
 def write_csv(path, rows):
-    lines = [rows[0], *(["" if one is None else str(one) for one in row.values()] for row in rows)]
+    lines = [rows[0], *(["" if cell is None else str(cell) for cell in row.values()] for row in rows)]
     path.write_text("".join(",".join(line) + "\n" for line in lines))
     return path
 
@@ -77,7 +77,7 @@ class Published:
 
     def request(self, trainer, request, *files: Path):
         with ExitStack() as stack:
-            return trainer.answer(request, [stack.enter_context(one.open("rb")).fileno() for one in files])
+            return trainer.answer(request, [stack.enter_context(file.open("rb")).fileno() for file in files])
 
     def publish(self, *, has_data=True, fallback=""):
         """Return the last verdict.
@@ -85,7 +85,7 @@ class Published:
         Without data, the export and the check have only the columns that the site reports.
         """
         data = self.data if has_data else None
-        reported = tuple(one for one in self.site._use.columns if one.name in self.site._use._reads[1])
+        reported = tuple(column for column in self.site._use.columns if column.name in self.site._use._reads[1])
         export = ExportRequest("model.onnx", columns=reported, fallback=fallback)
         self.written = self.request(self.trainer(data), export, self.parameters)
         self.request(self.trainer(data, "serving", is_loaded=False), ServeRequest("rows"), self.file)
@@ -102,13 +102,13 @@ class Published:
         code, session = (runpy.run_path(str(self.folder / "job.py")), onnxruntime.InferenceSession(self.file))
 
         def ask_code(fields):
-            given = {one.name: one.content for one in fields}
+            given = {field.name: field.content for field in fields}
             return served_code.reply(code.get, lambda step: step(), json.loads(given.pop("task")), **given)
 
         def ask_model(message):
             request, slot = parse_request(*message, self.signature), memoryview(bytearray(1 << 20))
-            feeds = {one.spec.name: array_of(one, memoryview(message.body)) for one in request.inputs}
-            found = [*map(np.asarray, session.run([one.spec.name for one in request.outputs], feeds))]
+            feeds = {tensor.spec.name: array_of(tensor, memoryview(message.body)) for tensor in request.inputs}
+            found = [*map(np.asarray, session.run([output.spec.name for output in request.outputs], feeds))]
             length = write_answer(slot, request, found, model="m", version="1", served_by="")
             return Message(bytes(slot[: length.body_bytes]), length.json_bytes)
 

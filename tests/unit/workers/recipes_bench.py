@@ -49,7 +49,9 @@ class Dataset:
 def load(folder: Path) -> Dataset:
     """A folder of IDX files, as a recipe gets it."""
     trained, held = read_idx_images(LocalData(str(folder)), is_for_recipe=True)
-    arrays = [one.numpy() for table in (trained, held) for one in (table["image"].flatten(1), table["label"].byte())]
+    arrays = [
+        tensor.numpy() for table in (trained, held) for tensor in (table["image"].flatten(1), table["label"].byte())
+    ]
     return Dataset(*arrays, trained["image"].shape[-1])
 
 

@@ -47,9 +47,18 @@ def text_folder(path: Path, architecture: str, **settings: Any) -> Path:
     """Save a BERT with WordPiece, or a RoBERTa with byte-level BPE."""
     letters = string.ascii_lowercase
     if architecture.startswith(("Bert", "DistilBert", "Electra", "Albert")):
-        tokens = ("[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *WORDS, *letters, *(f"##{one}" for one in letters))
+        tokens = (
+            "[PAD]",
+            "[UNK]",
+            "[CLS]",
+            "[SEP]",
+            "[MASK]",
+            *WORDS,
+            *letters,
+            *(f"##{letter}" for letter in letters),
+        )
         tokenizer = transformers.BertTokenizer(
-            vocab={one: at for at, one in enumerate(dict.fromkeys(tokens))}, model_max_length=CONTEXT
+            vocab={token: at for at, token in enumerate(dict.fromkeys(tokens))}, model_max_length=CONTEXT
         )
         positions = CONTEXT
     else:
@@ -114,7 +123,7 @@ def photograph(name: str = "china.jpg") -> Image.Image:
 def like(wanted: Any) -> Any:
     """Return what equals an answer of transformers as JSON, but for the last digits of scores."""
     if isinstance(wanted, dict):
-        return {name: like(one) for name, one in wanted.items()}
+        return {name: like(part) for name, part in wanted.items()}
     if isinstance(wanted, list | tuple):
         return [*map(like, wanted)]
     wanted = wanted.item() if hasattr(wanted, "item") else wanted

@@ -57,10 +57,10 @@ def pooled() -> dict:
 @pytest.fixture(scope="module")
 def files(pooled: dict, tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
     paths = [tmp_path_factory.mktemp("sites") / name for name in ("a.csv", "b.csv", "c.jsonl")]
-    write_csv(paths[0], {name: one[:1200] for name, one in pooled.items()})
-    middle = {name.upper(): one[1200:1988] for name, one in pooled.items()}
+    write_csv(paths[0], {name: column[:1200] for name, column in pooled.items()})
+    middle = {name.upper(): column[1200:1988] for name, column in pooled.items()}
     write_csv(paths[1], middle, is_german=True)
-    rows = zip(*(one[1988:].tolist() for one in pooled.values()), strict=True)
+    rows = zip(*(column[1988:].tolist() for column in pooled.values()), strict=True)
     lines = (json.dumps(dict(zip(pooled, row, strict=True)), default=str) for row in rows)
     paths[2].write_text("\n".join(lines).replace("NaN", "null"))
     return paths
@@ -83,8 +83,8 @@ def test_numbers_and_dates_are_those_of_the_pooled_rows(pooled, columns, name: s
         true = np.quantile(values, float(share), method="inverted_cdf")
         assert 0 <= true - quantile <= error * abs(true), share
     bars = found["histogram"]
-    counts, _ = np.histogram(values, [-np.inf, *(one["from"] for one in bars[1:]), np.inf])
-    shown = [(one["rows"], true) for one, true in zip(bars, counts, strict=True) if one["rows"]]
+    counts, _ = np.histogram(values, [-np.inf, *(bar["from"] for bar in bars[1:]), np.inf])
+    shown = [(bar["rows"], true) for bar, true in zip(bars, counts, strict=True) if bar["rows"]]
     assert all(rows == true for rows, true in shown)
     assert sum(rows for rows, _ in shown) > 0.95 * len(values)
     assert len(bars) == 2 if name == "smokes" else len(bars) >= 10
@@ -102,7 +102,7 @@ def test_the_order_of_the_sites_changes_no_bit(files, columns) -> None:
 
 def test_a_small_deviation_beside_a_large_mean_is_kept_and_none_is_zero(tmp_path: Path) -> None:
     times = 1.7e15 + np.arange(100)
-    parts = [written(tmp_path, f"{len(one)}", at=one, same=0.1) for one in np.split(times, [37])]
+    parts = [written(tmp_path, f"{len(part)}", at=part, same=0.1) for part in np.split(times, [37])]
     found = described(*parts, types={"at": "int64", "same": "float64"})
     assert found["at"]["deviation"] == pytest.approx(np.arange(100).std(ddof=1))
     assert (found["same"]["mean"], found["same"]["deviation"]) == (0.1, 0)
@@ -113,7 +113,7 @@ def test_only_allowed_columns_leave_and_no_cell_does(tmp_path: Path) -> None:
     asked = {"allowed": ("Age", "name", "dose"), "classes": {"hiv": ["0", "1"]}}
     assert b"hiv" not in (message := sent(path, **asked))
     assert b"secret" not in message.lower()
-    kinds = {name: one["kind"] for name, one in described(path, **asked).items()}
+    kinds = {name: column["kind"] for name, column in described(path, **asked).items()}
     assert kinds == {"age": "numbers", "name": "text", "dose": "unclear"}
     assert [*described(path, columns=["AGE", "hiv"], **asked)] == ["age"]
 
@@ -165,7 +165,7 @@ def test_the_labels_of_idx_files_are_counted(tmp_path: Path) -> None:
     for name, array in arrays.items():
         head = bytes([0, 0, 8, array.ndim]) + np.array(array.shape, ">u4").tobytes()
         (tmp_path / f"train-{name}-ubyte").write_bytes(head + array.astype("u1").tobytes())
-    assert [one["rows"] for one in described(tmp_path)["label"]["histogram"]] == [20, 20, 20]
+    assert [bar["rows"] for bar in described(tmp_path)["label"]["histogram"]] == [20, 20, 20]
     label = described(tmp_path, classes={"label": ["2", "7"]})["label"]
     assert (label["classes"], label["others"]) == ({"2": 20, "7": None}, 40)
 
@@ -176,7 +176,7 @@ def test_a_folder_with_boxes_is_counted_without_the_names_of_its_classes(tmp_pat
         Image.new("L", (4, 4)).save(tmp_path / f"{number}.png")
         (tmp_path / f"{number}.txt").write_text("0 0.5 0.5 0.5 0.5\n")
     assert b"secret" not in sent(tmp_path)
-    found = {name: one["count"] for name, one in described(tmp_path).items()}
+    found = {name: column["count"] for name, column in described(tmp_path).items()}
     assert found == {"boxes": 12, "image": 12, "labels": 12}
 
 
@@ -192,7 +192,7 @@ def test_with_noise_no_cell_decides_a_kind_or_how_others_are_read(cell: str, tmp
         ranges={"rare": [0, 9], "BMI": [0, 50], "seen": [0, 30_000]},
     )
     found = sums_of(LocalData(str(path)), ["*"], request).columns
-    assert [(one.name, one.kind, one.missing) for one in found] == [
+    assert [(column.name, column.kind, column.missing) for column in found] == [
         ("bmi", "numbers", cell != "7"),
         ("free", "text", not cell),
         ("rare", "numbers", 20 + (cell != "7")),

@@ -24,15 +24,15 @@ def test_no_seed_repeats_the_noise_or_a_sample() -> None:
         add_noise(values := np.zeros(4), 1.0)
         return values.tolist(), poisson_sample(1000, 0.1).tolist()
 
-    assert all(one != other for one, other in zip(drawn(), drawn(), strict=True))
+    assert all(number != other for number, other in zip(drawn(), drawn(), strict=True))
 
 
 def test_each_row_is_drawn_by_itself_at_the_rate() -> None:
     taken = np.zeros((4000, 20), bool)
-    for one in taken:
+    for drawn in taken:
         rows = poisson_sample(20, 0.3)
         assert len({*rows}) == len(rows)
-        one[rows] = True
+        drawn[rows] = True
     assert np.abs(taken.mean(0) - 0.3).max() < 0.05
     assert taken.sum(1).var() == pytest.approx(20 * 0.3 * 0.7, abs=0.7)
     assert poisson_sample(3, 1.0).tolist() == [0, 1, 2]

@@ -22,6 +22,6 @@ def tiny_base(folder: Path, kind: str, dtype=torch.float32, max_shard_size="1GB"
     if kind == "llama":
         add_tokenizer(folder)
     else:
-        letters = [*string.ascii_lowercase, *(f"##{one}" for one in string.ascii_lowercase)]
+        letters = [*string.ascii_lowercase, *(f"##{letter}" for letter in string.ascii_lowercase)]
         (folder / "vocab.txt").write_text("\n".join(["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *letters]))
     return folder

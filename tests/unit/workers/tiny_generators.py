@@ -61,7 +61,7 @@ def change_config(folder: Path, *left_out: str, **values) -> None:
 
 
 def change_tensors(folder: Path, change) -> None:
-    tensors = {name: one.clone() for name, one in load_file(folder / "model.safetensors").items()}
+    tensors = {name: tensor.clone() for name, tensor in load_file(folder / "model.safetensors").items()}
     change(tensors)
     save_file(tensors, folder / "model.safetensors", {"format": "pt"})
 
@@ -73,7 +73,7 @@ def add_tokenizer(folder: Path, *, is_sentencepiece: bool = False) -> None:
         pieces, merges = [*(f"<0x{at:02X}>" for at in range(256)), "▁", "t", "▁t"], [("▁", "t")]
     else:
         pieces, merges = [*sorted(pre_tokenizers.ByteLevel.alphabet()), "Ġt"], [("Ġ", "t")]
-    vocabulary = {one: at for at, one in enumerate([*special, *pieces])}
+    vocabulary = {token: at for at, token in enumerate([*special, *pieces])}
     found = Tokenizer(models.BPE(vocabulary, merges, byte_fallback=is_sentencepiece))
     if is_sentencepiece:
         found.normalizer = normalizers.Sequence([normalizers.Prepend("▁"), normalizers.Replace(" ", "▁")])
@@ -123,8 +123,8 @@ def as_gguf(folder: Path, file: Path, settings: dict, tensors: dict) -> gguf.GGU
             list: writer.add_array,
         }[type(value)](key, value)
     names = gguf.get_tensor_name_map(gguf.MODEL_ARCH[kind.upper()], 3)
-    for name, one in load_file(folder / "model.safetensors").items():
-        found = one.numpy()
+    for name, tensor in load_file(folder / "model.safetensors").items():
+        found = tensor.numpy()
         if kind == "llama" and (".q_proj." in name or ".k_proj." in name):
             found = found.reshape(-1, 2, size // 2, *found.shape[1:]).swapaxes(1, 2).reshape(found.shape)
         writer.add_tensor(names.get_name(name, (".weight", ".bias")), found)

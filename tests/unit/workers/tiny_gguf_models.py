@@ -66,7 +66,7 @@ def generator(path: Path, architecture: str = "gemma3", *, seed: int = 0, part_t
         writer.add_expert_feed_forward_length(WIDTH)
     shapes = dict.fromkeys(("token_embd", "output"), (len(TOKENS), WIDTH)) | {"output_norm": _ROW}
     tensors = _random(shapes | _layers(_LAYERS.get(architecture, _LAYERS["llama"])), seed)
-    tensors["output.weight"][[not "a" <= one <= "z" for one in TOKENS]] = 0
+    tensors["output.weight"][[not "a" <= token <= "z" for token in TOKENS]] = 0
     return _end(path, writer, tensors)
 
 

@@ -34,7 +34,7 @@ def job_of(target: str, features: Sequence[str], trees: Mapping[str, Any] = {}, 
 
 
 def write_table(path: Path, columns: Mapping[str, Any], rows: Any = slice(None)) -> Path:
-    cells = [np.asarray(one)[rows].astype(str) for one in columns.values()]
+    cells = [np.asarray(column)[rows].astype(str) for column in columns.values()]
     with path.open("w", newline="") as file:
         lines = (["" if cell == "nan" else cell for cell in row] for row in zip(*cells, strict=True))
         csv.writer(file).writerows([[*columns], *lines])
@@ -43,9 +43,9 @@ def write_table(path: Path, columns: Mapping[str, Any], rows: Any = slice(None))
 
 def ask(worker: Trainer | AggregationWorker, message: object, *files: Path) -> Any:
     with ExitStack() as stack:
-        descriptors = [os.open(one, os.O_RDWR | os.O_CREAT) for one in files]
-        for one in descriptors:
-            stack.callback(os.close, one)
+        descriptors = [os.open(file, os.O_RDWR | os.O_CREAT) for file in files]
+        for descriptor in descriptors:
+            stack.callback(os.close, descriptor)
         return worker.answer(message, descriptors)
 
 

@@ -65,7 +65,9 @@ def check_gpu(args: argparse.Namespace) -> tuple[list[Finding], Path]:
         gpu, cpu = TrialSite("gpu", folder), TrialSite("cpu", folder)
         for site in (gpu, cpu):
             stack.callback(site.stop)
-        findings = [one for one in machine_findings(has_data=False) if one.check.startswith(_MACHINE_CHECKS)]
+        findings = [
+            finding for finding in machine_findings(has_data=False) if finding.check.startswith(_MACHINE_CHECKS)
+        ]
         findings += [*_running_site(args), *_trials(gpu, cpu, own, user)]
         file.write(json.dumps(_report(findings, gpu), indent=1).encode() + b"\n")
     return findings, path
@@ -149,21 +151,23 @@ def _progress(name: str) -> None:
 
 
 def _report(findings: list[Finding], gpu: TrialSite) -> dict[str, Any]:
-    packages = (one.metadata for one in distributions())
+    packages = (distribution.metadata for distribution in distributions())
     logs = {"agent": gpu.log.read_text(errors="replace") if gpu.log.exists() else ""}
     profile = ""
     with suppress(AtollError):
         status = gpu.status()
         profile = status["hardware"]["profile"]
-        logs |= {one["name"]: gpu.admin.get(f"/1/models/{one['name']}/log")["log"] for one in status["models"]}
+        logs |= {model["name"]: gpu.admin.get(f"/1/models/{model['name']}/log")["log"] for model in status["models"]}
     facts, _ = read_machine()
     return {
         "atoll": __version__,
         "python": platform.python_version(),
         "system": platform.platform(),
-        "packages": {one["Name"]: one["Version"] for one in packages if one["Name"].lower().startswith(_PACKAGES)},
+        "packages": {
+            package["Name"]: package["Version"] for package in packages if package["Name"].lower().startswith(_PACKAGES)
+        },
         "profile": profile,
-        "gpu": {name: one for name, one in facts.values.items() if name.startswith(("gpu.", "firmware.jetson"))},
-        "checks": [replace(one, evidence=redacted(one.evidence)).as_json() for one in findings],
+        "gpu": {name: fact for name, fact in facts.values.items() if name.startswith(("gpu.", "firmware.jetson"))},
+        "checks": [replace(finding, evidence=redacted(finding.evidence)).as_json() for finding in findings],
         "logs": {name: redacted(text).splitlines()[-LOG_LINES:] for name, text in logs.items()},
     }

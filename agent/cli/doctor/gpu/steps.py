@@ -78,10 +78,10 @@ def images(gpu: TrialSite, cpu: TrialSite) -> Results:
     """Serve a convolutional network from two workers, to several clients at once."""
     for site in (gpu, cpu):
         site.serve("images", "images.onnx")
-    until("both workers load the model", LOAD_S, lambda: all(one["models"] for one in _workers(gpu)) or None)
+    until("both workers load the model", LOAD_S, lambda: all(worker["models"] for worker in _workers(gpu)) or None)
     yield "device", device_finding(model := gpu.model("images"))
-    sandboxes = sorted({one["sandbox"] for one in _workers(gpu)})
-    is_confined = not any("none" in one for one in sandboxes)
+    sandboxes = sorted({worker["sandbox"] for worker in _workers(gpu)})
+    is_confined = not any("none" in sandbox for sandbox in sandboxes)
     yield (
         "sandbox",
         fine_if(is_confined, "; ".join(sandboxes), "see the check results of `atoll doctor` on the sandbox"),
@@ -105,14 +105,14 @@ def images(gpu: TrialSite, cpu: TrialSite) -> Results:
 
 def memory_limit(gpu: TrialSite) -> Finding:
     """Send an image that needs more than ``serving.gpu_memory_bytes``, which must fail without harm."""
-    before, refusal = [one["pid"] for one in _workers(gpu)], ""
+    before, refusal = [worker["pid"] for worker in _workers(gpu)], ""
     try:
         _classify(gpu, [0] * 3 * LARGE_SIZE**2)
     except AtollError as error:
         refusal = str(error)
     _classify(gpu, [0] * 3 * IMAGE_SIZE**2)
     what = f"an image that needs more than {GPU_MEMORY_MIB} MiB"
-    if [one["pid"] for one in _workers(gpu)] != before:
+    if [worker["pid"] for worker in _workers(gpu)] != before:
         return problem(f"{what} ends the worker", SEND)
     if not refusal:
         return fine(f"{what} is served", "do not rely on serving.gpu_memory_bytes with this execution provider")
@@ -182,15 +182,17 @@ def training(gpu: TrialSite, _: TrialSite) -> Results:
 
     def ended() -> dict[str, Any] | None:
         job = gpu.admin.get(f"/1/jobs/{listed['id']}")
-        if failed := [one["reason"] for one in job["participants"] if one["state"] == "withdrawn"]:
+        if failed := [
+            participant["reason"] for participant in job["participants"] if participant["state"] == "withdrawn"
+        ]:
             return job | {"reason": failed[0]}
         return job if job["state"] in ("finished", "failed") else None
 
     job, _s = until("the job ends", LOAD_S, ended, every_s=1.0)
     if job["state"] != "finished":
         raise AtollError("the job fails", why=job["reason"])
-    causes = [one["text"] for one in job["warnings"]]
-    causes += [one for one in gpu.status()["reasons"] if one.startswith("jobs train on the CPU")]
+    causes = [warning["text"] for warning in job["warnings"]]
+    causes += [reason for reason in gpu.status()["reasons"] if reason.startswith("jobs train on the CPU")]
     is_on_gpu = bool(job["gpu_sites"])
     yield "device", fine_if(is_on_gpu, "gpu" if is_on_gpu else f"cpu fallback: {'; '.join(causes)}", SEND)
     accuracy = job["rounds_done"][-1]["metrics"].get("accuracy", 0.0)
@@ -207,10 +209,12 @@ def device_finding(model: dict[str, Any]) -> Finding:
 
 def output_difference(found: Sequence[Any], expected: Sequence[float]) -> float:
     """Return the largest difference, relative to the largest expected value."""
-    if len(found) != len(expected) or not all(isinstance(one, int | float) and math.isfinite(one) for one in found):
+    if len(found) != len(expected) or not all(
+        isinstance(number, int | float) and math.isfinite(number) for number in found
+    ):
         return math.inf
-    largest: float = max(abs(one - other) for one, other in zip(found, expected, strict=True))
-    return largest / max(abs(one) for one in expected)
+    largest: float = max(abs(number - other) for number, other in zip(found, expected, strict=True))
+    return largest / max(abs(number) for number in expected)
 
 
 def logprob_difference(found: Sequence[dict[str, Any]], expected: Sequence[dict[str, Any]]) -> float:
@@ -219,12 +223,12 @@ def logprob_difference(found: Sequence[dict[str, Any]], expected: Sequence[dict[
     Rounding may choose another of two tokens that are nearly tied. The comparison ends with that token.
     """
     largest = 0.0
-    for one, other in zip(found, expected, strict=False):
-        same = next((top["logprob"] for top in other["top_logprobs"] if top["token"] == one["token"]), math.inf)
-        if not isinstance(one["logprob"], int | float) or math.isnan(one["logprob"]):
+    for token, other in zip(found, expected, strict=False):
+        same = next((top["logprob"] for top in other["top_logprobs"] if top["token"] == token["token"]), math.inf)
+        if not isinstance(token["logprob"], int | float) or math.isnan(token["logprob"]):
             return math.inf
-        largest = max(largest, abs(one["logprob"] - float(same)), abs(one["logprob"] - float(other["logprob"])))
-        if one["token"] != other["token"]:
+        largest = max(largest, abs(token["logprob"] - float(same)), abs(token["logprob"] - float(other["logprob"])))
+        if token["token"] != other["token"]:
             return largest
     return largest if len(found) == len(expected) > 0 else math.inf
 
@@ -256,4 +260,4 @@ def _free_bytes(site: TrialSite) -> int:
 
 
 def _workers(site: TrialSite) -> list[dict[str, Any]]:
-    return [one for one in site.status()["processes"] if "worker" in one]
+    return [process for process in site.status()["processes"] if "worker" in process]

@@ -79,7 +79,7 @@ class TrialSite(DemoSite):
 
     def model(self, name: str) -> dict[str, Any]:
         """Return a model's row of the status; empty if there is none yet."""
-        return next((one for one in self.status()["models"] if one["name"] == name), {})
+        return next((model for model in self.status()["models"] if model["name"] == name), {})
 
     def ask(self, path: str, request: Any = None) -> Any:
         """Send a request as an application does.
@@ -109,6 +109,9 @@ def _toml(sections: Sections) -> str:
     """Write the values as JSON, which TOML reads too. None stands for the default."""
     lines = []
     for name, section in sections.items():
-        values = ((key, one) for key, one in section.items() if one is not None)
-        lines += [f"[{name}]", *(f"{key} = {json.dumps(one, default=str, ensure_ascii=False)}" for key, one in values)]
+        values = ((key, setting) for key, setting in section.items() if setting is not None)
+        lines += [
+            f"[{name}]",
+            *(f"{key} = {json.dumps(setting, default=str, ensure_ascii=False)}" for key, setting in values),
+        ]
     return "\n".join([*lines, ""])

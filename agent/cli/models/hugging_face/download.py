@@ -111,7 +111,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
                     cached = client.hf_hub_download(repository, name, revision=about.sha)
                     _link(Path(cached).resolve(), folder / name)
 
-        listed = ((one.rfilename, one.size or 0) for one in about.siblings or ())
+        listed = ((file.rfilename, file.size or 0) for file in about.siblings or ())
         names = {name: length for name, length in listed if _stays_inside(name)}
         try:
             choose = fetch_base if use.is_base or use.needs_folder else fetch_needed
@@ -124,7 +124,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
                 yield Download(path, source)
         except UsageError as error:  # the folder means nothing to the user
             shown = f"hf:{repository}" + (f"@{revision}" if revision else "")
-            what, why, mend = (one.replace(str(folder), shown) for one in (error.what, error.why, error.mend))
+            what, why, mend = (text.replace(str(folder), shown) for text in (error.what, error.why, error.mend))
             raise type(error)(what, why=why, mend=mend) from None
 
 

@@ -48,7 +48,7 @@ class SizeCheck:
         """
         weights = [length for path, length in sizes.items() if path.suffix == ".safetensors"]
         if weights:  # even if a mirror lists no sizes
-            self._check_weights(sum(weights), root, has_graph=any(one.name == OWN_GRAPH.name for one in sizes))
+            self._check_weights(sum(weights), root, has_graph=any(file.name == OWN_GRAPH.name for file in sizes))
         parts = [path for path in sizes if path.suffix == ".gguf"]
         if len(parts) >= MODEL_FILES_MAX:
             why = f"it has {len(parts)}, and a model may have {MODEL_FILES_MAX - 1}"

@@ -81,7 +81,7 @@ def _fetch_folder(names: Collection[str], wanted: str, fetch: Callable[[Iterable
     if (root / "genai_config.json").is_file():
         fetch(within(root, "model.onnx", "model.onnx.data"))
         return True
-    places = [root, *(one.folder for one in read_modules(root))]
+    places = [root, *(module.folder for module in read_modules(root))]
     fetch(name for place in places for name in within(place, *SETTINGS))
     weights = [name for place in places for name in _weights(names, folder, place)]
     if encoder_task(root):
@@ -110,7 +110,11 @@ def fetch_base(names: Collection[str], wanted: str, fetch: Callable[[Iterable[st
 
 def _within(names: Collection[str], folder: Path, place: Path, *patterns: str) -> list[str]:
     paths = ((name, folder / name) for name in names)
-    return [name for name, path in paths if path.parent == place and any(fnmatch(path.name, one) for one in patterns)]
+    return [
+        name
+        for name, path in paths
+        if path.parent == place and any(fnmatch(path.name, pattern) for pattern in patterns)
+    ]
 
 
 def _weights(names: Collection[str], folder: Path, place: Path) -> list[str]:
@@ -137,14 +141,14 @@ def projector_for(name: str, names: Collection[str]) -> str:
 def _with_companions(name: str, names: Collection[str]) -> list[str]:
     """Return a file with its external data, or all parts of a GGUF file in their order."""
     if _PART.search(name):
-        return sorted(one for one in names if _PART.sub(r"-\1", one) == _PART.sub(r"-\1", name))
-    return [name, *(one for one in (f"{name}.data", f"{name}_data") if one in names)]
+        return sorted(file for file in names if _PART.sub(r"-\1", file) == _PART.sub(r"-\1", name))
+    return [name, *(file for file in (f"{name}.data", f"{name}_data") if file in names)]
 
 
 def _single_files(names: Collection[str]) -> list[str]:
     """Return the files that can be named in a push: no later parts, and no projectors."""
-    found = (one for one in names if one.endswith((".gguf", ".onnx")) and "mmproj" not in one.lower())
-    return sorted(one for one in found if not _PART.search(one) or "-00001-of-" in one)
+    found = (file for file in names if file.endswith((".gguf", ".onnx")) and "mmproj" not in file.lower())
+    return sorted(file for file in found if not _PART.search(file) or "-00001-of-" in file)
 
 
 def _offered(names: Collection[str]) -> str:

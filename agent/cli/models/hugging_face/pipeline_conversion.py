@@ -62,7 +62,7 @@ def check_task(path: Path, task: str) -> None:
     else:
         why = _lacking(config, task)
     if why:
-        mend = "leave it out" + "".join(f", or give --task {one}" for one in fitting_tasks(path))
+        mend = "leave it out" + "".join(f", or give --task {fitting}" for fitting in fitting_tasks(path))
         raise UsageError(f"--task {task} does not fit {path}", why=f"the task needs {why}", mend=mend)
 
 
@@ -73,7 +73,7 @@ def _lacking(config: dict[str, Any], name: str) -> str:
         has = f"the model's is {clean(found)}" if found else "this is no directory whose config.json names one"
         return f"an architecture like ...{task.architectures[0]}, and {has}"
     labels = [*map(str, given.values())] if isinstance(given := config.get("id2label"), dict) else []
-    if task.label and not any(one.lower().startswith(task.label) for one in labels):
+    if task.label and not any(label.lower().startswith(task.label) for label in labels):
         has = clean(abridged(labels, LABELS_SHOWN_MAX)) if labels else "none"
         return f"a label that begins with {task.label!r}, and id2label in config.json has {has}"
     return ""

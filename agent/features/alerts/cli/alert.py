@@ -16,10 +16,10 @@ def test(args: argparse.Namespace) -> int:
     if args.json:
         print_json(answer)
     else:
-        for one in results:
-            word = "sent to" if one["is_delivered"] else "PROBLEM with"
-            problem = f": {clean(one['problem'])}" if one["problem"] else ""
-            print(f"{word} {clean(one['to'])}{problem}")
-            if one["mend"]:
-                print(f"  try: {clean(one['mend'])}")
-    return 0 if all(one["is_delivered"] for one in results) else 1
+        for result in results:
+            word = "sent to" if result["is_delivered"] else "PROBLEM with"
+            problem = f": {clean(result['problem'])}" if result["problem"] else ""
+            print(f"{word} {clean(result['to'])}{problem}")
+            if result["mend"]:
+                print(f"  try: {clean(result['mend'])}")
+    return 0 if all(result["is_delivered"] for result in results) else 1

@@ -166,7 +166,7 @@ class Alerting:
             return
         causes = await self._causes()
         if self._are_all_told():
-            causes = [one for one in causes if one.key != MEMBERS]
+            causes = [cause for cause in causes if cause.key != MEMBERS]
         if not self._is_sender:
             causes = [cause for cause in causes if self._deliverer(cause.origins)]
         self._latest = causes
@@ -179,7 +179,7 @@ class Alerting:
         is_second = self._is_sender and sum(other < self._site.me for other in others) == 1
         deputy_of = others[0] if is_second else None
         due = self._alerts.due(monotonic_s(), is_first=is_first, deputy_of=deputy_of)
-        is_shared = any(one.group in SHARED for one in due)
+        is_shared = any(cause.group in SHARED for cause in due)
         if is_shared and others:
             await self._exchange(others)
             due = self._alerts.due(monotonic_s(), is_first=is_first, deputy_of=deputy_of)
@@ -204,9 +204,9 @@ class Alerting:
 
     def _are_all_told(self) -> bool:
         """Whether the operator knows of each other site that it is gone, so that "none is heard" is no news."""
-        told = {one.cause.key for one in self._alerts.told if one.is_open}
+        told = {alert.cause.key for alert in self._alerts.told if alert.is_open}
         others = self._site.swim.members().values()
-        return all(one.state == "left" or one.site.hex() in told for one in others)
+        return all(member.state == "left" or member.site.hex() in told for member in others)
 
     async def _exchange(self, others: Sequence[SiteId]) -> None:
         """Learn what the next sites have told of others, and let them know what this one has."""
@@ -295,7 +295,7 @@ class Alerting:
     async def _send(self, channel: str, message: Message) -> Json:
         if channel == ANOTHER:
             return await self._hand_over(message)
-        events = [as_event(self._cluster, message.site, one) for one in message.alerts]
+        events = [as_event(self._cluster, message.site, alert) for alert in message.alerts]
         return await send(self._settings, channel, as_json(message), events, self._proxy)
 
     @property
@@ -304,7 +304,7 @@ class Alerting:
 
     async def _repeat(self, channel: str) -> None:
         """Send the open alerts again if this channel needs that now, and no message is waiting for it."""
-        if any(channel in one.to for one in self._outbox.waiting):
+        if any(channel in message.to for message in self._outbox.waiting):
             return
         if channel == ANOTHER:
             await self._confirm()
@@ -315,11 +315,11 @@ class Alerting:
             return
         name = self._site.identity.claims.name
         own = [
-            (name, one)
-            for one in self._alerts.told
-            if is_repeated(one, wall_s()) and (self._is_first or one.cause.group not in SHARED)
+            (name, alert)
+            for alert in self._alerts.told
+            if is_repeated(alert, wall_s()) and (self._is_first or alert.cause.group not in SHARED)
         ]
-        events = [as_event(self._cluster, *one) for one in (*own, *self._lasting.current(now))]
+        events = [as_event(self._cluster, *pair) for pair in (*own, *self._lasting.current(now))]
         if events:
             self._repeat_at[channel] = now + REPEAT_S
             outcome = await send(self._settings, channel, {}, events, self._proxy)
@@ -354,8 +354,8 @@ class Alerting:
         self._require_sender()
         given, now_s = unpack(_StillWrong, _from_hex(arguments.get("alerts"))).alerts, wall_s()
         alerts = [
-            Alert(_of_its_own(one.cause), is_open=True, at_s=one.at_s if 0 < one.at_s < now_s else now_s)
-            for one in given
+            Alert(_of_its_own(alert.cause), is_open=True, at_s=alert.at_s if 0 < alert.at_s < now_s else now_s)
+            for alert in given
         ]
         self._lasting.confirmed(self._name_of_asker(by), alerts, monotonic_s())
         return {}
@@ -434,7 +434,7 @@ class Alerting:
         cause = Cause(f"test-{at_s:.3f}", "a test; alerts get through", "")
         event = as_event(self._cluster, name, Alert(cause, is_open=True, at_s=at_s)) | {"state": "test"}
         settings, names = self._settings, self._channels
-        outcomes = await asyncio.gather(*(send(settings, one, message, [event], self._proxy) for one in names))
+        outcomes = await asyncio.gather(*(send(settings, channel, message, [event], self._proxy) for channel in names))
         return [
             {"channel": channel, "to": receiver(settings, channel), **outcome}
             for channel, outcome in zip(names, outcomes, strict=True)
@@ -443,7 +443,7 @@ class Alerting:
     def check(self) -> Finding:
         """Check that alerts are delivered. An alert could not report that failure."""
         problems = self._outbox.problems()
-        to = ", ".join(receiver(self._settings, one) for one in channels(self._settings))
+        to = ", ".join(receiver(self._settings, channel) for channel in channels(self._settings))
         if not self._is_sender:
             others = senders(self._site.swim.members().values())
             to = f"the site {name_of(self._site, others[0])}, which tells the operator" if others else "nobody"

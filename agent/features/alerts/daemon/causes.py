@@ -52,8 +52,8 @@ class Causes:
 
     async def find(self) -> list[Cause]:
         """Everything that is wrong now."""
-        found = [cause_of(one) for one in self._core.findings(Reader.ALERTS) if one.needs_attention]
-        found += gone_sites(self._core.site, [one.site for one, _ in self._core.away()], monotonic_s())
+        found = [cause_of(finding) for finding in self._core.findings(Reader.ALERTS) if finding.needs_attention]
+        found += gone_sites(self._core.site, [identity.site for identity, _ in self._core.away()], monotonic_s())
         await self._look_at_gpus()
         if self._gpu_problem:
             fix = (
@@ -128,9 +128,9 @@ def gone_sites(site: Site, away: Sequence[Any], now: float) -> list[Cause]:
     A site says goodbye at every shutdown, also if its machine then fails to boot. So that only gives it more time.
     """
     dead = [
-        one.site
-        for one in site.swim.members().values()
-        if one.state == "dead" or (one.state == "left" and now - one.changed_at >= REBOOT_S)
+        member.site
+        for member in site.swim.members().values()
+        if member.state == "dead" or (member.state == "left" and now - member.changed_at >= REBOOT_S)
     ]
     every = dict.fromkeys((*dead, *away))
-    return [gone(one, name_of(site, one)) for one in every if not site.identities.is_gone(one)]
+    return [gone(site_id, name_of(site, site_id)) for site_id in every if not site.identities.is_gone(site_id)]

@@ -22,7 +22,9 @@ _RECEIVER: Final = "receiver "
 
 def channels(settings: AlertsPart, *formats: str) -> tuple[str, ...]:
     """How messages go out; with ``formats``, only the receivers of these."""
-    named = tuple(_RECEIVER + name for name, one in settings.receivers.items() if not formats or one.format in formats)
+    named = tuple(
+        _RECEIVER + name for name, receiver in settings.receivers.items() if not formats or receiver.format in formats
+    )
     plain = ("webhook",) * bool(settings.webhook) + ("mail",) * bool(settings.mail_to)
     return named if formats else plain + named
 
@@ -46,7 +48,7 @@ def as_json(message: Message) -> Json:
         "at": message.at_s,
         "title": message.title,
         "text": message.text,
-        "causes": [{"text": one.text, "fix": one.fix} for one in message.causes],
+        "causes": [{"text": cause.text, "fix": cause.fix} for cause in message.causes],
     }
 
 

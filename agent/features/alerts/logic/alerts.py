@@ -90,7 +90,7 @@ class Alerts:
 
     def __init__(self, stored: Iterable[Alert], after_s: float, now: float) -> None:
         """``stored``: ``told`` of the last run."""
-        self._last = {one.cause.key: one for one in stored}
+        self._last = {alert.cause.key: alert for alert in stored}
         self.after_s, self._settled_at = after_s, now + SETTLE_S
         self._changed: dict[str, tuple[Cause, float]] = {}
         """Causes that are not as told, and since when."""
@@ -102,10 +102,10 @@ class Alerts:
 
     def observe(self, causes: Iterable[Cause], now: float) -> None:
         """Take all causes that there are now."""
-        present = {one.key: one for one in causes}
-        changed = {key: one for key, one in present.items() if not self._is_open(key) and one.group != ELSEWHERE}
+        present = {cause.key: cause for cause in causes}
+        changed = {key: cause for key, cause in present.items() if not self._is_open(key) and cause.group != ELSEWHERE}
         if now >= self._settled_at:
-            changed |= {key: one.cause for key, one in self._last.items() if one.is_open and key not in present}
+            changed |= {key: alert.cause for key, alert in self._last.items() if alert.is_open and key not in present}
         self._changed = {
             key: (cause, self._changed[key][1] if key in self._changed else now) for key, cause in changed.items()
         }
@@ -121,16 +121,16 @@ class Alerts:
             if is_first or cause.group not in SHARED or (deputy_of is not None and key == deputy_of.hex())
         }
         found = [self._changed[key][0] for key, share in lasted.items() if share >= 1]
-        groups = {(one.group, self._is_open(one.key)) for one in found if one.group}
+        groups = {(changed.group, self._is_open(changed.key)) for changed in found if changed.group}
         found += [
             cause
             for key, share in lasted.items()
             if TOGETHER_SHARE <= share < 1 and ((cause := self._changed[key][0]).group, self._is_open(key)) in groups
         ]
-        room = ALERTS_MAX - sum(one.is_open for one in self._last.values())
-        return [one for one in found if self._is_open(one.key)] + [one for one in found if not self._is_open(one.key)][
-            : max(0, room)
-        ]
+        room = ALERTS_MAX - sum(alert.is_open for alert in self._last.values())
+        return [changed for changed in found if self._is_open(changed.key)] + [
+            changed for changed in found if not self._is_open(changed.key)
+        ][: max(0, room)]
 
     def tell(self, causes: Iterable[Cause], wall_s: float) -> list[Alert]:
         """Remember that these are told now, and return what to say of each."""
@@ -146,7 +146,7 @@ class Alerts:
             self._last[cause.key] = alert
             self._changed.pop(cause.key, None)
             changed.append(alert)
-        self._last = {key: one for key, one in self._last.items() if one.is_open or abs(wall_s - one.at_s) < DAY_S}
+        self._last = {key: last for key, last in self._last.items() if last.is_open or abs(wall_s - last.at_s) < DAY_S}
         return changed
 
     def _is_open(self, key: str) -> bool:
@@ -160,11 +160,13 @@ class Alerts:
     # --- with the other sites that send alerts ---------------------------------------------------
     def shared(self) -> dict[str, list[object]]:
         """What was told of causes that all see, for those that may have to go on with it."""
-        return {one.cause.key: [one.is_open, one.at_s] for one in self._last.values() if one.cause.group in SHARED}
+        return {
+            alert.cause.key: [alert.is_open, alert.at_s] for alert in self._last.values() if alert.cause.group in SHARED
+        }
 
     def learn(self, theirs: Mapping[str, object], known: Iterable[Cause], wall_s: float) -> None:
         """Take what another site has told since; ``known``: all that it may have begun to tell."""
-        for cause in (*known, *(one.cause for one in self.told)):
+        for cause in (*known, *(alert.cause for alert in self.told)):
             match theirs.get(cause.key):
                 case [bool() as is_open, int() | float() as at_s] if at_s < wall_s + CLOCKS_DIFFER_S:
                     pass
@@ -179,4 +181,6 @@ class Alerts:
 
 def senders(members: Iterable[Member]) -> Sequence[SiteId]:
     """Other sites that send alerts now, in the order in which they tell that a site is gone."""
-    return sorted(one.site for one in members if one.record.sends_alerts and one.state in ("alive", "suspect"))
+    return sorted(
+        member.site for member in members if member.record.sends_alerts and member.state in ("alive", "suspect")
+    )

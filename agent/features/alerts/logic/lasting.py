@@ -49,7 +49,7 @@ class LastingAlerts:
     def confirmed(self, site: str, alerts: Iterable[Alert], now: float) -> None:
         """Note that these alerts are all that are open at ``site``."""
         known = self._sites.get(site, {})
-        self._sites[site] = {key: one for key, one in known.items() if not one.alert.is_open}
+        self._sites[site] = {key: heard for key, heard in known.items() if not heard.alert.is_open}
         self._add(site, alerts, now + CONFIRMED_S, now + OVER_S)
 
     def _add(self, site: str, alerts: Iterable[Alert], open_until: float, over_until: float) -> None:
@@ -62,7 +62,7 @@ class LastingAlerts:
     def current(self, now: float) -> Iterator[tuple[str, Alert]]:
         """What to repeat, each with its site."""
         for site, known in tuple(self._sites.items()):
-            self._sites[site] = kept = {key: one for key, one in known.items() if now < one.until}
+            self._sites[site] = kept = {key: heard for key, heard in known.items() if now < heard.until}
             if not kept:
                 del self._sites[site]
-            yield from ((site, one.alert) for one in kept.values())
+            yield from ((site, heard.alert) for heard in kept.values())

@@ -44,12 +44,12 @@ class Message:
     @property
     def alerts(self) -> list[Alert]:
         """What it says of each cause that it lists."""
-        return [Alert(one, not self.is_over, self.at_s) for one in self.causes]
+        return [Alert(cause, not self.is_over, self.at_s) for cause in self.causes]
 
     @property
     def subjects(self) -> set[tuple[str, str]]:
         """What it is about: each cause with the site that tells it."""
-        return {(self.site, one.key) for one in self.causes}
+        return {(self.site, cause.key) for cause in self.causes}
 
     @property
     def title(self) -> str:
@@ -62,12 +62,12 @@ class Message:
     def text(self) -> str:
         """All of it, as plain text."""
         when = f"{datetime.fromtimestamp(self.at_s, UTC):%Y-%m-%d %H:%M} UTC"
-        lines = [one.text for one in self.causes]
+        lines = [cause.text for cause in self.causes]
         if self.more:
             lines.append(f"and {self.more} more")
         if self.is_over:
             return "\n".join([f"This is over, says the site {self.site} at {when}:", "", *lines])
-        lines += ["", *(f"Try: {fix}" for fix in dict.fromkeys(one.fix for one in self.causes) if fix)]
+        lines += ["", *(f"Try: {fix}" for fix in dict.fromkeys(cause.fix for cause in self.causes) if fix)]
         lines += ["", f"Reported by the site {self.site} at {when}. Another message follows when it is over."]
         return "\n".join(lines)
 
@@ -86,7 +86,7 @@ def compose(changed: Iterable[Alert], site: str, to: Sequence[str], per_cause: S
     for (name, is_open), alerts in parts.items():
         at_s = alerts[0].at_s
         identifier = hashlib.sha256(f"{site} {name} {is_open} {at_s}".encode()).hexdigest()[:32]
-        causes = tuple(one.cause for one in alerts)
+        causes = tuple(told.cause for told in alerts)
         shown, more = causes[:CAUSES_SHOWN], max(0, len(causes) - CAUSES_SHOWN)
         found.append(Message(identifier, site, not is_open, at_s, shown, more, tuple(to)))
         for at in range(CAUSES_SHOWN, len(causes) if per_cause else 0, CAUSES_SHOWN):
@@ -135,7 +135,7 @@ class AlertOutbox:
 
     def add(self, messages: Iterable[Message]) -> int:
         """Deliver these too; returns how many old ones had to be dropped for them."""
-        every = [one for one in (*self.waiting, *messages) if one.to]
+        every = [message for message in (*self.waiting, *messages) if message.to]
         self.waiting = tuple(every[-MESSAGES_MAX:])
         return len(every) - len(self.waiting)
 
@@ -144,7 +144,7 @@ class AlertOutbox:
 
         Those about one cause keep their order: the operator believes the last one. Only a rejected one is overtaken.
         """
-        self.waiting = tuple(one for one in self.waiting if wall_s - one.at_s < KEPT_S)
+        self.waiting = tuple(queued for queued in self.waiting if wall_s - queued.at_s < KEPT_S)
         if now < self._channels[channel].next_at:
             return None
         mine, earlier = [], set[tuple[str, str]]()
@@ -155,7 +155,7 @@ class AlertOutbox:
                     mine.append(message)
                 if (message.id, channel) not in self._rejected:
                     earlier |= about
-        return min(mine, key=lambda one: self._tries.get((one.id, channel), 0), default=None)
+        return min(mine, key=lambda queued: self._tries.get((queued.id, channel), 0), default=None)
 
     def delivered(self, message: Message, channel: str) -> None:
         """The receiver has it, and no longer gets what rejected messages before it say about its causes."""
@@ -184,7 +184,7 @@ class AlertOutbox:
         is_rejected: bool = False,
     ) -> None:
         """Try again later, after longer and longer pauses, and at least ``wait_s`` if the receiver asks for that."""
-        known = {one.id for one in self.waiting}
+        known = {queued.id for queued in self.waiting}
         self._tries = {key: count for key, count in self._tries.items() if key[0] in known}
         self._tries[message.id, channel] = self._tries.get((message.id, channel), 0) + 1
         self._rejected.intersection_update(self._tries)
@@ -197,4 +197,6 @@ class AlertOutbox:
     def problems(self) -> dict[str, str]:
         """Why messages wait, by channel."""
         awaited = {name for message in self.waiting for name in message.to}
-        return {name: one.problem for name, one in self._channels.items() if one.problem and name in awaited}
+        return {
+            name: channel.problem for name, channel in self._channels.items() if channel.problem and name in awaited
+        }

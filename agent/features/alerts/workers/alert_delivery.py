@@ -165,7 +165,7 @@ def _secret(path: str) -> str:
 
 def _one_line(text: object) -> str:
     """One line of printable text."""
-    shown = "".join(one if one.isprintable() else " " for one in str(text))
+    shown = "".join(char if char.isprintable() else " " for char in str(text))
     return " ".join(shown.split())[:REPLY_CHARS_MAX]
 
 
@@ -187,7 +187,7 @@ def _post(order: Order) -> DeliveryResult:
     )
     # ``set_tunnel`` would not explain why a proxy refuses.
     connection._create_connection = lambda address, *_: _connect(order, *address)  # type: ignore[attr-defined]  # noqa: SLF001
-    events = [alert_forms.Event(**one) for one in order.events]
+    events = [alert_forms.Event(**event) for event in order.events]
     with closing(connection):
         for content in alert_forms.bodies(form, order.message, events, key, wall_s()):
             body = json.dumps(content, ensure_ascii=form == "atoll").encode()
@@ -307,7 +307,7 @@ def _composed(message: Mapping[str, Any], sender: str, to: list[str]) -> EmailMe
     mail["Date"] = formatdate(message["at"])
     mail["Message-ID"] = f"<{message['id']}@{sender.rpartition('@')[2]}>"
     mail["Auto-Submitted"] = "auto-generated"
-    text = "".join(one if one.isprintable() or one == "\n" else " " for one in message["text"])
+    text = "".join(char if char.isprintable() or char == "\n" else " " for char in message["text"])
     mail.set_content(f"{text}\n")
     return mail
 

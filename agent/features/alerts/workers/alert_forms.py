@@ -171,7 +171,7 @@ def _time(at_s: float) -> str:
 
 
 def _printable(text: str) -> str:
-    return "".join(one if one.isprintable() or one == "\n" else " " for one in text)
+    return "".join(char if char.isprintable() or char == "\n" else " " for char in text)
 
 
 def _cut(text: str, chars_max: int) -> str:

@@ -10,7 +10,7 @@ Json = dict[str, Any]
 
 def counted_names(done: Json) -> set[str]:
     """Names of the sites whose updates a round counted."""
-    return {str(one["name"]) for one in done["counted"]}
+    return {str(update["name"]) for update in done["counted"]}
 
 
 def check_history(rounds: Sequence[Json]) -> None:
@@ -27,11 +27,11 @@ def check_history(rounds: Sequence[Json]) -> None:
         if done["epoch"] < epoch:
             raise DemoFailed(f"round {number} was committed in epoch {done['epoch']} after {epoch}")
         epoch = done["epoch"]
-        sites = [one["site"] for one in done["counted"]]
+        sites = [update["site"] for update in done["counted"]]
         if len(set(sites)) != len(sites):
             raise DemoFailed(f"round {number} counts a site twice")
-        for one in done["counted"]:
-            if (first := seen.setdefault(one["update"], number)) != number:
+        for update in done["counted"]:
+            if (first := seen.setdefault(update["update"], number)) != number:
                 raise DemoFailed(f"an update of round {first} is counted again in round {number}")
 
 
@@ -42,7 +42,7 @@ def check_masked(rounds: Sequence[Json]) -> None:
         DemoFailed: naming a round that has those of a site, or none.
     """
     for done in rounds:
-        if any("accuracy" in one for one in done["counted"]):
+        if any("accuracy" in update for update in done["counted"]):
             raise DemoFailed(f"round {done['round']} shows the accuracy of a single site")
     if rounds and "accuracy" not in rounds[0]["metrics"]:
         raise DemoFailed("round 1 has no accuracy")

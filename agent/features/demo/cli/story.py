@@ -386,7 +386,7 @@ class Story:
         asking = partial(ask, asker.http, "digits", self._images)
         until(f"{runner.name} runs the job's predict", TRAINING_S_MAX, lambda: asking(0))
         labels = self._images.labels[:PICTURES]
-        right = sum((asking(at) or {}).get("class") == str(one) for at, one in enumerate(labels))
+        right = sum((asking(at) or {}).get("class") == str(label) for at, label in enumerate(labels))
         if right < PICTURES_RIGHT_MIN:
             raise DemoFailed(f"predict names only {right} of {PICTURES} images correctly")
         self._prove(
@@ -413,13 +413,18 @@ class Story:
         site.atoll("apply", str(file), "--admin-key", str(cluster.founder.admin_key))
 
         def analysed() -> bool | None:
-            return any(one["events"] >= PICTURES for one in site.admin.get("/1/streams")["streams"]) or None
+            return any(stream["events"] >= PICTURES for stream in site.admin.get("/1/streams")["streams"]) or None
 
         until("the stream has analysed all files", PATIENCE_S, analysed)
         printed = site.atoll("stream", "watch", "scans", "--after", "0", "--count", str(PICTURES), "--json")
         rows = [
-            (one["id"], one["file"], one["answer"]["class"], str(self._images.labels[int(Path(one["file"]).stem)]))
-            for one in map(json.loads, printed.splitlines())
+            (
+                event["id"],
+                event["file"],
+                event["answer"]["class"],
+                str(self._images.labels[int(Path(event["file"]).stem)]),
+            )
+            for event in map(json.loads, printed.splitlines())
         ]
         screen.table(("event", "file", "prediction", "true digit"), rows[:5])
         if (right := sum(answer == true for *_, answer, true in rows)) < PICTURES_RIGHT_MIN:

@@ -37,10 +37,10 @@ def check(args: argparse.Namespace) -> int:
         print_json({"file": str(path), **found})
         return 0
     print(f"{path} is valid")
-    for one in found.get("documents", ()):
+    for document in found.get("documents", ()):
         for key, words in _NOTES.items():
-            if one[key]:
-                print(f"  settings.{one['name']}: {words} {clean(', '.join(one[key]))}")
+            if document[key]:
+                print(f"  settings.{document['name']}: {words} {clean(', '.join(document[key]))}")
     for name, why in found.get("refused", {}).items():
         print(f"  with it, this site would no longer take settings.{name}: {clean(why)}")
     return 0
@@ -51,13 +51,13 @@ def _documents(text: str, source: str) -> dict[str, Any]:
     for body in toml_format.read(text, source, problems_of_document).values():
         if isinstance(body, FleetSettings):
             given = list(settings_in(values_of(body)))
-            closed = (".".join(one.unit) for one in given if needs_delegation(one))
+            closed = (".".join(setting.unit) for setting in given if needs_delegation(setting))
             rows.append(
                 {
                     "name": body.name,
                     "needs_delegation": list(dict.fromkeys(closed)),
-                    "paths": [one.value for one in given if one.is_path],
-                    "needs_restart": [one.key for one in given if not is_live(one.key)],
+                    "paths": [setting.value for setting in given if setting.is_path],
+                    "needs_restart": [setting.key for setting in given if not is_live(setting.key)],
                 }
             )
     return {"documents": rows}

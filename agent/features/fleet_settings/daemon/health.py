@@ -29,10 +29,10 @@ class SiteHealth:
     async def try_calls(self) -> None:
         """Call members until one answers."""
         members = self._core.site.swim.members().values()
-        alive = [one for one in members if one.state == "alive"]
-        for one in SystemRandom().sample(alive, min(CALLED_MAX, len(alive))):
+        alive = [member for member in members if member.state == "alive"]
+        for member in SystemRandom().sample(alive, min(CALLED_MAX, len(alive))):
             try:
-                await self._core.mesh.call(one.site, one.record.endpoint, Have(()), CALL_TIMEOUT_S)
+                await self._core.mesh.call(member.site, member.record.endpoint, Have(()), CALL_TIMEOUT_S)
             except AtollError:
                 continue
             self.has_called = True
@@ -43,7 +43,7 @@ class SiteHealth:
         site, lifecycle, now = self._core.site, self._core.lifecycle, monotonic_s()
         workers = self._inference.workers
         problems = {} if self.has_called else {"calls": "it cannot call any other site"}
-        for child in (self._inference.gateway, *(one.child for one in workers.shared.workers)):
+        for child in (self._inference.gateway, *(worker.child for worker in workers.shared.workers)):
             if why := child.unsteady(now) or ("" if child.state == "running" else child.state):
                 problems[child.name] = f"{child.name}: {why}"
         if lifecycle.why_not_ready:

@@ -56,10 +56,10 @@ class AdminSettings:
     def reasons(self) -> list[str]:
         """Which documents are not in effect here although they are for this site, one sentence each."""
         machine, found = self._trials.machine, []
-        for one in machine.state.outcomes:
-            if (word := stage_word(one.stage, one.gate)) in _TROUBLED:
+        for outcome in machine.state.outcomes:
+            if (word := stage_word(outcome.stage, outcome.gate)) in _TROUBLED:
                 what = "are refused" if word == "refuses" else "were taken back"
-                found.append(f"the settings '{one.name}' {what} here: {one.reason}")
+                found.append(f"the settings '{outcome.name}' {what} here: {outcome.reason}")
         found += [
             f"the settings '{name}' are left out: a site takes {SETTINGS_PER_SITE_MAX} resources at most"
             for name in machine.surplus[:1]
@@ -80,10 +80,10 @@ class AdminSettings:
     async def own_reasons(self, _: Mapping[str, Any], by: str) -> SettingsReasons:  # noqa: ARG002 - the same for all
         """Answer with ``reasons``: why this site is at its stage of each rollout, by the document's name."""
         machine, layers, found = self._trials.machine, self._trials.layers(), {}
-        for one in machine.state.outcomes:
-            waiting = machine.why_waiting(one.id) if one.stage in (Stage.WAITING, Stage.TRYING) else ""
-            trying = machine.why_unhealthy if one.stage is Stage.TRYING else ""
-            found[one.name] = redacted(one.reason or waiting or trying or overridden(layers, one.name))
+        for outcome in machine.state.outcomes:
+            waiting = machine.why_waiting(outcome.id) if outcome.stage in (Stage.WAITING, Stage.TRYING) else ""
+            trying = machine.why_unhealthy if outcome.stage is Stage.TRYING else ""
+            found[outcome.name] = redacted(outcome.reason or waiting or trying or overridden(layers, outcome.name))
         return {"reasons": found}
 
     async def own_labels(self, _: Mapping[str, Any], by: str) -> SiteLabels:  # noqa: ARG002 - the same for all
@@ -132,7 +132,7 @@ class AdminSettings:
         for document, body in view.documents:
             if name in ("", body.name):
                 rollout = self._rollout(body, view)
-                listed = [one for one in by_attention(rollout) if find in one][:LISTED_MAX] if name else []
+                listed = [site for site in by_attention(rollout) if find in site][:LISTED_MAX] if name else []
                 author = admin_title(document.author, self._core.site.trust.admin_names())
                 signed = {"author": author, "is_signed": document.author in view.admins}
                 found.append(shortened(rollout, listed) | _content(body) | signed)
@@ -173,16 +173,16 @@ class AdminSettings:
             if (identity := view.identity_of(site)) is not None
         ]
         every = [view.claims, *(claims for claims, _ in others)]
-        found = unmatched_places(body, [place_of(one) for one in every], view.groups)
-        chosen = {one.name: one for one in every if selects_place(body, place_of(one), view.groups)}
-        labels = {role for one in chosen.values() for role in one.roles}
+        found = unmatched_places(body, [place_of(claims) for claims in every], view.groups)
+        chosen = {claims.name: claims for claims in every if selects_place(body, place_of(claims), view.groups)}
+        labels = {role for claims in chosen.values() for role in claims.roles}
         if not chosen or labels.issuperset(body.labels):
             return found
         # Only a site knows the labels of its file. In a large fleet, those that take part are asked first.
         id_ = attempt_id(body)
-        others.sort(key=lambda one: reported(one[1].record.settings, id_) is None)
+        others.sort(key=lambda pair: reported(pair[1].record.settings, id_) is None)
         alive = [view.claims, *(claims for claims, member in others if member.state == "alive")]
-        asked = [one.name for one in alive if one.name in chosen][:LABELS_ASKED_MAX]
+        asked = [claims.name for claims in alive if claims.name in chosen][:LABELS_ASKED_MAX]
         told |= await self._labels_of([name for name in asked if name not in told])
         answers = [one for name in chosen if (one := told.get(name)) is not None]
         if names := unmatched(body.labels, labels.union(*answers)):
@@ -212,12 +212,14 @@ class AdminSettings:
         override a key.
         """
         wanted: list[tuple[int, str, Json]] = []
-        for one in rollouts:
-            rows = [row for wave in one["waves"] for row in wave if row["presence"] == "alive"]
-            wanted += [(_TOLD.index(row["stage"]), one["name"], row) for row in rows if row["stage"] in _TOLD]
-            wanted += [(0, one["name"], row) for row in rows if row["stage"] == "waiting"][:1]
-            wanted += [(_TOLD.index("refuses"), one["name"], row) for row in rows if row.get("waits_for_window")]
-        wanted.sort(key=lambda one: one[0])
+        for rollout_row in rollouts:
+            rows = [row for wave in rollout_row["waves"] for row in wave if row["presence"] == "alive"]
+            wanted += [(_TOLD.index(row["stage"]), rollout_row["name"], row) for row in rows if row["stage"] in _TOLD]
+            wanted += [(0, rollout_row["name"], row) for row in rows if row["stage"] == "waiting"][:1]
+            wanted += [
+                (_TOLD.index("refuses"), rollout_row["name"], row) for row in rows if row.get("waits_for_window")
+            ]
+        wanted.sort(key=lambda entry: entry[0])
 
         async def ask(name: str) -> dict[str, str]:
             return (await self._core.questions.ask(name, SETTINGS_REASONS, NOTHING))["reasons"]
@@ -259,7 +261,7 @@ def _content(body: FleetSettings) -> Json:
     with suppress(Malformed):  # the sites refuse such a document, and say why
         values = values_of(body)
     lists = {key: list(getattr(body, key)) for key in ("sites", "regions", "tiers", "jurisdictions", "labels")}
-    selects = {key: one[:NAMED_MAX] + ["…"] * (len(one) > NAMED_MAX) for key, one in lists.items() if one}
+    selects = {key: names[:NAMED_MAX] + ["…"] * (len(names) > NAMED_MAX) for key, names in lists.items() if names}
     return {"values": values, "selects": selects, "priority": body.priority}
 
 

@@ -34,7 +34,7 @@ def judge(own: OwnFile, before: Sequence[FleetSettings], after: Sequence[FleetSe
     old, new = layered(own, before), layered(own, after)
     refusal = new.refused.get(name, "")
     displaced = sorted(new.refused.keys() - old.refused.keys())
-    if displaced and not refusal and any(one.name == name for one in after):
+    if displaced and not refusal and any(body.name == name for body in after):
         refusal = f"settings.{displaced[0]} could not be kept: {new.refused[displaced[0]]}"
     keys = changed_keys(old.settings, new.settings)
     if all(map(is_live, keys)):
@@ -112,8 +112,10 @@ class SettingsTrials:
     def view(self) -> SiteView:
         """Return what the machine looks at."""
         site = self._core.site
-        entries = (site.catalog.get(Key(SETTINGS, one.name)) for one in site.catalog.of_kind(FleetSettings))
-        documents = [(one.document, one.body) for one in entries if one and isinstance(one.body, FleetSettings)]
+        entries = (site.catalog.get(Key(SETTINGS, body.name)) for body in site.catalog.of_kind(FleetSettings))
+        documents = [
+            (entry.document, entry.body) for entry in entries if entry and isinstance(entry.body, FleetSettings)
+        ]
         is_applied = self._is_applied(self.machine.state) and not self._needs_restart
         return SiteView(
             site.identity.claims,
@@ -126,7 +128,7 @@ class SettingsTrials:
             site.swim.is_isolated,
             self._health.now(is_applied=is_applied),
             self._why_no_restart,
-            [one for one, _ in site.removed_keys.orphans.of_kind(FleetSettings)],
+            [document for document, _ in site.removed_keys.orphans.of_kind(FleetSettings)],
             wall_s(),
         )
 
@@ -182,12 +184,12 @@ class SettingsTrials:
         if told != self._told:
             self._told = told
             self._core.driver.feed(told)
-        for one in machine.state.outcomes:
-            if one.state != self._logged.get(one.id):
-                is_bad = one.stage in GONE_BACK or one.gate is not Gate.NONE
-                word, why = stage_word(one.stage, one.gate), f": {one.reason}" * bool(one.reason)
+        for outcome in machine.state.outcomes:
+            if outcome.state != self._logged.get(outcome.id):
+                is_bad = outcome.stage in GONE_BACK or outcome.gate is not Gate.NONE
+                word, why = stage_word(outcome.stage, outcome.gate), f": {outcome.reason}" * bool(outcome.reason)
                 level = logging.WARNING if is_bad else logging.INFO
-                _log.log(level, "settings.%s at this site: %s%s", one.name, word, why)
+                _log.log(level, "settings.%s at this site: %s%s", outcome.name, word, why)
         self._logged = {outcome.id: outcome.state for outcome in machine.state.outcomes}
 
     async def _apply(self, documents: list[FleetSettings]) -> None:

@@ -170,13 +170,13 @@ class SettingsRollouts:
     @property
     def is_unfinished(self) -> bool:
         """Whether a change waits or is tried here."""
-        return any(one.stage in _UNFINISHED for one in self.state.outcomes)
+        return any(outcome.stage in _UNFINISHED for outcome in self.state.outcomes)
 
     @property
     def has_turn(self) -> bool:
         """Whether a change is tried here, or about to be."""
         return self.state.trial is not None or any(
-            one.part.has_turn and one.part.state.stage is Stage.WAITING for one in self._attempts.values()
+            attempt.part.has_turn and attempt.part.state.stage is Stage.WAITING for attempt in self._attempts.values()
         )
 
     def part(self, id_: bytes) -> ReleasePart | None:
@@ -214,9 +214,9 @@ class SettingsRollouts:
         """Remember the newest documents for this site, whose protections wait for no wave."""
         state = self.state
         # A database from a backup has older documents than the state.
-        known = [*(one for one, _ in view.documents), *state.kept, *state.aside, *(state.newest or ())]
-        valid = [one for one in known if one.author in view.admins]
-        orphans = [*view.orphans, *(one for one, _ in view.documents if one.author not in view.admins)]
+        known = [*(document for document, _ in view.documents), *state.kept, *state.aside, *(state.newest or ())]
+        valid = [document for document in known if document.author in view.admins]
+        orphans = [*view.orphans, *(document for document, _ in view.documents if document.author not in view.admins)]
         self.state = replace(
             state,
             newest=self._newest_for_me(valid, view) if known or orphans else None,
@@ -225,9 +225,9 @@ class SettingsRollouts:
 
     def _newest_for_me(self, documents: Sequence[Document], view: SiteView) -> tuple[Document, ...]:
         # Of equal stamps the first wins, which is the catalog's.
-        in_order = sorted(documents, key=lambda one: one.stamp, reverse=True)
-        newest = {body_of(one).name: one for one in reversed(in_order)}
-        kept = {body_of(one).name for one in self.state.kept}
+        in_order = sorted(documents, key=lambda document: document.stamp, reverse=True)
+        newest = {body_of(document).name: document for document in reversed(in_order)}
+        kept = {body_of(document).name for document in self.state.kept}
         names = sorted(newest, key=lambda name: (name not in kept, name))
         found = (newest[name] for name in names if _is_for_me(body_of(newest[name]), view))
         return tuple(found)[: 2 * SETTINGS_PER_SITE_MAX]
@@ -236,20 +236,20 @@ class SettingsRollouts:
         """Advance every rollout."""
         self.note_newest(view)
         changes = self._changes(view)
-        ids = {one.id for one in changes}
+        ids = {pending.id for pending in changes}
         if (trial := self.state.trial) is not None and not any(
-            one.id == trial.id and (one.target is None) == (trial.document is None) for one in changes
+            pending.id == trial.id and (pending.target is None) == (trial.document is None) for pending in changes
         ):
             self.state = replace(self.state, trial=None)  # it was replaced meanwhile
         # An attempt of the catalog may have failed here while an older document is tried again.
-        hidden = {one.body.name for one in changes if one.is_aside}
-        outcomes = (one for one in self.state.outcomes if one.id in ids or one.name in hidden)
+        hidden = {pending.body.name for pending in changes if pending.is_aside}
+        outcomes = (outcome for outcome in self.state.outcomes if outcome.id in ids or outcome.name in hidden)
         self.state = replace(self.state, outcomes=tuple(outcomes))
-        self._attempts = {id_: one for id_, one in self._attempts.items() if id_ in ids}
+        self._attempts = {id_: attempt for id_, attempt in self._attempts.items() if id_ in ids}
         for change in changes:
             self._advance(change, view, now)
         self._looked_at = now
-        stages = {one.stage for one in self.state.outcomes}
+        stages = {outcome.stage for outcome in self.state.outcomes}
         pause_s = LOOK_UNABLE_S if view.documents or stages else NEVER
         if Stage.PASSED in stages:
             pause_s = LOOK_PASSED_S
@@ -281,15 +281,15 @@ class SettingsRollouts:
             self._judged_with, self._verdicts = state.kept, {}
         key = change.id + bytes([change.target is None])
         if key not in self._verdicts:
-            before = [body_of(one) for one in state.kept]
-            after = [body_of(one) for one in state.kept_with(name, change.target)]
+            before = [body_of(document) for document in state.kept]
+            after = [body_of(document) for document in state.kept_with(name, change.target)]
             self._verdicts[key] = self._judge(before, after, name)
         return self._verdicts[key]
 
     def _is_done(self, change: _Change) -> bool:
         """Whether the site has kept what the change asks for."""
-        kept = [body_of(one) for one in self.state.kept if body_of(one).name == change.body.name]
-        return [attempt_id(one) for one in kept] == ([] if change.target is None else [change.id])
+        kept = [body_of(document) for document in self.state.kept if body_of(document).name == change.body.name]
+        return [attempt_id(settings) for settings in kept] == ([] if change.target is None else [change.id])
 
     # --- decisions -------------------------------------------------------------------------------
     def _advance(self, change: _Change, view: SiteView, now: float) -> None:
@@ -319,7 +319,7 @@ class SettingsRollouts:
 
     def _keep(self, change: _Change) -> None:
         name = change.body.name
-        present = next((one for one in self.state.kept if body_of(one).name == name), None)
+        present = next((document for document in self.state.kept if body_of(document).name == name), None)
         if present != change.target:
             self.state = replace(self.state, kept=self.state.kept_with(name, change.target))
 
@@ -327,7 +327,7 @@ class SettingsRollouts:
         return self.state.trial is not None and self.state.trial.id == change.id
 
     def _stored(self, change: _Change) -> RolloutState:
-        found = (one.state for one in self.state.outcomes if one.id == change.id)
+        found = (outcome.state for outcome in self.state.outcomes if outcome.id == change.id)
         return next(found, RolloutState())
 
     def _without_waves(self, change: _Change) -> RolloutState:
@@ -357,7 +357,7 @@ class SettingsRollouts:
                 attempt.known_at = now  # alone, every site would be in the first wave
             peers = peers_of(change.body, view, is_new=now <= attempt.known_at + ANNOUNCED_S)
         part.follow_windows(self._verdict(change).windows, terms, view.wall_s, now)
-        attempt.awaits_reports = any(one.trial is None for one in peers.values())
+        attempt.awaits_reports = any(peer.trial is None for peer in peers.values())
         if part.state.stage is not Stage.WAITING:
             here = self._here(change, attempt, view, now)
             stored_s = part.to_store.observed_s
@@ -396,8 +396,8 @@ class SettingsRollouts:
             return "it measures how it does with the present settings"
         if not self._verdict(change).needs_restart:
             return ""
-        able = [site for site, one in peers.items() if one.stage is not Stage.UNABLE]
-        mine = next(one for one in waves(terms, part.version, [self._me, *able]) if self._me in one)
+        able = [site for site, peer in peers.items() if peer.stage is not Stage.UNABLE]
+        mine = next(wave for wave in waves(terms, part.version, [self._me, *able]) if self._me in wave)
         others = neighbours(
             mine[: mine.index(self._me)],
             view.members,
@@ -405,7 +405,7 @@ class SettingsRollouts:
             lambda member: reported(member.record.settings, change.id),
             now,
         )
-        passed = sum(one.stage in GONE_ON for one in peers.values())
+        passed = sum(peer.stage in GONE_ON for peer in peers.values())
         served = frozenset(_ready(view.health))
         why = attempt.overtaking.why_needed(served, others, passed, terms.patience_s, now)
         return why or view.why_no_restart()

@@ -83,7 +83,7 @@ def main(arguments: Sequence[str]) -> None:
     browser = Browser(sys.stdin, sys.stdout)
     try:
         args = parser.parse_or_raise(arguments)
-        args.page_command = shlex.join(["atoll", *(one for one in arguments if not one.startswith("-"))])
+        args.page_command = shlex.join(["atoll", *(argument for argument in arguments if not argument.startswith("-"))])
         args.confirm = lambda warnings: browser.ask(warnings=warnings)
         if getattr(args, "admin_key", None) is None:
             args.load_signer = cache(lambda: BrowserKey(browser))

@@ -491,7 +491,7 @@ class Aggregator:
         if self._job.repeat:
             unix_ms = max(0, int(1000 * self._context.unix_s(now)))
             change = together(change, end_cycle(self._job, unix_ms, self.epoch, self._outbox.operation()))
-        if named := tuple(one for one in (digest, by_site) if one is not None):
+        if named := tuple(blob for blob in (digest, by_site) if blob is not None):
             self._secure(named, change, now)
         else:
             self._commit(change, now)
@@ -499,7 +499,7 @@ class Aggregator:
     def _evaluations_stored(self, found: Mapping[SiteId, Metrics]) -> Digest | None:
         """Store each site's evaluation of the result; None if there is none, or it is too large to read."""
         by_site = sorted(found.items())
-        data = pack(SiteEvaluations(self._job.id, tuple(SiteEvaluation(*one) for one in by_site)))
+        data = pack(SiteEvaluations(self._job.id, tuple(SiteEvaluation(*row) for row in by_site)))
         return self._store(data) if by_site and len(data) <= MESH_BODY_BYTES_MAX else None
 
     def _store(self, data: bytes) -> Digest:
@@ -553,10 +553,10 @@ class Aggregator:
     def _has_base(self, now: float) -> bool:
         """Whether the blobs that the round starts from are here. If not, fetch them: this site may not train."""
         assert self._value.parameters is not None, "a round has parameters to start from"
-        missing = [one for one in self._base() if not self._context.is_held(one)]
+        missing = [digest for digest in self._base() if not self._context.is_held(digest)]
         if missing and "base" not in self._timers:
             holders = sources(self._register.voters().everyone, self._context.alive(), self._me)
-            self._outbox.emit(*(FetchBlob(one, holders) for one in missing))
+            self._outbox.emit(*(FetchBlob(digest, holders) for digest in missing))
             # ``blob_missing`` brings the next try forward.
             self._timers["base"] = now + FETCH_TIMEOUT_S
         return not missing
@@ -568,10 +568,10 @@ class Aggregator:
             started.append(self._result)
         if up is not None and value.is_waiting:
             started += [up.parameters, up.told]
-        return tuple(one for one in started if one is not None)
+        return tuple(blob for blob in started if blob is not None)
 
     def _base_arrived(self, now: float) -> None:
-        if not all(self._context.is_held(one) for one in self._base()):
+        if not all(self._context.is_held(digest) for digest in self._base()):
             return
         self._timers.pop("base", None)
         if self.phase == "collecting":
@@ -627,7 +627,7 @@ class Aggregator:
 
     def withdrawn(self, sender: SiteId, message: mesh_calls.Withdraw, now: float) -> None:
         """Note that the site will have no update for this round."""
-        is_counted = any(one.site == sender for one in self._counted)
+        is_counted = any(update.site == sender for update in self._counted)
         if message.round != self._value.round + 1 or is_counted:
             return
         if message.is_of_region:
@@ -764,11 +764,11 @@ class Aggregator:
 
     def report(self) -> mesh_calls.CohortReport:
         """The participants of the open round, for operators at other sites; those with trouble come first."""
-        entries = sorted(self.entries.values(), key=lambda one: _WORST_FIRST.index(one.state))
+        entries = sorted(self.entries.values(), key=lambda member: _WORST_FIRST.index(member.state))
         return mesh_calls.CohortReport(
             tuple(
-                mesh_calls.CohortReportEntry(one.site, one.state, one.reason[:400], one.region)
-                for one in entries[: mesh_calls.COHORT_TOLD_MAX]
+                mesh_calls.CohortReportEntry(entry.site, entry.state, entry.reason[:400], entry.region)
+                for entry in entries[: mesh_calls.COHORT_TOLD_MAX]
             ),
             self.waiting_for[:400],
         )
@@ -789,8 +789,8 @@ class Aggregator:
             self._drawn = self._cohort.drawn
             self._stalled_round.reset()
         # Looking for members that are away goes through all, and matters only once a site has given up.
-        is_away = any(one.has_given_up for one in entries) and context.is_anyone_away()
-        is_disk_full = any(one.reason == DISK_FULL for one in entries)
+        is_away = any(entry.has_given_up for entry in entries) and context.is_anyone_away()
+        is_disk_full = any(entry.reason == DISK_FULL for entry in entries)
         is_away = is_away or is_disk_full  # that site may come back too
         # A site with a full disk tries the round again by itself, and updates that have cost budget are worth a wait.
         outlasts = self._job.repeat and (is_disk_full or (is_away and self._job.privacy.epsilon))
@@ -820,7 +820,7 @@ class Aggregator:
         self._waiting_for = ""
         if self._job.is_masked:
             offered = self._cohort.list_updates(sites)
-            keys = [one.offer.key for one in offered if one.offer.key is not None]
+            keys = [update.offer.key for update in offered if update.offer.key is not None]
             data = self._cohort.data_check(self._value.round + 1, offered)
             self.sum.open(self._value, keys, now, self.left_out, data)
             return
@@ -854,7 +854,7 @@ class Aggregator:
             match work:
                 case "aggregate":
                     self.phase = "averaging"
-                    summands = tuple(one.summand() for one in self._counted)
+                    summands = tuple(update.summand() for update in self._counted)
                     effect = Aggregate(token, self._job, round_, value.parameters, summands, value.carried)
                 case "join ranges" if groups := self._summed.groups:
                     self.phase = "averaging"
@@ -911,7 +911,9 @@ class Aggregator:
             self._reaction = reaction
             self._finish(now)
         elif self.phase == "averaging":
-            self._counted = tuple(replace(one, is_outlier=one.offer.update in outliers) for one in self._counted)
+            self._counted = tuple(
+                replace(update, is_outlier=update.offer.update in outliers) for update in self._counted
+            )
             self._secure_round(digest, carried, operation, now)
         return True
 
@@ -951,7 +953,7 @@ class Aggregator:
             has_end=self._whole_job is None,
             base=value.parameters,
             carried=kept,
-            samples=max(1, sum(one.samples for one in content.entries)),
+            samples=max(1, sum(entry.samples for entry in content.entries)),
             metrics=metrics,
             best_by=self._job.best,
             coverage_by=self._job.coverage_by,
@@ -963,7 +965,7 @@ class Aggregator:
             by_site = self._evaluations_stored(of_sites)
             end = finish(None, 0, self.epoch, self._outbox.operation(), metrics, "", self._job.best, by_site, findings)
             change = together(change, end)
-        named = tuple(one for one in (parameters, digest, kept, by_site) if one is not None)
+        named = tuple(blob for blob in (parameters, digest, kept, by_site) if blob is not None)
         self._secure(named, change, now)
 
     def _round_contributions(self, parameters: Digest, carried: Digest | None, now: float) -> Contributions:
@@ -1020,7 +1022,7 @@ class Aggregator:
             self.sum.work_failed(token, reason, culprits, now)
             return
         self._token = -1
-        bad = {one.offer.update for one in self._counted if one.offer.update in culprits}
+        bad = {update.offer.update for update in self._counted if update.offer.update in culprits}
         if self.phase == "averaging" and self._cohort.refuse(bad, reason):
             self.phase, self._counted = "collecting", ()
             self._consider(now)
@@ -1109,7 +1111,7 @@ class Aggregator:
         # A job of empty rounds would publish its first parameters as a result.
         most = min(EMPTY_SAMPLED_ROUNDS_MAX if self._job.sites_per_round else 1, self._job.rounds - 1)
         earlier = (self._history.content(value.round - back) for back in range(most))
-        is_accident = any(one is None or one.entries for one in earlier)
+        is_accident = any(contributions is None or contributions.entries for contributions in earlier)
         if value.state == "exporting" or (is_accident and stall.is_unopened and not stall.is_repeated):
             self.sum_ended(stall.given_up, now)
         elif stall.is_hopeless and self._whole_job is None:

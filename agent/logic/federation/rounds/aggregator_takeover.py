@@ -381,7 +381,7 @@ class TakeoverRequests:
             self._epoch, self._asked = value.epoch, set()
         self._asking += 1
         asking = self._asking
-        site = next((one for one in order if self._may_ask(one, value)), None)
+        site = next((site_id for site_id in order if self._may_ask(site_id, value)), None)
         if site is None or len(self._asked) >= ASKED_MAX:
             then(False, now)
             return
@@ -468,9 +468,9 @@ class SuccessorSearch:
             self._outbox.ask(site, TakeOver(self._job.id, self._epoch), ASK_TIMEOUT_S, answered)
 
     def _all_answered(self, replies: Sequence[Reply | None], now: float) -> None:
-        if any(isinstance(one, Done) for one in replies):
+        if any(isinstance(reply, Done) for reply in replies):
             return  # that site claims the next epoch
-        reasons = [one.reason for one in replies if isinstance(one, Declined)]
+        reasons = [reply.reason for reply in replies if isinstance(reply, Declined)]
         self._tries += 1
         if self._tries < SEARCHES_MAX:
             self._again_at = now + SEARCH_PAUSE_S
@@ -485,7 +485,7 @@ class SuccessorSearch:
 
 def _starting_with(kind: str, reasons: Sequence[str]) -> str:
     """Join the distinct reasons that start with ``kind``, without that prefix."""
-    found = dict.fromkeys(one.removeprefix(kind) for one in reasons if one.startswith(kind))
+    found = dict.fromkeys(reason.removeprefix(kind) for reason in reasons if reason.startswith(kind))
     found.pop(NEEDS_DATA, None)  # a site with data may come back
     found.pop(NO_PYTORCH, None)  # the job waits, as it does where PyTorch is not installed at all
     return "; ".join(list(found)[:FAULTS_SHOWN_MAX])

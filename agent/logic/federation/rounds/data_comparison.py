@@ -64,9 +64,9 @@ class DataComparison:
             return {}
         misfits = set(before.misfits if before else ())
         found = {
-            place: self._objection(one, usual, was_misfit=place in misfits)
-            for place, one in self._reported.items()
-            if one.columns != usual
+            place: self._objection(reported, usual, was_misfit=place in misfits)
+            for place, reported in self._reported.items()
+            if reported.columns != usual
         }
         return {place: why for place, why in found.items() if why}
 
@@ -76,19 +76,19 @@ class DataComparison:
             return None
         objections, before = self.objections(before), before or DataCheck(())
         warnings = [
-            SiteWarning(place, text[:WARNING_CHARS_MAX], one.region)
-            for place, one in sorted(self._reported.items(), key=lambda pair: (pair[0] not in objections, pair[0]))
-            for text in ([objections[place]] if place in objections else self._warnings(one, usual))
+            SiteWarning(place, text[:WARNING_CHARS_MAX], reported.region)
+            for place, reported in sorted(self._reported.items(), key=lambda pair: (pair[0] not in objections, pair[0]))
+            for text in ([objections[place]] if place in objections else self._warnings(reported, usual))
             if objections.get(place) != STILL_UNFIT
         ]
-        regions = [one.report for one in self._reported.values() if one.region]
-        warnings += [one for report in regions for one in report.warnings]
-        renewed = {one.site for one in warnings} | {*counted}
-        warnings += [one for one in before.warnings if one.site not in renewed]
-        misfits = sorted(({*before.misfits, *objections} - {*counted}).union(*(one.misfits for one in regions)))
-        on_gpu = {place for place, one in self._reported.items() if one.report.gpu == "used"}
-        gone = {*counted, *(one.site for one in warnings if one.text.startswith(IDLE_GPU))}
-        on_gpu = on_gpu.union({*before.gpu_sites} - gone, *(one.gpu_sites for one in regions))
+        regions = [reported.report for reported in self._reported.values() if reported.region]
+        warnings += [warning for report in regions for warning in report.warnings]
+        renewed = {warning.site for warning in warnings} | {*counted}
+        warnings += [warning for warning in before.warnings if warning.site not in renewed]
+        misfits = sorted(({*before.misfits, *objections} - {*counted}).union(*(report.misfits for report in regions)))
+        on_gpu = {place for place, reported in self._reported.items() if reported.report.gpu == "used"}
+        gone = {*counted, *(warning.site for warning in warnings if warning.text.startswith(IDLE_GPU))}
+        on_gpu = on_gpu.union({*before.gpu_sites} - gone, *(report.gpu_sites for report in regions))
         return DataCheck(
             self._add_notations(self._lists[usual], before, counted),
             tuple(misfits[:MISFITS_MAX]),
@@ -136,17 +136,17 @@ class DataComparison:
         if before is not None:
             return self._number(before.columns)
         sites, samples = Counter[int](), Counter[int]()
-        for one in self._reported.values():
-            if one.columns is not None and one.samples:
-                sites[one.columns] += 1
-                samples[one.columns] += one.samples
+        for reported in self._reported.values():
+            if reported.columns is not None and reported.samples:
+                sites[reported.columns] += 1
+                samples[reported.columns] += reported.samples
 
         def support(candidate: int) -> tuple[int, int, int, str]:
-            fits = (one for one in sites if not self._is_harmful(one, candidate))
+            fits = (columns for columns in sites if not self._is_harmful(columns, candidate))
             names = repr(self._lists[candidate]) if len(sites) > 1 else ""
-            return sum(sites[one] for one in fits), sites[candidate], samples[candidate], names
+            return sum(sites[columns] for columns in fits), sites[candidate], samples[candidate], names
 
-        return max((one for one, _ in sites.most_common(CANDIDATES_MAX)), key=support, default=None)
+        return max((columns for columns, _ in sites.most_common(CANDIDATES_MAX)), key=support, default=None)
 
     def _is_harmful(self, own: int, usual: int) -> bool:
         found = self._difference(own, usual)

@@ -48,11 +48,11 @@ def patience_s(arrived_s: Sequence[float], own_s: Iterable[float] = ()) -> float
     Returns:
         Seconds; infinity if nothing is known that could tell (so far only late updates have come).
     """
-    own = [OWN_FACTOR * one + SLACK_S for one in own_s]
+    own = [OWN_FACTOR * seconds + SLACK_S for seconds in own_s]
     if not arrived_s:
         return max(own, default=inf)
     middle = median(arrived_s)
-    spread = median(abs(one - middle) for one in arrived_s)
+    spread = median(abs(seconds - middle) for seconds in arrived_s)
     common_s = middle + max(SPREADS * spread, SPREAD_LEAST * middle) + SLACK_S
     return max([common_s, *own])
 
@@ -110,7 +110,7 @@ class TrainingProgress:
         """The late sites that should be asked for their progress now."""
         if len(late) > ASKED_MAX:
             return []
-        due = [one for one in late if now - self._asked_at.get(one, -NEVER) >= ASK_EVERY_S]
+        due = [site for site in late if now - self._asked_at.get(site, -NEVER) >= ASK_EVERY_S]
         self._asked_at |= dict.fromkeys(due, now)
         return due
 

@@ -95,7 +95,9 @@ class SiteEvaluations:
 def of_only_round(content: Contributions) -> tuple[Metrics, Findings, dict[SiteId, Metrics]]:
     """As ``combined`` and ``by_site`` of ``EvaluationRequests``, for a job whose only round is its evaluation."""
     by_site = {
-        one.site: tuple(dict(one.built_in + one.metrics).items())[:SENT_MAX] for one in content.entries if one.metrics
+        entry.site: tuple(dict(entry.built_in + entry.metrics).items())[:SENT_MAX]
+        for entry in content.entries
+        if entry.metrics
     }
     found = metrics_of_round(content).metrics
     metrics = (*found, ("sites", float(len(content.entries)))) if found else ()
@@ -140,10 +142,10 @@ class Evaluator:
             self._models[model] = None
         if (parameters, model) != self._asked:
             self._asked, self._reply = (parameters, model), _UNDER_WAY
-            blobs = [one for one in self._asked if one is not None]
-            self._missing = {one for one in blobs if not self._context.is_held(one)}
-            self._outbox.emit(*(Label(one, self._job.residency) for one in blobs))
-            self._outbox.emit(*(FetchBlob(one, self._sources()) for one in sorted(self._missing)))
+            blobs = [digest for digest in self._asked if digest is not None]
+            self._missing = {blob for blob in blobs if not self._context.is_held(blob)}
+            self._outbox.emit(*(Label(blob, self._job.residency) for blob in blobs))
+            self._outbox.emit(*(FetchBlob(digest, self._sources()) for digest in sorted(self._missing)))
             self._start_if_here()
         return self._reply
 
@@ -194,7 +196,7 @@ class Evaluator:
     def end(self) -> None:
         """The job is over: forget the files, unless the register names one."""
         self._asked, self._missing = None, set()
-        self._outbox.emit(*(ForgetBlob(one) for one in self._models if self._context.is_held(one)))
+        self._outbox.emit(*(ForgetBlob(model) for model in self._models if self._context.is_held(model)))
         # Only fetches that end late are forgotten: ``atoll job result`` may export the same bytes again.
         self._models = {model: None for model in self._models if not self._context.is_held(model)}
 
@@ -240,19 +242,19 @@ class EvaluationRequests:
     def by_site(self) -> dict[SiteId, Metrics]:
         """The metrics of each site that has reported some."""
         return {
-            site: tuple((dict(self._pool.put(site, one.counts)) | dict(one.metrics)).items())[:SENT_MAX]
-            for site, one in self.replies.items()
-            if one.metrics
+            site: tuple((dict(self._pool.put(site, reply.counts)) | dict(reply.metrics)).items())[:SENT_MAX]
+            for site, reply in self.replies.items()
+            if reply.metrics
         }
 
     def combined(self) -> tuple[Metrics, Findings]:
         """The metrics of all sites together."""
         if self._summed is not None:
             return self._summed
-        replies = [one for one in self.replies.values() if one.metrics or one.key]
+        replies = [reply for reply in self.replies.values() if reply.metrics or reply.key]
         pooled = metrics_from(pooled_counts(self._pool, self.replies))
-        found = combine_metrics(((0, dict(one.metrics), False) for one in replies), pooled).metrics
-        findings = Findings(bool(pooled), any(one.is_personal for one in replies))
+        found = combine_metrics(((0, dict(reply.metrics), False) for reply in replies), pooled).metrics
+        findings = Findings(bool(pooled), any(reply.is_personal for reply in replies))
         return (*found, ("sites", float(len(replies)))) if found else (), findings
 
     def keys(self) -> list[SumKey]:
@@ -261,7 +263,7 @@ class EvaluationRequests:
         assert notice is not None, "begun"
         assert notice.evaluate is not None, "asked about parameters"
         job, round_, base = self._job.id, notice.round + 1, notice.evaluate
-        offered = (one.key for site, one in self.replies.items() if one.key and one.key.site == site)
+        offered = (reply.key for site, reply in self.replies.items() if reply.key and reply.key.site == site)
         return [key for key in offered if is_signed_key(self._context, job, round_, base, key)]
 
     def summed(self, outcome: SumOutcome) -> None:
@@ -342,7 +344,7 @@ def fallback_of(replies: Collection[NoticeReply], before: str) -> str:
 
     The result is empty if the sites ask for no tighter limit than ``before``, or if they reject the file itself.
     """
-    wanted = {one.fallback for one in replies if one.verdict == "differs"}
+    wanted = {reply.fallback for reply in replies if reply.verdict == "differs"}
     if not wanted or not wanted <= {*FALLBACKS[1:]}:
         return ""
     least = max(wanted, key=FALLBACKS.index)
@@ -354,9 +356,9 @@ def judged(replies: Collection[NoticeReply], findings: Findings) -> tuple[Findin
 
     Sites of older versions give no verdict, so a job that only they have data for is published without one.
     """
-    agreed = sum(one.verdict == "agrees" for one in replies)
-    differences = [one.reason for one in replies if one.verdict == "differs"]
-    checked = [one.rows for one in replies if one.verdict == "agrees"]
+    agreed = sum(reply.verdict == "agrees" for reply in replies)
+    differences = [reply.reason for reply in replies if reply.verdict == "differs"]
+    checked = [reply.rows for reply in replies if reply.verdict == "agrees"]
     rows, answered_by = checked_together(checked, findings.rows)
     findings = replace(findings, checked_by=agreed, refuted_by=len(differences), rows=rows, answered_by=answered_by)
     if differences:
@@ -364,7 +366,7 @@ def judged(replies: Collection[NoticeReply], findings: Findings) -> tuple[Findin
         return findings, f"{where}, {not_reached(differences[0], is_personal=findings.is_personal)}"
     if findings.is_personal:
         return findings, PERSONAL
-    unable = [one for one in replies if one.verdict == "failed" or one.is_evaluating]
+    unable = [reply for reply in replies if reply.verdict == "failed" or reply.is_evaluating]
     if unable and not agreed:
         why = unable[0].reason[:DIFFERENCE_CHARS_MAX] or "it took too long"
         return findings, f"no site could evaluate the exported model: {why}"

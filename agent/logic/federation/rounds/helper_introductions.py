@@ -32,22 +32,22 @@ class HelperIntroductions:
     def tell(self, counted: Sequence[CountedUpdate], helpers: Iterable[SiteId]) -> None:
         """Let ``helpers`` fetch these updates; no site is told of the same helper twice."""
         others, alive = set(helpers) - {self._me}, self._context.alive()
-        for one in counted:
-            told = self._told.setdefault(one.site, {one.site})
+        for update in counted:
+            told = self._told.setdefault(update.site, {update.site})
             if not (new := tuple(sorted(others - told))):
                 continue
             told.update(new)
-            if one.site == self._me:
-                blobs = one.offer.parts or (one.offer.update,)
+            if update.site == self._me:
+                blobs = update.offer.parts or (update.offer.update,)
                 self._outbox.emit(*(Label(blob, self._job.residency, readers=new) for blob in blobs))
-            elif one.site in alive:
-                self._calls[one.site] += 1
-                message, ended = LetFetch(self._job.id, new), partial(self._ended, one.site)
-                self._outbox.ask(one.site, message, LET_FETCH_TIMEOUT_S, ended)
+            elif update.site in alive:
+                self._calls[update.site] += 1
+                message, ended = LetFetch(self._job.id, new), partial(self._ended, update.site)
+                self._outbox.ask(update.site, message, LET_FETCH_TIMEOUT_S, ended)
 
     def when_told(self, counted: Sequence[CountedUpdate], then: Callable[[float], None], now: float) -> None:
         """Call ``then`` once no call to the sites of these updates is under way."""
-        if sites := {one.site for one in counted if self._calls[one.site]}:
+        if sites := {update.site for update in counted if self._calls[update.site]}:
             self._waiting.append((sites, then))
         else:
             then(now)
@@ -59,6 +59,6 @@ class HelperIntroductions:
         for sites, _then in self._waiting:
             sites.discard(site)
         due = [then for sites, then in self._waiting if not sites]
-        self._waiting = [one for one in self._waiting if one[0]]
+        self._waiting = [waiter for waiter in self._waiting if waiter[0]]
         for then in due:
             then(now)

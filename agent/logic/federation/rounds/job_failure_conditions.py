@@ -103,7 +103,7 @@ def _why_given_up(given_up: Collection[CohortMember]) -> str:
 
 def _summary(reasons: Mapping[str, int]) -> str:
     """How many sites gave up for which reasons, the most frequent first."""
-    ranked = sorted(reasons.items(), key=lambda one: (-one[1], one[0]))
+    ranked = sorted(reasons.items(), key=lambda pair: (-pair[1], pair[0]))
     parts = [
         f"{count} site{'s' if count > 1 else ''} gave up ({reason or 'no reason given'})"
         for reason, count in ranked[:REASONS_MAX]

@@ -115,8 +115,8 @@ class RowPoll:
     def woke(self, now: float) -> None:
         """Poll if that is due."""
         if now >= self._at:
-            others = [one for one in self._context.alive() if one != self._me]
-            self._unasked = [*(one for one in others if self._context.may_hold(self._job, one)), self._me]
+            others = [site for site in self._context.alive() if site != self._me]
+            self._unasked = [*(other for other in others if self._context.may_hold(self._job, other)), self._me]
             self._at, self._open, self._replies = NEVER, set(), {}
             self._was_declined = False
             self._ask(now)

@@ -186,7 +186,7 @@ class Participant:
             self._label(self.update.parts or self.update.blobs, sites)
 
     def _label(self, blobs: tuple[Digest, ...], readers: tuple[SiteId, ...] | None) -> None:
-        self._outbox.emit(*(Label(one, self._job.residency, readers=readers) for one in blobs))
+        self._outbox.emit(*(Label(blob, self._job.residency, readers=readers) for blob in blobs))
 
     def end(self, value: JobValue | None) -> None:
         """The job is over: nothing more is trained or offered.
@@ -267,12 +267,12 @@ class Participant:
         return self._sums is None and 0 < value.round + 1 - round_ <= self._job.staleness_max
 
     def _prepare(self, round_: int, base: Digest, carried: Digest | None) -> None:
-        needed = [one for one in (base, carried) if one is not None]
-        missing = next((one for one in needed if not self._context.is_held(one)), None)
+        needed = [digest for digest in (base, carried) if digest is not None]
+        missing = next((digest for digest in needed if not self._context.is_held(digest)), None)
         if missing is None:
             self._training, self._awaiting = (round_, frozenset(needed)), None
             self._activity, self._tried = "training", base
-            self._outbox.emit(*(Label(one, self._job.residency) for one in needed))
+            self._outbox.emit(*(Label(digest, self._job.residency) for digest in needed))
             above = None if self._value is None else self._value.above
             whole_round = 0 if above is None else above.round + 1
             self._outbox.emit(Train(self._job, round_, base, carried, whole_round))

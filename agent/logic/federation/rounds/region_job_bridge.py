@@ -75,7 +75,7 @@ class WholeJobLink:
         data = DataReport(check.columns, "", check.misfits, check.warnings, "", check.gpu_sites) if check else None
         metrics = () if found is None else found.metrics
         if found is not None and found.is_pooled:
-            metrics = tuple(one for one in metrics if one[0] not in NOT_AVERAGED)
+            metrics = tuple(metric for metric in metrics if metric[0] not in NOT_AVERAGED)
         counts = first.content.counts if isinstance(first, CommittedRound) else None
         news = FromRegion(value, speaks, is_here, metrics, counts, data, gave_up_because)
         if news != self._last_news:

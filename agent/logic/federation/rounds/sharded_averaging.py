@@ -85,13 +85,13 @@ class RangeWorker:
     # --- what is needed --------------------------------------------------------------------------
     def needs(self, digest: Digest) -> bool:
         """Whether a range needs the blob."""
-        return any(digest in one.inputs or digest in (one.wanted.base, one.result) for one in self._works)
+        return any(digest in work.inputs or digest in (work.wanted.base, work.result) for work in self._works)
 
     @property
     def kept(self) -> set[Digest]:
         """All blobs that ranges need."""
-        results = {one.result for one in self._works if one.result is not None}
-        return results.union(*(one.inputs | {one.wanted.base} for one in self._works))
+        results = {work.result for work in self._works if work.result is not None}
+        return results.union(*(work.inputs | {work.wanted.base} for work in self._works))
 
     # --- asked -----------------------------------------------------------------------------------
     def called(self, call: int, sender: SiteId, wanted: SumRange, now: float) -> None:
@@ -108,11 +108,11 @@ class RangeWorker:
             return
         # The epoch does not matter: a new aggregator can use what the last one had made.
         wanted = replace(wanted, epoch=0)
-        work = next((one for one in self._works if one.wanted == wanted), None)
+        work = next((known for known in self._works if known.wanted == wanted), None)
         if work is None:
             if len(self._works) >= WORKS_MAX:
                 self._end(self._works[0], Declined("other ranges came"), now)
-            inputs = (blob for one in wanted.summands for blob in (one.part, one.started_from))
+            inputs = (blob for summand in wanted.summands for blob in (summand.part, summand.started_from))
             work = _Work(wanted, frozenset(blob for blob in inputs if blob is not None), [then])
             self._works.append(work)
             self._begin(work, sender, now)
@@ -140,10 +140,10 @@ class RangeWorker:
     def _begin(self, work: _Work, sender: SiteId, now: float) -> None:
         summands = work.wanted.summands
         sources: dict[Digest, list[SiteId]] = {work.wanted.base: [sender]}
-        for one in summands:
-            sources.setdefault(one.part, []).append(one.site)
-            if one.started_from is not None:
-                sources.setdefault(one.started_from, []).append(one.site)
+        for summand in summands:
+            sources.setdefault(summand.part, []).append(summand.site)
+            if summand.started_from is not None:
+                sources.setdefault(summand.started_from, []).append(summand.site)
         for digest, sites in sources.items():
             if not self._context.is_held(digest):
                 work.to_fetch.append((digest, tuple(sites[:SOURCES_MAX])))
@@ -162,7 +162,7 @@ class RangeWorker:
             return
         wanted, work.token = work.wanted, self._outbox.number()
         if self._job.is_masked:
-            parts = tuple(one.part for one in wanted.summands)
+            parts = tuple(summand.part for summand in wanted.summands)
             self._outbox.emit(AddMasked(work.token, self._job, wanted.round, parts))
             return
         part = (wanted.part, wanted.parts)
@@ -170,7 +170,9 @@ class RangeWorker:
 
     def _missing_reply(self, work: _Work) -> Reply:
         parts = tuple(
-            one.part for one in work.wanted.summands if one.part in work.missing or one.started_from in work.missing
+            summand.part
+            for summand in work.wanted.summands
+            if summand.part in work.missing or summand.started_from in work.missing
         )
         if not parts:
             return Declined("the parameters of the round could not be fetched")
@@ -222,7 +224,7 @@ class RangeWorker:
             self._end(work, spoiled if culprits else Declined(reason[:400]), now)
 
     def _by_token(self, token: int) -> _Work | None:
-        return next((one for one in self._works if one.token == token), None)
+        return next((work for work in self._works if work.token == token), None)
 
     # --- given up --------------------------------------------------------------------------------
     def moved(self, value: JobValue, now: float) -> None:
@@ -277,8 +279,8 @@ def groups_of(counted: Sequence[CountedUpdate]) -> list[tuple[CountedUpdate, ...
     """
     count = min(isqrt(len(counted)), WORKS_MAX) if len(counted) > UPDATES_AT_ONE_SITE else 1
     groups: list[list[CountedUpdate]] = [[] for _ in range(count)]
-    for one in counted:
-        groups[int.from_bytes(one.site[:8], "big") % count].append(one)
+    for update in counted:
+        groups[int.from_bytes(update.site[:8], "big") % count].append(update)
     return [tuple(group) for group in groups if group]
 
 
@@ -302,7 +304,7 @@ class _Range:
 
     @property
     def summands(self) -> tuple[Summand, ...]:
-        return tuple(one.summand(self.part) for one in self.counted)
+        return tuple(update.summand(self.part) for update in self.counted)
 
 
 class RangeCoordinator:
@@ -344,7 +346,7 @@ class RangeCoordinator:
         """
         self.stop()
         # The same order everywhere, since it changes a sum of floats.
-        counted = tuple(sorted(counted, key=lambda one: one.offer.update))
+        counted = tuple(sorted(counted, key=lambda update: update.offer.update))
         parts = len(counted[0].offer.parts)
         self._wanted = SumRange(self._job.id, epoch, round_, base, 0, parts or 1, ())
         # This site comes last, as its link receives all results.
@@ -359,14 +361,14 @@ class RangeCoordinator:
                 helpers.sort(key=lambda site: -alive.get(site, 0.0))
                 self._ranges.append(_Range(None, group, (*helpers[:GROUP_HELPERS_MAX], self._me)))
         number = self._number
-        for one in self._ranges:
+        for span in self._ranges:
             # A range that this site had made earlier may have ended the work already.
             if number == self._number:
-                self._assign(one, now)
+                self._assign(span, now)
 
     def _helpers(self, counted: Sequence[CountedUpdate], round_: int) -> list[SiteId]:
         """Return the other unmetered sites that have made these updates; each round starts with a different site."""
-        others = sorted({one.site for one in counted} - {self._me})
+        others = sorted({update.site for update in counted} - {self._me})
         turn = round_ % max(1, len(others))
         turned = (*others[turn:], *others[:turn])
         return [
@@ -382,7 +384,7 @@ class RangeCoordinator:
     @property
     def waiting_for(self) -> str:
         """What is missing, for people."""
-        left = sum(one.state != "here" for one in self._ranges)
+        left = sum(span.state != "here" for span in self._ranges)
         if not left:
             return ""
         what = "means of groups" if self._ranges[0].part is None else "ranges of the mean"
@@ -475,12 +477,12 @@ class RangeCoordinator:
         self._ended(ended, now)
 
     def _end_if_all_here(self, now: float) -> None:
-        if self._ranges and all(one.state == "here" for one in self._ranges):
-            ranges = tuple(one.result for one in self._ranges if one.result is not None)
+        if self._ranges and all(span.state == "here" for span in self._ranges):
+            ranges = tuple(span.result for span in self._ranges if span.result is not None)
             groups = tuple(
-                Summand(mean, self._me, sum(summand.weight for summand in one.summands), None)
-                for one, mean in zip(self._ranges, ranges, strict=True)
-                if one.part is None and len(ranges) > 1
+                Summand(mean, self._me, sum(summand.weight for summand in span.summands), None)
+                for span, mean in zip(self._ranges, ranges, strict=True)
+                if span.part is None and len(ranges) > 1
             )
             self.stop()
             self._ended(RangesEnded(ranges, groups=groups), now)
@@ -488,30 +490,30 @@ class RangeCoordinator:
     # --- news ------------------------------------------------------------------------------------
     def blob_arrived(self, digest: Digest, now: float) -> None:
         """Note a range that is here; end when all are."""
-        for one in self._ranges:
-            if one.state == "fetching" and one.result == digest:
-                one.state = "here"
+        for span in self._ranges:
+            if span.state == "fetching" and span.result == digest:
+                span.state = "here"
         self._end_if_all_here(now)
 
     def blob_missing(self, digest: Digest, now: float) -> None:
         """Have the range made again: the site that made it may be gone."""
-        for one in tuple(self._ranges):
-            if one.state == "fetching" and one.result == digest:
-                self._put_off(one, now)
+        for span in tuple(self._ranges):
+            if span.state == "fetching" and span.result == digest:
+                self._put_off(span, now)
 
     def view_changed(self, now: float) -> None:
         """Ask other sites for the ranges of sites that are gone."""
         alive = self._context.alive()
-        for one in tuple(self._ranges):
-            if one.state == "asked" and one.site != self._me and one.site not in alive:
-                self._put_off(one, now)
+        for span in tuple(self._ranges):
+            if span.state == "asked" and span.site != self._me and span.site not in alive:
+                self._put_off(span, now)
 
     def woke(self, now: float) -> None:
         """Ask again what is due."""
-        for one in tuple(self._ranges):
-            if now >= one.again_at and one in self._ranges:
-                self._assign(one, now)
+        for span in tuple(self._ranges):
+            if now >= span.again_at and span in self._ranges:
+                self._assign(span, now)
 
     def wake_at(self) -> float:
         """When a range is to be asked for again."""
-        return min((one.again_at for one in self._ranges), default=NEVER)
+        return min((span.again_at for span in self._ranges), default=NEVER)

@@ -169,11 +169,11 @@ class SumCollection:
     ) -> None:
         """Commit the cohort of the sum that follows ``value``; the other arguments as in ``CohortRecord``."""
         assert value.parameters is not None, "a sum has parameters to start from"
-        by_site = {one.site: one for one in keys}
+        by_site = {key.site: key for key in keys}
         drawn = [by_site[site] for site in sum_order(self._job, sample_round(self._job, value), by_site)]
         cohort = terms_of(self._job).cohort(value.round + 1, value.parameters, drawn[:SUM_SITES_MAX])
         why = f"secure aggregation takes at most {SUM_SITES_MAX} sites"
-        left_out += tuple(LeftOut(one.site, why) for one in drawn[SUM_SITES_MAX:])
+        left_out += tuple(LeftOut(key.site, why) for key in drawn[SUM_SITES_MAX:])
         packed = pack(CohortRecord(cohort, left_out[:LEFT_OUT_MAX], data, is_personal))
         digest, self._dropouts = blob_digest(packed), {}
         self._outbox.emit(StoreBytes(digest, packed))
@@ -231,7 +231,7 @@ class SumCollection:
         value = self._value
         assert value is not None, "begun"
         needed = (*self._step.blobs, value.parameters, value.carried)
-        return [one for one in needed if one is not None and not self._context.is_held(one)]
+        return [digest for digest in needed if digest is not None and not self._context.is_held(digest)]
 
     def _load(self, now: float) -> None:
         """Fetch what a successor lacks, then read the cohort."""
@@ -240,7 +240,7 @@ class SumCollection:
             self._blob_pins.promise(blob)
         holders = sources(self._register.voters().everyone, self._context.alive(), self._me)
         missing = self._missing()
-        self._outbox.emit(*(FetchBlob(one, holders) for one in missing))
+        self._outbox.emit(*(FetchBlob(digest, holders) for digest in missing))
         if not missing:
             self._outbox.emit(ReadBlob(self._step.cohort))
 
@@ -261,15 +261,15 @@ class SumCollection:
     def _go_on(self, now: float) -> None:
         """Ask the sites that are due, and do what their answers allow."""
         sites = self._sites
-        for site, one in sites.items():
+        for site, member in sites.items():
             # This site's own answer comes at once, and may end the step.
-            if self._sites is sites and one.state == "due" and now >= one.again_at:
-                self._ask(site, one, now)
+            if self._sites is sites and member.state == "due" and now >= member.again_at:
+                self._ask(site, member, now)
         if self._sites is sites and sites:
             self._consider(now)
 
     def _signatures(self) -> tuple[SurvivorsSigned, ...]:
-        return tuple(one.signature for one in self._sites.values() if one.signature is not None)
+        return tuple(member.signature for member in self._sites.values() if member.signature is not None)
 
     def _ask(self, site: SiteId, one: _Site, now: float) -> None:
         job, cohort, tally = self._job.id, self._cohort, self._step.tally
@@ -336,13 +336,13 @@ class SumCollection:
 
     # --- deciding --------------------------------------------------------------------------------
     def _done(self) -> tuple[SiteId, ...]:
-        return tuple(site for site, one in self._sites.items() if one.state == "done")
+        return tuple(site for site, member in self._sites.items() if member.state == "done")
 
     def _needed(self) -> int:
         if self._step.survivors:
             return self._cohort.threshold
         vectors = (self._sites[site].vector for site in self._done())
-        return max([self._cohort.survivors_min, *(one.survivors_min for one in vectors if one)])
+        return max([self._cohort.survivors_min, *(vector.survivors_min for vector in vectors if vector)])
 
     def _is_repeated(self) -> bool:
         """Whether the sum may have been opened before.
@@ -350,20 +350,20 @@ class SumCollection:
         One site's word is enough, because the other sites of the first sum may be the sites that were lost.
         """
         is_recovered = self._value is not None and self._value.all_recoveries > 0
-        return is_recovered and any(one.spent for one in self._sites.values())
+        return is_recovered and any(member.spent for member in self._sites.values())
 
     def _pending(self) -> dict[SiteId, _Site]:
         """Sites that may still do their part."""
         return {
-            site: one
-            for site, one in self._sites.items()
-            if one.state not in ("done", "refused") and not self._context.is_gone(site)
+            site: member
+            for site, member in self._sites.items()
+            if member.state not in ("done", "refused") and not self._context.is_gone(site)
         }
 
     def _at_work(self) -> list[SiteId]:
         alive = self._context.alive()
         pending = self._pending().items()
-        return [site for site, one in pending if site in alive and one.failures < FAILURES_WAITED]
+        return [site for site, member in pending if site in alive and member.failures < FAILURES_WAITED]
 
     def _consider(self, now: float) -> None:
         if self._adding or self._tokens or self._again_at != NEVER:
@@ -383,14 +383,14 @@ class SumCollection:
     def _lacks_signers(self) -> bool:
         """Whether no site can be shown the threshold of signatures any more: those of revoked sites do not count."""
         able = sum(
-            not self._context.is_gone(site) and (one.state != "refused" or bool(one.signature))
-            for site, one in self._sites.items()
+            not self._context.is_gone(site) and (member.state != "refused" or bool(member.signature))
+            for site, member in self._sites.items()
         )
         return bool(self._step.survivors) and able < self._cohort.threshold
 
     def _stalled(self, now: float, *, is_hopeless: bool) -> None:
         assert self._record is not None, "loaded"
-        reasons = Counter(one.reason for one in self._sites.values() if one.state != "done")
+        reasons = Counter(member.reason for member in self._sites.values() if member.state != "done")
         why = next((reason for reason, _ in reasons.most_common() if reason), "they are gone")
         what = "shares" if self._step.survivors else "masked updates"
         reason = (
@@ -399,8 +399,8 @@ class SumCollection:
         )
         too_few = "too few sites stayed in the secure aggregation"
         dropouts = tuple(
-            LeftOut(site, _dropped_out(one.reason) if one.reason and one.state != "done" else too_few)
-            for site, one in self._sites.items()
+            LeftOut(site, _dropped_out(member.reason) if member.reason and member.state != "done" else too_few)
+            for site, member in self._sites.items()
         )
         given_up = SumOutcome(self._record, dropouts=dropouts)
         is_repeated = self._is_repeated()
@@ -427,8 +427,8 @@ class SumCollection:
         if not self._sites or now - self._began_at <= out_of_reach_s:
             return ""
         alive, pending = self._context.alive(), self._pending().items()
-        living = [one for site, one in pending if site in alive]
-        beyond = sum(one.is_silent and one.failures >= FAILURES_WAITED for one in living)
+        living = [member for site, member in pending if site in alive]
+        beyond = sum(member.is_silent and member.failures >= FAILURES_WAITED for member in living)
         spare = len(self._done()) + len(living) - self._needed()
         if 0 <= spare < beyond:
             return f"the secure aggregation needs {beyond} living sites that are out of reach"
@@ -437,13 +437,13 @@ class SumCollection:
     # --- adding ----------------------------------------------------------------------------------
     def _add(self, done: tuple[SiteId, ...], now: float) -> None:
         vectors = {site: vector for site in done if (vector := self._sites[site].vector)}
-        parts = Counter(len(one.parts) for one in vectors.values()).most_common()[0][0]
-        if odd := {one.envelope for one in vectors.values() if len(one.parts) != parts}:
+        parts = Counter(len(masked.parts) for masked in vectors.values()).most_common()[0][0]
+        if odd := {masked.envelope for masked in vectors.values() if len(masked.parts) != parts}:
             self._refuse(odd, "it is cut into another number of parts")
             self._consider(now)
             return
         self._adding = done
-        envelopes = tuple((site, one.envelope) for site, one in vectors.items())
+        envelopes = tuple((site, masked.envelope) for site, masked in vectors.items())
         self._outbox.emit(AddEnvelopes(self._token("tally"), self._job, self._cohort, envelopes), Progressed())
         if parts:
             self._add_parts(vectors, now, is_alone=self._is_alone or parts == 1)
@@ -452,8 +452,8 @@ class SumCollection:
         assert self._value is not None, "begun"
         epoch, round_, base = self._value.epoch, self._cohort.round, self._cohort.base
         counted = [
-            CountedUpdate(Offer(self._job.id, epoch, round_, base, one.envelope, 1, (), parts=one.parts), site)
-            for site, one in vectors.items()
+            CountedUpdate(Offer(self._job.id, epoch, round_, base, vector.envelope, 1, (), parts=vector.parts), site)
+            for site, vector in vectors.items()
         ]
         self._ranges.begin(round_, epoch, base, counted, now, is_alone=is_alone)
 
@@ -472,9 +472,9 @@ class SumCollection:
             self._stop_work()
             if ended.is_ours:
                 self._refuse(ended.spoiled, ended.reason)
-                for one in self._sites.values():
-                    if one.state == "done" and one.vector and one.vector.envelope in ended.missing:
-                        self._put_off(one, "its masked update could not be fetched", now)
+                for member in self._sites.values():
+                    if member.state == "done" and member.vector and member.vector.envelope in ended.missing:
+                        self._put_off(member, "its masked update could not be fetched", now)
             self._is_alone = True  # the site that reported the failure may be cut off, or may lie
             self._again_at = now + RETRY.first_s
         else:
@@ -484,12 +484,12 @@ class SumCollection:
         """Leave out the sites whose vectors have these blobs; return whether there are any."""
         bad = set(blobs)
         found = [
-            one
-            for one in self._sites.values()
-            if one.vector and not bad.isdisjoint((one.vector.envelope, *one.vector.parts))
+            member
+            for member in self._sites.values()
+            if member.vector and not bad.isdisjoint((member.vector.envelope, *member.vector.parts))
         ]
-        for one in found:
-            one.state, one.reason = "refused", f"update refused: {reason}"
+        for member in found:
+            member.state, member.reason = "refused", f"update refused: {reason}"
         return bool(found)
 
     def _added(self, what: str, digest: Digest, now: float) -> None:
@@ -498,7 +498,7 @@ class SumCollection:
         if tally is None or (masked is None and self._has_parts):
             return
         assert self._value is not None, "begun"
-        self._dropouts = {site: one.reason for site, one in self._sites.items()}
+        self._dropouts = {site: member.reason for site, member in self._sites.items()}
         places = bytes(at for at, site in enumerate(self._cohort.sites) if site in self._adding)
         self._advance(self._value, replace(self._step, survivors=places, tally=tally, masked=masked), now)
 
@@ -569,9 +569,9 @@ class SumCollection:
             if digest in self._value.blobs and not self._missing():
                 self._outbox.emit(ReadBlob(self._step.cohort))
             return
-        for one in self._sites.values():
-            if one.state == "fetching" and all(map(self._context.is_held, one.fetched)):
-                one.state = "done"
+        for member in self._sites.values():
+            if member.state == "fetching" and all(map(self._context.is_held, member.fetched)):
+                member.state = "done"
         self._consider(now)
 
     def blob_missing(self, digest: Digest, now: float) -> None:
@@ -579,9 +579,9 @@ class SumCollection:
         self._ranges.blob_missing(digest, now)
         if self._value is not None and self._record is None and digest in self._value.blobs:
             self._again_at = min(self._again_at, now + 5 * RETRY.first_s)
-        for one in self._sites.values():
-            if one.state == "fetching" and digest in one.fetched:
-                self._put_off(one, "its masked update could not be fetched", now)
+        for member in self._sites.values():
+            if member.state == "fetching" and digest in member.fetched:
+                self._put_off(member, "its masked update could not be fetched", now)
         self._go_on(now)
 
     def view_changed(self, now: float) -> None:
@@ -602,7 +602,7 @@ class SumCollection:
 
     def wake_at(self) -> float:
         """When something is due next."""
-        due = (one.again_at for one in self._sites.values() if one.state == "due")
+        due = (member.again_at for member in self._sites.values() if member.state == "due")
         return min(self._ranges.wake_at(), self._again_at, self._overdue_at, *due)
 
 

@@ -209,7 +209,7 @@ class SumContribution:
         works, gone = (self._masking, self._opening), self.kept
         self._masking, self._opening, self._wanted = _Work(), _Work(), None
         self._drop_tally()
-        self._outbox.emit(*(ForgetBlob(one) for one in sorted(gone) if self._context.is_held(one)))
+        self._outbox.emit(*(ForgetBlob(digest) for digest in sorted(gone) if self._context.is_held(digest)))
         self._outbox.emit(ForgetSecrets(self._job, until))
         for work in works:
             work.answer(MOVED_ON, now)

@@ -46,8 +46,8 @@ class SumOutcome:
     @property
     def entries(self) -> tuple[Contribution, ...]:
         """What a round says of its survivors: a key stands for each update."""
-        counted = (one for one in self.record.cohort.keys if one.site in self.survivors)
-        return tuple(Contribution(one.site, blob_digest(one.key), one.weight) for one in counted)
+        counted = (key for key in self.record.cohort.keys if key.site in self.survivors)
+        return tuple(Contribution(key.site, blob_digest(key.key), key.weight) for key in counted)
 
     @property
     def left_out(self) -> tuple[LeftOut, ...]:

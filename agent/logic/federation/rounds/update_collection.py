@@ -301,9 +301,9 @@ class Cohort:
     def evaluators(self, round_: int) -> list[SiteId]:
         """The sites that evaluate the result of the last round, ``round_``; in a sampled job, only its sample."""
         alive, last = (self._context.alive(), self._known(round_) if self._job.sites_per_round else None)
-        sampled = [one.site for one in last.entries if one.site in alive] if last else []
-        allowed = (one for one in sampled or alive if self._context.may_hold(self._job, one))
-        return self.fitting((one for one in allowed if one not in self._declined), round_)
+        sampled = [entry.site for entry in last.entries if entry.site in alive] if last else []
+        allowed = (site for site in sampled or alive if self._context.may_hold(self._job, site))
+        return self.fitting((site for site in allowed if site not in self._declined), round_)
 
     def answered(self, site: SiteId, reply: Reply | None) -> None:
         """Note whether an invited site takes part; ``reply`` is None if it cannot be reached."""
@@ -334,7 +334,9 @@ class Cohort:
     def at_work(self) -> int:
         """The number of living sites that have agreed to train, and have no update yet."""
         alive = self._context.alive()
-        return sum(one.state == "training" and not one.region and one.site in alive for one in self.entries.values())
+        return sum(
+            entry.state == "training" and not entry.region and entry.site in alive for entry in self.entries.values()
+        )
 
     def region(self, site: SiteId) -> str:
         """The region for which ``site`` may speak; empty if it takes part by itself."""
@@ -345,7 +347,7 @@ class Cohort:
         """Return the ``sites`` whose columns, and whose region's columns, were not found to differ up to ``round_``."""
         check = self._data_check(round_)
         misfits = set(check.misfits if check else ())
-        return [one for one in sites if misfits.isdisjoint((one, self._place(one)))]
+        return [site for site in sites if misfits.isdisjoint((site, self._place(site)))]
 
     def _place(self, site: SiteId) -> SiteId:
         return self._regions.get(self.region(site), site)
@@ -382,11 +384,11 @@ class Cohort:
 
     def data_check(self, round_: int, counted: Iterable[CountedUpdate]) -> DataCheck | None:
         """The outcome of ``compare_data``, for the round that counts these updates."""
-        places = {self._regions[one.region] if one.region else one.site for one in counted}
+        places = {self._regions[update.region] if update.region else update.site for update in counted}
         before = self._data_check(round_ - 1)
         # A region that is counted has told anew what there is to say about its sites.
-        named = (*before.misfits, *(one.site for one in before.warnings)) if before else ()
-        places |= {one for one in named if self._place(one) in places}
+        named = (*before.misfits, *(warning.site for warning in before.warnings)) if before else ()
+        places |= {site for site in named if self._place(site) in places}
         return self._comparison.outcome(before, places)
 
     def columns(self, round_: int) -> tuple[ColumnInfo, ...]:
@@ -400,7 +402,7 @@ class Cohort:
 
     def refuse(self, updates: Collection[Digest], reason: str) -> bool:
         """Leave out updates that no mean can be made with; return whether any was to be counted."""
-        refused = [one for one in self.entries.values() if one.offer and one.offer.update in updates]
+        refused = [member for member in self.entries.values() if member.offer and member.offer.update in updates]
         for entry in refused:
             entry.state, entry.reason = "withdrawn", f"update refused: {reason}"[:400]
         return bool(refused)
@@ -466,7 +468,7 @@ class Cohort:
         if not late:
             return site in self._seats.drawn
         own_round = self._known(offer.round)
-        return own_round is not None and any(one.site == site for one in own_round.left_out)
+        return own_round is not None and any(omission.site == site for omission in own_round.left_out)
 
     def _may_offer(self, sender: SiteId, region: str, offer: Offer) -> bool:
         """Whether ``sender`` may make this offer: only a region offers several rounds, up to the job's limit."""
@@ -514,7 +516,7 @@ class Cohort:
         """Whether more sites take part than one site should fetch the updates of."""
         if self._job.robust_rule:  # the rule compares whole updates
             return False
-        taking_part = (one for one in self.entries.values() if one.state != "out")
+        taking_part = (entry for entry in self.entries.values() if entry.state != "out")
         return next(islice(taking_part, UPDATES_AT_ONE_SITE, None), None) is not None
 
     def _late_by(self, sender: SiteId, region: str, offer: Offer, value: JobValue) -> int | None:
@@ -533,7 +535,7 @@ class Cohort:
         for place, entry in self.entries.items():
             if entry.state != "offered" or digest not in entry.blobs:
                 continue
-            if all(one == digest or self._context.is_held(one) for one in entry.blobs):
+            if all(blob == digest or self._context.is_held(blob) for blob in entry.blobs):
                 self._refetch.pop(place, None)
                 self._fetched(place, entry, now)
 
@@ -554,8 +556,8 @@ class Cohort:
     def drop_offline(self, now: float) -> None:
         """Count no update that is only at a site which has gone offline."""
         alive = self._context.alive()
-        remote = (one for one in self.entries.values() if one.is_remote and one.site not in alive)
-        self.unreachable({one.offer.update for one in remote if one.offer}, now)
+        remote = (entry for entry in self.entries.values() if entry.is_remote and entry.site not in alive)
+        self.unreachable({member.offer.update for member in remote if member.offer}, now)
 
     def _fetch(self, place: SiteId, entry: CohortMember, now: float) -> None:
         if entry.is_remote:
@@ -588,13 +590,13 @@ class Cohort:
             return
         self._has_doubted = True
         entries = (self.entries[place] for place in open_)
-        self._outbox.emit(*(Doubt(one.site) for one in entries if one.site != self._me))
+        self._outbox.emit(*(Doubt(entry.site) for entry in entries if entry.site != self._me))
 
     # --- status ----------------------------------------------------------------------------------
     def status(self) -> CohortStatus:
         """Whose updates are here, whom the round waits for, and until when."""
         alive = self._living_places()
-        fetched = {place for place, one in self.entries.items() if one.state == "fetched"}
+        fetched = {place for place, entry in self.entries.items() if entry.state == "fetched"}
         open_ = tuple(
             place
             for place, entry in self.entries.items()
@@ -602,7 +604,7 @@ class Cohort:
         )
         if self._seats is not None:
             seated = self._seats.first(fetched.__contains__)
-            fetched = {*seated, *(one for one in fetched if self.entries[one].late_by)}
+            fetched = {*seated, *(site for site in fetched if self.entries[site].late_by)}
             open_ = open_ if len(seated) < self._job.sites_per_round else ()
         wait_s = patience_s(self._arrived_s, self._paces.of(open_)) if open_ else 0.0
         link_s = max((self._context.link_s(self.entries[place].site) for place in open_[:ASKED_MAX]), default=0.0)

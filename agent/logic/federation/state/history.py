@@ -86,8 +86,8 @@ def stored_metrics(row: Mapping[str, Any]) -> dict[str, float]:
 def split_pooled(rows: list[dict[str, Any]]) -> tuple[list[dict[str, Any]], Metrics]:
     """Separate a round's built-in metrics from its stored rows."""
     first = rows[0].items() if rows else ()
-    pooled = tuple((key.removeprefix(POOLED), one) for key, one in first if key.startswith(POOLED))
-    return [{key: one for key, one in row.items() if not key.startswith(POOLED)} for row in rows], pooled
+    pooled = tuple((key.removeprefix(POOLED), figure) for key, figure in first if key.startswith(POOLED))
+    return [{key: figure for key, figure in row.items() if not key.startswith(POOLED)} for row in rows], pooled
 
 
 def read_back(
@@ -255,8 +255,12 @@ class RoundHistory:
         if counted:
             counted[0] |= {POOLED + name: metric for name, metric in content.pooled}
         counted += [  # the key ``left_out`` tells them apart
-            {"site": one.site.hex(), "left_out": one.reason, **({"region": one.region} if one.region else {})}
-            for one in content.left_out
+            {
+                "site": omission.site.hex(),
+                "left_out": omission.reason,
+                **({"region": omission.region} if omission.region else {}),
+            }
+            for omission in content.left_out
         ]
         row: dict[str, Scalar] = {
             "job": self._job.id,

@@ -202,11 +202,11 @@ class Register:
     @property
     def round_trip_s(self) -> float:
         """How long a majority has lately taken to answer."""
-        return max(one.majority_s(self.members) for one in (self._reads, self._votes))
+        return max(trips.majority_s(self.members) for trips in (self._reads, self._votes))
 
     def timeout_s(self) -> float:
         """How long to wait for a majority's votes, or for any other site that works under the same conditions."""
-        return max(one.phase_timeout_s(self.members) for one in (self._reads, self._votes))
+        return max(trips.phase_timeout_s(self.members) for trips in (self._reads, self._votes))
 
     def voters(self) -> Voters:
         """Return the quorum rule, which applies to sites that keep a blob as it does to votes."""
@@ -391,7 +391,7 @@ class Register:
 
     def _perform(self, number: int, effects: Sequence[RegisterEffect], now: float) -> None:
         # This site votes last: calls to the others would wait until its vote is on disk.
-        for effect in sorted(effects, key=lambda one: isinstance(one, Ask) and one.site == self._me):
+        for effect in sorted(effects, key=lambda pending: isinstance(pending, Ask) and pending.site == self._me):
             match effect:
                 case Ask(site, call) if site == self._me:
                     self._ask_myself(number, call, now)
@@ -424,7 +424,7 @@ class Register:
         is_read = isinstance(call, mesh_calls.Read)
         if is_read and site in self._next_reads:
             # A second call would need a second connection, and make an overloaded member slower still.
-            waiting = [one for one in self._next_reads[site] if one in self._conversations]
+            waiting = [read for read in self._next_reads[site] if read in self._conversations]
             self._next_reads[site] = [*waiting, number]
             return
         if is_read:
@@ -518,7 +518,7 @@ class Register:
             answers, since = 0, now
         answers += is_answer
         self._heard[reporter] = report, answers, since
-        alike = sum(one == report for one, *_ in self._heard.values())
+        alike = sum(heard == report for heard, *_ in self._heard.values())
         is_holder = not isinstance(report, CommitteeRoster) and reporter in self.voters().everyone
         is_running = isinstance(report, JobValue) and report.state not in ENDED
         answers_min = RUNNING_ANSWERS_MIN if is_running or now - since >= REPEATED_S else ANSWERS_MIN

@@ -160,7 +160,7 @@ class Evaluation:
 def evaluation(round_: int, parameters: Digest, metrics: Metrics) -> Evaluation:
     """The evaluation of the parameters of ``round_``, with as many ``metrics`` as fit into a register."""
     sizes = accumulate(len(name.encode()) for name, _ in metrics)
-    kept = tuple(one for one, size in zip(metrics, sizes, strict=True) if size <= METRIC_BYTES_MAX)
+    kept = tuple(metric for metric, size in zip(metrics, sizes, strict=True) if size <= METRIC_BYTES_MAX)
     return Evaluation(round_, parameters, kept[:METRICS_READ], kept[METRICS_READ : 2 * METRICS_READ])
 
 
@@ -180,7 +180,7 @@ class OpenSum:
     @property
     def blobs(self) -> tuple[Digest, ...]:
         """All blobs that it names."""
-        return tuple(one for one in (self.cohort, self.tally, self.masked) if one is not None)
+        return tuple(digest for digest in (self.cohort, self.tally, self.masked) if digest is not None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -566,7 +566,7 @@ def better(
         return best
     if best is None or (before := _rank(best, best_by)) is None:
         return new
-    rows, rows_before = (dict(one.all_metrics).get(coverage_by, 0.0) for one in (new, best))
+    rows, rows_before = (dict(compared.all_metrics).get(coverage_by, 0.0) for compared in (new, best))
     if are_same_rows(rows, rows_before):
         return new if rank > before else best
     if rows > rows_before:
@@ -702,7 +702,7 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
         assert job.repeat is not None, "only continuous training jobs have cycles"
         versions = now.cycle.versions
         if now.exported is not None:
-            at_ms = max([unix_ms, *(one.published_ms + 1 for one in versions)])  # aggregators' clocks differ
+            at_ms = max([unix_ms, *(version.published_ms + 1 for version in versions)])  # aggregators' clocks differ
             answers = now.final.findings.answers if now.final else ""
             versions += (CycleVersion(now.cycle.number, now.round, now.exported, now.exported_bytes, at_ms, answers),)
         cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:])

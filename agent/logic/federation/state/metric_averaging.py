@@ -53,13 +53,13 @@ def measured(metrics: Metrics) -> dict[str, float]:
 def metrics_of_round(content: Contributions) -> RoundMetrics:
     """Combine the metrics of the updates that a round counted."""
     return combine_metrics(
-        ((one.samples, dict(one.metrics), bool(one.round)) for one in content.entries), content.pooled
+        ((entry.samples, dict(entry.metrics), bool(entry.round)) for entry in content.entries), content.pooled
     )
 
 
 def pooled_counts(pool: CountsPool, reports: Mapping[Any, Offer | NoticeReply | EvaluateReply]) -> MetricCounts | None:
     """Add the counts of the sites that report metrics; None if one has none, because its version is older."""
-    return pool.total({site: one.counts for site, one in reports.items() if measured(one.metrics)})
+    return pool.total({site: report.counts for site, report in reports.items() if measured(report.metrics)})
 
 
 def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]], pooled: Metrics = ()) -> RoundMetrics:
@@ -95,7 +95,7 @@ def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]], po
     # Sites may report different names; keep those that most sites report.
     own = [name for name in sums if name not in dict(pooled)]
     named = sorted(own, key=lambda name: -sums[name].sites)[:METRICS_MAX]
-    found = pooled + finite(tuple((name, one.mean) for name, one in sums.items() if name in named))
+    found = pooled + finite(tuple((name, total.mean) for name, total in sums.items() if name in named))
     is_summed = "holdout" in dict(pooled)
     if found and not is_summed:
         beside = (("holdout", holdout), ("chance", chance.mean if chance.sites else nan))

@@ -90,9 +90,9 @@ def keys_in_force(documents: Sequence[EnrolmentKey]) -> list[EnrolmentKey]:
 
     A revoked key stays revoked, even if an admin who had not heard of the revocation has changed the key since.
     """
-    revoked = {one.public_key for one in documents if not one.is_active}
-    keys = (one for one in documents if one.name != revocation_of(one).name)
-    return [replace(one, is_active=False) if one.public_key in revoked else one for one in keys]
+    revoked = {key.public_key for key in documents if not key.is_active}
+    keys = (key for key in documents if key.name != revocation_of(key).name)
+    return [replace(key, is_active=False) if key.public_key in revoked else key for key in keys]
 
 
 def check_pattern(names: str) -> None:
@@ -133,8 +133,8 @@ class Admissions:
         """Number of machines by key."""
         self.in_order: list[Admission] = []
         """The admissions in the order of their addition, so that another issuer can ask for only the new entries."""
-        for one in stored:
-            self.add(one)
+        for admission in stored:
+            self.add(admission)
 
     def is_news(self, admission: Admission) -> bool:
         """Whether another issuer's admission is unknown here, and there is room for it."""
@@ -152,7 +152,7 @@ class Admissions:
 
     def named(self, name: str, now_s: float) -> list[Admission]:
         """Recent admissions under this name: their machines may not have been seen in the mesh yet."""
-        return [one for one in self._by_name.get(name, ()) if now_s < one.at_s + COLLECT_S]
+        return [admission for admission in self._by_name.get(name, ()) if now_s < admission.at_s + COLLECT_S]
 
     def to_collect(self, key: bytes, site: SiteId, now_s: float) -> Admission | None:
         """The admission for which this issuer gives the machine a certificate now."""
@@ -160,7 +160,7 @@ class Admissions:
         if found is None or not found.is_own:
             return None
         recent = self.named(found.name, now_s)
-        is_replaced = any(one.replaces and one.at_s > found.at_s for one in recent)
+        is_replaced = any(admission.replaces and admission.at_s > found.at_s for admission in recent)
         return found if found in recent and not is_replaced else None
 
     def require_room(self, terms: Terms, site: SiteId) -> None:
@@ -208,8 +208,8 @@ class Admissions:
                 f"the name {wanted.name} is taken",
                 mend="choose another; or, if this machine is to replace that site permanently, add --replace",
             )
-        others = [one for one in under_way if one.site != wanted.site and self.is_news(one)]
-        places = self.is_news(wanted) + sum(one.key == wanted.key for one in others)
+        others = [admission for admission in under_way if admission.site != wanted.site and self.is_news(admission)]
+        places = self.is_news(wanted) + sum(other.key == wanted.key for other in others)
         is_over = self.is_news(wanted) and self.used[wanted.key] + places > terms.limit
-        if is_over or any(one.name == wanted.name for one in others):
+        if is_over or any(other.name == wanted.name for other in others):
             raise Busy("another issuer admits a machine at this moment", mend="try again")

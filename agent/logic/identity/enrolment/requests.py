@@ -65,7 +65,7 @@ class MachineDescription:
         """The same in plain ASCII, so that no text can hide or imitate another on an admin's screen."""
         texts = (self.serial, self.mac, self.host, self.hardware)
         return MachineDescription(
-            *("".join(one if " " <= one <= "~" else "?" for one in text).strip() for text in texts)
+            *("".join(char if " " <= char <= "~" else "?" for char in text).strip() for text in texts)
         )
 
 

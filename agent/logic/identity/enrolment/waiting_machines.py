@@ -44,7 +44,9 @@ class WaitingMachines:
 
     def listed(self, now_s: float) -> dict[SiteId, WaitingMachine]:
         """Return the machines that still ask, in the order of their arrival."""
-        self._machines = {site: one for site, one in self._machines.items() if now_s - one.heard_s < FORGET_S}
+        self._machines = {
+            site: machine for site, machine in self._machines.items() if now_s - machine.heard_s < FORGET_S
+        }
         return self._machines
 
     def get(self, site: SiteId, now_s: float) -> WaitingMachine:
@@ -97,13 +99,13 @@ class WaitingMachines:
         machines = self.listed(now_s)
         if len(machines) < WAITING_MACHINES_MAX:
             return
-        keys = Counter(one.terms.key for one in machines.values())
-        sources = Counter((one.terms.key, one.address) for one in machines.values())
+        keys = Counter(machine.terms.key for machine in machines.values())
+        sources = Counter((machine.terms.key, machine.address) for machine in machines.values())
 
         def crowd(one: WaitingMachine) -> tuple[bool, int, int, float]:
             return one.is_rejected, keys[one.terms.key], sources[one.terms.key, one.address], one.since_s
 
-        site = max(machines, key=lambda one: crowd(machines[one]))
+        site = max(machines, key=lambda site_id: crowd(machines[site_id]))
         is_rejected, of_key, of_source, _ = crowd(machines[site])
         if not is_rejected and of_key <= keys[key] + 1 and of_source <= sources[key, address] + 1:
             raise Busy(

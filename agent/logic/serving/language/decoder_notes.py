@@ -60,8 +60,8 @@ def decoder_notes(
         UsageError: the settings are wrong.
     """
     tokenizer, special = files.tokenizer, files.special
-    eos = {token for one in (model, original, generation) for token in _as_list(one.get("eos_token_id"))}
-    eos |= {one["id"] for one in tokenizer.get("added_tokens", ()) if one["content"] == special.get("eos_token")}
+    eos = {token for config in (model, original, generation) for token in _as_list(config.get("eos_token_id"))}
+    eos |= {token["id"] for token in tokenizer.get("added_tokens", ()) if token["content"] == special.get("eos_token")}
     if not eos:
         raise UsageError(
             f"{source} names no token that ends an answer", mend="write its eos_token_id into generation_config.json"

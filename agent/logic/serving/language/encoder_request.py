@@ -93,7 +93,7 @@ def read_embedding_request(content: Any) -> EmbeddingRequest:
         texts = [texts]
     _check_list(texts, "input")
     return EmbeddingRequest(
-        tuple(read_text(one, f"input[{index}]") for index, one in enumerate(texts)),
+        tuple(read_text(text, f"input[{index}]") for index, text in enumerate(texts)),
         encoding == "base64",
         _count(given, "dimensions"),
         _truncation(given),
@@ -126,7 +126,7 @@ def read_rerank_request(content: Any) -> RerankRequest:
     top_n = _count(given, "top_n")
     return RerankRequest(
         given["query"],
-        tuple(_document(one, f"documents[{index}]") for index, one in enumerate(given["documents"])),
+        tuple(_document(document, f"documents[{index}]") for index, document in enumerate(given["documents"])),
         TEXTS_MAX if top_n is None else top_n,
         has_documents,
         _truncation(given),
@@ -151,7 +151,7 @@ def _truncation(given: Mapping[str, Any]) -> Truncation | None:
     each = [None if given.get(name) == 0 else _count(given, name) for name in _PAIR_TRUNCATION]
     if not (wanted is True or word in ("START", "END") or tokens_max or any(each)):
         return None
-    return Truncation(tokens_max or TOKEN_MAX, is_left, tuple(one or TOKEN_MAX for one in each))
+    return Truncation(tokens_max or TOKEN_MAX, is_left, tuple(limit or TOKEN_MAX for limit in each))
 
 
 def _given(content: Any, known: Collection[str], *needed: str) -> dict[str, Any]:

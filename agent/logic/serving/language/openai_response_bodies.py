@@ -38,8 +38,8 @@ class TextResponse:
         """Return the only answer; ``answer`` is the model's last one."""
         kind = "chat.completion" if self.is_chat else "text_completion"
         choices = [
-            self._choice(one, {"message": _message(one)} if self.is_chat else {"text": one["text"]})
-            for one in _choices(answer)
+            self._choice(choice, {"message": _message(choice)} if self.is_chat else {"text": choice["text"]})
+            for choice in _choices(answer)
         ]
         return self._packed(kind, choices, {"usage": answer["usage"]})
 
@@ -47,13 +47,13 @@ class TextResponse:
         """Return the events for a piece of text; the last one ends the stream."""
         kind = "chat.completion.chunk" if self.is_chat else "text_completion"
         events = []
-        for one in _choices(answer):  # some clients read only the first choice of an event
-            delta = {"delta": self._delta(one)} if self.is_chat else {"text": one["text"]}
+        for choice in _choices(answer):  # some clients read only the first choice of an event
+            delta = {"delta": self._delta(choice)} if self.is_chat else {"text": choice["text"]}
             usage = {"usage": None} if self.has_usage else {}
-            events.append(self._packed(kind, [self._choice(one, delta)], usage))
+            events.append(self._packed(kind, [self._choice(choice, delta)], usage))
         if "usage" in answer and self.has_usage:
             events.append(self._packed(kind, [], {"usage": answer["usage"]}))
-        found = b"".join(b"data: %b\n\n" % one for one in events)
+        found = b"".join(b"data: %b\n\n" % event for event in events)
         return found + DONE if "usage" in answer else found
 
     def _delta(self, answer: Mapping[str, Any]) -> dict[str, Any]:
@@ -92,7 +92,7 @@ def _message(answer: Mapping[str, Any]) -> dict[str, Any]:
         found["reasoning_content"] = thoughts
     if calls:
         found["content"] = text or None
-        found["tool_calls"] = [{key: value for key, value in one.items() if key != "index"} for one in calls]
+        found["tool_calls"] = [{key: value for key, value in call.items() if key != "index"} for call in calls]
     return found
 
 
@@ -112,10 +112,10 @@ class _Offsets:
 def _columns(logprobs: list[dict[str, Any]], offsets: _Offsets) -> dict[str, Any]:
     """Return the probabilities as completions have them: a list for each property."""
     return {
-        "tokens": [one["token"] for one in logprobs],
-        "token_logprobs": [one["logprob"] for one in logprobs],
+        "tokens": [logprob["token"] for logprob in logprobs],
+        "token_logprobs": [logprob["logprob"] for logprob in logprobs],
         "top_logprobs": [*map(_alternatives, logprobs)],
-        "text_offset": [offsets.add(one.get("bytes", ())) for one in logprobs],
+        "text_offset": [offsets.add(logprob.get("bytes", ())) for logprob in logprobs],
     }
 
 
@@ -124,8 +124,8 @@ def _alternatives(token: Mapping[str, Any]) -> dict[str, float] | None:
     if token["logprob"] is None:
         return None
     found: dict[str, float] = {}
-    for one in token["top_logprobs"]:  # parts of characters all have the same text
-        found.setdefault(one["token"], one["logprob"])
+    for logprob in token["top_logprobs"]:  # parts of characters all have the same text
+        found.setdefault(logprob["token"], logprob["logprob"])
     return found
 
 
@@ -138,7 +138,7 @@ def joined_answers(answers: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
         usage = {name: count + answer["usage"][name] for name, count in usage.items()}
         cached += answer["usage"]["prompt_tokens_details"]["cached_tokens"]
     return {
-        "choices": [{**one, "index": index} for index, one in enumerate(choices)],
+        "choices": [{**choice, "index": index} for index, choice in enumerate(choices)],
         "usage": {**usage, "prompt_tokens_details": {"cached_tokens": cached}},
     }
 

@@ -20,11 +20,11 @@ def joined_turns(messages: Sequence[Any]) -> list[Any]:
         if not role or len(turn) == 1:
             found += turn
             continue
-        contents = [one["content"] for one in turn]
-        if all(isinstance(one, str) for one in contents):
+        contents = [message["content"] for message in turn]
+        if all(isinstance(body, str) for body in contents):
             content: Any = "\n".join(contents)
         else:
-            content = [part for one in contents for part in _parts(one)]
+            content = [part for body in contents for part in _parts(body)]
         found.append({**turn[-1], "content": content})
     return found
 

@@ -66,7 +66,7 @@ def read_tools(given: Mapping[str, Any]) -> Tools:
         case "auto" | "required":
             chosen = functions
         case {"type": "function", "function": {"name": str() as name}}:
-            chosen, calls_max = [one for one in functions if one.name == name], 1
+            chosen, calls_max = [function for function in functions if function.name == name], 1
         case _:
             raise UsageError(
                 "tool_choice is neither none, auto, required nor a function",
@@ -143,7 +143,7 @@ def name_results(messages: Sequence[dict[str, Any]]) -> None:
     """Add the name of the function to each result without one, as some templates want it."""
     names: dict[str, str] = {}
     for message in messages:
-        names |= {one["id"]: one["function"]["name"] for one in message.get("tool_calls", ())}
+        names |= {call["id"]: call["function"]["name"] for call in message.get("tool_calls", ())}
         if message["role"] == "tool":
             message.setdefault("name", names.get(message["tool_call_id"], ""))
 

@@ -358,7 +358,7 @@ def _message(item: Any, where: str) -> dict[str, Any]:
             mend=f"send {_MESSAGE}",
         )
     # Templates may read any key, such as name, and expect none to be null.
-    found = {name: one for name, one in item.items() if one is not None and name != "tool_calls"}
+    found = {name: field for name, field in item.items() if field is not None and name != "tool_calls"}
     found |= {"role": _ROLES.get(item["role"], item["role"]), "content": content}
     if item.get("tool_calls"):
         found["tool_calls"] = read_calls(item["tool_calls"], where)

@@ -77,7 +77,7 @@ class TokenMeter:
     def __init__(self, standard_us: float, slowing: float = SLOWING) -> None:
         """``standard_us``: run time of a standard request; ``slowing``: as ``SLOWING``."""
         times = self._first = assumed_times(standard_us)
-        self._alone = [_Mean(one) for one in times]
+        self._alone = [_Mean(seconds) for seconds in times]
         self._shared = [_Mean(0.0, 0.0) for _ in times]
         self._together = _Mean(0.0, 0.0)
         """Requests that ran together while ``_shared`` was measured."""

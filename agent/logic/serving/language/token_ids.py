@@ -41,7 +41,7 @@ class TokenIdCheck:
             return
         text = self._decode(inner)
         # SentencePiece puts a blank before a text, which not every decoder removes.
-        if all(self._encode(one, has_marks=False) != inner for one in {text, text.removeprefix(" ")}):
+        if all(self._encode(variant, has_marks=False) != inner for variant in {text, text.removeprefix(" ")}):
             raise foreign_tokens(where, "the model's tokenizer would divide their text differently")
 
 

@@ -115,8 +115,9 @@ def _subtitles(content: Mapping[str, Any], *, is_srt: bool) -> str:
 
     try:
         cues = [
-            f"{clock(one['start'])} --> {clock(one['end'])}\n{' '.join(one['text'].split()).replace('-->', '->')}\n\n"
-            for one in content["segments"]
+            f"{clock(segment['start'])} --> {clock(segment['end'])}\n"
+            f"{' '.join(segment['text'].split()).replace('-->', '->')}\n\n"
+            for segment in content["segments"]
         ]
     except (LookupError, TypeError, AttributeError):
         raise UsageError(

@@ -144,7 +144,7 @@ def _name_entry(entry: Entry, values: list[Any]) -> Any:
 
 def _named(entry: Entry, value: Any) -> Any:
     if isinstance(value, list):
-        return [_named(entry, one) for one in value]
+        return [_named(entry, child) for child in value]
     number = entry.classes.index(value) if isinstance(value, str) else value
     if number < 0:
         raise IndexError(number)
@@ -159,9 +159,9 @@ def _finite(value: Any) -> Any:
             return value  # a mask may have a million values
         if types == {float} and math.isfinite(sum(value)):
             return _round_all(value)
-        return [_finite(one) for one in value]
+        return [_finite(child) for child in value]
     if isinstance(value, dict):
-        return {name: _finite(one) for name, one in value.items()}
+        return {name: _finite(child) for name, child in value.items()}
     if isinstance(value, float) and not math.isfinite(value):
         raise _not_a_number()
     return _round_all([value])[0] if isinstance(value, float) else value

@@ -301,7 +301,7 @@ def read_names(note: str) -> ModelNames | None:
             _prediction(found["prediction"]) if "prediction" in found else None,
             {name: tuple(map(_term, some)) for name, some in found.get("terms", {}).items()},
             str(found.get("code", "")),
-            tuple((_column(one), cell) for one, cell in found.get("unused", ())),
+            tuple((_column(column), cell) for column, cell in found.get("unused", ())),
             str(found.get("tensors_only", "")),
             tuple(map(_entry, found.get("entries", ()))),
             str(found.get("layout", "")),
@@ -340,9 +340,9 @@ def load_version(version: str) -> str:
 def _without_defaults(value: object) -> dict[str, object]:
     assert is_dataclass(value), "all else in a note is JSON"
     return {
-        one.name: found
-        for one in fields(value)
-        if (found := getattr(value, one.name)) != ({} if one.default is MISSING else one.default)
+        field.name: found
+        for field in fields(value)
+        if (found := getattr(value, field.name)) != ({} if field.default is MISSING else field.default)
     }
 
 

@@ -205,11 +205,11 @@ class Question:
         rows = [{name: cell for name, cell in row.items() if not isinstance(cell, bytes)} for row in self.rows]
         task = {
             "names": replace(self.names.as_trained(), prediction=None).written(),
-            "inputs": [(one.name, one.datatype.name, one.shape[1:]) for one in self.signature.inputs],
+            "inputs": [(spec.name, spec.datatype.name, spec.shape[1:]) for spec in self.signature.inputs],
             "rows": rows,
             "is_list": self.is_list,
         }
-        fields = [FormField("task", orjson.dumps(task)), *(FormField("image", one) for one in files)]
+        fields = [FormField("task", orjson.dumps(task)), *(FormField("image", file) for file in files)]
         return [*fields, FormField("answered", answered)] if answered else fields
 
     def request(self, from_code: bytes = b"", count: int = 0) -> Message:
@@ -231,7 +231,7 @@ class Question:
         outputs = self.signature.outputs
         if prediction is not None:
             outputs = outputs[prediction.output : prediction.output + 1]
-        wanted = [{"name": one.name, "parameters": {"binary_data": bool(count)}} for one in outputs]
+        wanted = [{"name": output.name, "parameters": {"binary_data": bool(count)}} for output in outputs]
         header = orjson.dumps({"inputs": inputs, "outputs": wanted})
         return Message(header + (from_code if self.needs_code else b"".join(computed.values())), len(header))
 
@@ -302,7 +302,7 @@ def read_question(body: bytes, content_type: str, signature: Signature, ignored:
     if given is None:
         return None
     if not names.columns:
-        inputs = ", ".join(one.name for one in signature.inputs)
+        inputs = ", ".join(spec.name for spec in signature.inputs)
         raise UsageError(f"model {signature.name!r} takes only tensors ({inputs})", why=names.tensors_only)
     return check_rows(given, names, signature)
 
@@ -350,7 +350,7 @@ class _Body:
     """Finds the rows in a body."""
 
     def __init__(self, names: ModelNames, signature: Signature, ignored: Sequence[str]) -> None:
-        self._names, self._inputs = names, {one.name for one in signature.inputs}
+        self._names, self._inputs = names, {spec.name for spec in signature.inputs}
         self._ignored = {*ignored} - {*map(column_name, self._inputs)} if ignored else ()
         is_single = len(names.columns) == 1 and names.columns[0].type in (TEXT, IMAGE)
         self._only = names.columns[0].name if is_single or names.argument else ""
@@ -371,7 +371,7 @@ class _Body:
             return self._of_csv(body, content_type)
         fields = read_urlencoded(body) if plain_type == URLENCODED else []
         knows = RowReader(self._names).knows
-        known = [one.name in self._inputs or knows(one.name) for one in fields]
+        known = [field.name in self._inputs or knows(field.name) for field in fields]
         if fields and (all(known) or not self._only):
             return self._of_form(fields, content_type)
         return self._of_fields({self._only: body}, content_type) if self._only and body else {}
@@ -439,7 +439,7 @@ class _Body:
         )
 
     def _of_form(self, fields: Sequence[FormField], content_type: str) -> Given | None:
-        row = {one.name: one.content for one in fields}
+        row = {field.name: field.content for field in fields}
         if row.keys() <= self._inputs and self._are_tensors(
             {name: self._parsed_field(content) for name, content in row.items()}
         ):
@@ -471,12 +471,14 @@ class _Body:
         # Single numbers count as a row. If the model gets them unchanged they count as tensors, so that clients of
         # released versions keep getting the same answer.
         is_unchanged = all(self._is_unchanged(name) for name in given)
-        return all(self._is_tensor(one) and (is_unchanged or isinstance(one, list)) for one in given.values())
+        return all(self._is_tensor(entry) and (is_unchanged or isinstance(entry, list)) for entry in given.values())
 
     def _is_unchanged(self, name: str) -> bool:
         """Whether the model's input of this name is just the column of this name."""
         terms = self._names.terms.get(name, ())
-        return [(one.column, one.scale, one.offset, one.by_class) for one in terms] == [(column_name(name), 1, 0, ())]
+        return [(term.column, term.scale, term.offset, term.by_class) for term in terms] == [
+            (column_name(name), 1, 0, ())
+        ]
 
     def _is_tensor(self, value: Any) -> bool:
         first = value

@@ -60,7 +60,7 @@ class RowReader:
     def __init__(self, names: ModelNames) -> None:
         self._columns = names.columns_by_name
         self._types = names.column_types
-        self._unused = {one.name for one, _ in names.unused}
+        self._unused = {column.name for column, _ in names.unused}
         self._unread = {*names.unread}
         self.is_strict = names.is_strict
         self._renamed = {names.argument: names.columns[0].name} if names.argument else {}
@@ -129,10 +129,10 @@ class RowReader:
                     mend=f"did you mean {similar[0]!r}?" if similar else "leave it out",
                 )
         if len(row) < len(self._columns):
-            missing = [one for one in self._columns.values() if one.name not in row]
-            are_nullable = all(one.may_be_missing for one in missing)
+            missing = [absent for absent in self._columns.values() if absent.name not in row]
+            are_nullable = all(absent.may_be_missing for absent in missing)
             raise UsageError(
-                f"missing column{'s' * (len(missing) > 1)} {_listed([one.name for one in missing])}",
+                f"missing column{'s' * (len(missing) > 1)} {_listed([absent.name for absent in missing])}",
                 why=self.describe_columns(),
                 mend="send null for a value that is not known" if are_nullable else "",
             )
@@ -349,7 +349,7 @@ def _image(column: Column, given: Any) -> bytes:
 
 
 def _wrong(column: Column, given: Any, why: str = "") -> UsageError:
-    classes = [one for one in column.classes if one != OTHERS]
+    classes = [name for name in column.classes if name != OTHERS]
     expected = _EXPECTED.get(column.type) or f"one of {_listed(classes)}"
     if isinstance(given, bytes):
         shown = describe(given)

@@ -15,7 +15,7 @@ _CELLS: Final[dict[str, dict[str, Any]]] = {
 
 def row_schema(names: ModelNames, *, is_form: bool = False) -> dict[str, Any]:
     """Describe one row."""
-    return _object({one.name: _cell(one, is_form=is_form) for one in names.columns})
+    return _object({column.name: _cell(column, is_form=is_form) for column in names.columns})
 
 
 def answer_schema(names: ModelNames) -> dict[str, Any] | None:
@@ -33,12 +33,14 @@ def _own_schema(names: ModelNames) -> dict[str, Any] | None:
     if len(entries := names.entries) == 1 and entries[0].is_probabilities:
         return _classified(entries[0].classes)
     if entries:
-        return _object({one.path[0]: _classified(one.classes) if one.is_probabilities else {} for one in entries})
+        return _object(
+            {entry.path[0]: _classified(entry.classes) if entry.is_probabilities else {} for entry in entries}
+        )
     if (prediction := names.prediction) is None:
         return None
     if prediction.classes:
         return _classified(prediction.classes, names.class_type)
-    return _object({one.column: _CELLS[NUMBER] for one in prediction.values})
+    return _object({term.column: _CELLS[NUMBER] for term in prediction.values})
 
 
 def _classified(classes: tuple[str, ...], class_type: str = "") -> dict[str, Any]:

@@ -21,5 +21,5 @@ def attention_window(model: bytes) -> int | None:
     """
     nodes = [node for node in read_graph(model).nodes if node.operator == ATTENTION]
     windows = [node.attributes.get("local_window_size", -1) for node in nodes]
-    found = min((one for one in windows if isinstance(one, int) and one > 0), default=0)
+    found = min((window for window in windows if isinstance(window, int) and window > 0), default=0)
     return found if nodes else None

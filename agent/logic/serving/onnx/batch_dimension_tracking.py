@@ -56,10 +56,10 @@ class Size:
     def divided(self, other: "Size") -> "Size | None":
         """Return the quotient if it is an integer for all values of the unknowns, else None."""
         unknowns = list(self.unknowns)
-        for one in other.unknowns:
-            if one not in unknowns:
+        for unknown in other.unknowns:
+            if unknown not in unknowns:
                 return None
-            unknowns.remove(one)
+            unknowns.remove(unknown)
         if other.factor == 0 or self.factor % other.factor or other.has_rows > self.has_rows:
             return None
         return Size(self.factor // other.factor, tuple(unknowns), self.has_rows and not other.has_rows)
@@ -92,7 +92,7 @@ class Value:
     @property
     def counts_rows(self) -> bool:
         """Whether an element depends on the number of rows."""
-        return any(isinstance(one, Size) and one.has_rows for one in self.elements or ())
+        return any(isinstance(element, Size) and element.has_rows for element in self.elements or ())
 
     @property
     def is_shared(self) -> bool:
@@ -206,7 +206,8 @@ def reshaped(value: Value, wanted: Sequence[Element], *, is_zero_copied: bool, u
     if shape is None:
         raise Unproven("the shape of a tensor is unknown")
     sizes = [
-        _wanted(place, one, value, is_zero_copied=is_zero_copied, unknown=unknown) for place, one in enumerate(wanted)
+        _wanted(place, element, value, is_zero_copied=is_zero_copied, unknown=unknown)
+        for place, element in enumerate(wanted)
     ]
     others = [size for size in sizes if size != _REST]
     if len(others) < len(sizes) - 1:
@@ -275,7 +276,7 @@ def computed(operator: str, elements: Sequence[Element]) -> Element:
         Unproven: the result depends on the number of rows in an unknown way.
     """
     found = _computed(operator, elements)
-    if found is None and any(isinstance(one, Size) and one.has_rows for one in elements):
+    if found is None and any(isinstance(element, Size) and element.has_rows for element in elements):
         raise Unproven("something is computed from the number of rows")
     return found
 
@@ -283,7 +284,7 @@ def computed(operator: str, elements: Sequence[Element]) -> Element:
 def _computed(operator: str, elements: Sequence[Element]) -> Element:
     if operator == "Where" and isinstance(elements[0], Size) and elements[0].number is not None:
         return elements[1 if elements[0].number else 2]
-    sizes = [one for one in elements if isinstance(one, Size)]
+    sizes = [element for element in elements if isinstance(element, Size)]
     operation = _OPERATIONS.get(operator)
     return operation(*sizes) if operation and len(sizes) == len(elements) == _OPERANDS else None
 
@@ -329,7 +330,7 @@ _OPERATIONS: Final[Mapping[str, Callable[[Size, Size], Size | None]]] = {
     "Equal": _is_equal,
     "Mod": _remainder,
     "Mul": Size.__mul__,
-    "Sub": lambda one, other: _sum(one, other * Size(-1)),
+    "Sub": lambda size, other: _sum(size, other * Size(-1)),
 }
 
 

@@ -66,8 +66,8 @@ class EditableModel:
     def finish(self) -> bytes:
         """Return the file, with its weights; ``proto`` has no graph afterwards."""
         graph: list[bytes | memoryview] = [self.proto.graph.SerializeToString()]
-        for one in self._weights:
-            graph += delimited(self._weights_field, one)
+        for weight in self._weights:
+            graph += delimited(self._weights_field, weight)
         self.proto.ClearField("graph")
         return b"".join([self.proto.SerializeToString(), *delimited(self._graph_field, *graph)])
 
@@ -95,8 +95,8 @@ def splice(messages: MutableSequence[_Message], new: Mapping[int, Sequence[_Mess
     """Put any number of messages in the place of each of these indices; the others are not copied."""
     for at in sorted(new, reverse=True):
         del messages[at]
-        for one in reversed(new[at]):
-            messages.insert(at, one)
+        for message in reversed(new[at]):
+            messages.insert(at, message)
 
 
 @cache

@@ -126,8 +126,8 @@ def has_only_tensors(content: bytes) -> bool:
 def _opset(view: memoryview, model: _Message) -> int:
     """Return the version of ONNX's operators; 0 if missing. Some converters write it twice."""
     found = [_message(view, begin, end) for _, begin, end in model.get(8, _NONE)]
-    versions = {tuple(_integers(view, one.get(2, _NONE))) for one in found if not _domain(view, one, 1)}
-    if len(versions) > 1 or any(len(one) != 1 for one in versions):
+    versions = {tuple(_integers(view, opset.get(2, _NONE))) for opset in found if not _domain(view, opset, 1)}
+    if len(versions) > 1 or any(len(version) != 1 for version in versions):
         raise Unreadable("the file names several versions of ONNX's operators")
     return versions.pop()[0] if versions else 0
 

@@ -44,7 +44,7 @@ def with_half_attention(content: bytes, *, has_half_products: bool = False) -> b
 def _rewritten(content: bytes, *, has_half_products: bool) -> bytes:
     model = EditableModel(content)
     graph = model.proto.graph
-    floats = {one.name for one in graph.input if one.type.tensor_type.elem_type == FLOAT}
+    floats = {tensor.name for tensor in graph.input if tensor.type.tensor_type.elem_type == FLOAT}
     new = {}
     caches, halves = set[str](), set[str]()
     operators = _FLOATS if has_half_products else (ATTENTION,)
@@ -62,9 +62,9 @@ def _rewritten(content: bytes, *, has_half_products: bool) -> bytes:
     if not caches:
         return content
     splice(graph.node, new)
-    for one in (*graph.input, *graph.output, *graph.value_info):
-        if one.name in caches:
-            one.type.tensor_type.elem_type = FLOAT16
+    for tensor in (*graph.input, *graph.output, *graph.value_info):
+        if tensor.name in caches:
+            tensor.type.tensor_type.elem_type = FLOAT16
     return model.finish()
 
 

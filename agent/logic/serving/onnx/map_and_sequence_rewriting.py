@@ -47,9 +47,9 @@ def with_tensors_only(content: bytes) -> bytes:
         _rewrite(model.proto.graph, notes)
     except (LookupError, ValueError):
         return content
-    if all(one.domain for one in model.proto.opset_import):
+    if all(opset.domain for opset in model.proto.opset_import):
         model.proto.opset_import.add(version=_OPSET_IF_NONE)
-    for key in sorted(notes.keys() - {one.key for one in model.proto.metadata_props}):
+    for key in sorted(notes.keys() - {prop.key for prop in model.proto.metadata_props}):
         model.proto.metadata_props.add(key=key, value=notes[key])
     return model.finish()
 
@@ -64,7 +64,7 @@ def _rewrite(graph: "GraphProto", notes: dict[str, str]) -> None:
     for info in graph.output:
         shape = info.type.tensor_type.shape.dim
         # onnxmltools writes this shape for the labels of any number of rows.
-        if [one.dim_value for one in shape] == [1]:
+        if [dimension.dim_value for dimension in shape] == [1]:
             shape[0].Clear()
     nodes = {}
     for infos, beside, change in ((graph.input, consumers, _input), (graph.output, producers, _output)):
@@ -100,11 +100,11 @@ def _output(info: "ValueInfoProto", node: "NodeProto", notes: dict[str, str]) ->
     element = _element((info.type.optional_type if is_optional else info.type.sequence_type).elem_type)
     if node.op_type == "SequenceConstruct":
         names = [f"{name}_{number}" for number in range(len(node.input))]
-        copies = [new_node("Identity", [one], [new]) for one, new in zip(node.input, names, strict=True)]
+        copies = [new_node("Identity", [old], [new]) for old, new in zip(node.input, names, strict=True)]
         return copies, [_tensor(new, element) for new in names]
     packed = f"{name}_packed"
     renamed = deepcopy(node)
-    renamed.output[:] = [packed if one == name else one for one in node.output]
+    renamed.output[:] = [packed if old == name else old for old in node.output]
     unpacking = (
         new_node("OptionalGetElement", [packed], [name])
         if is_optional
@@ -115,7 +115,7 @@ def _output(info: "ValueInfoProto", node: "NodeProto", notes: dict[str, str]) ->
 
 def _set_locale(node: "NodeProto") -> None:
     """Let ``StringNormalizer`` work where English is not installed; other languages have rules of their own."""
-    given = next((one for one in node.attribute if one.name == "locale"), None)
+    given = next((attribute for attribute in node.attribute if attribute.name == "locale"), None)
     if given is None:
         add_attribute(node, "locale", LOCALE.encode())
     elif given.s.startswith(b"en"):
@@ -131,8 +131,8 @@ def _element(type_: "TypeProto") -> int:
 
 def _listed(node: "NodeProto") -> list[str] | list[int]:
     """Return the classes or keys that an operator has as attribute."""
-    names = [name.decode() for one in node.attribute for name in one.strings]
-    return names or [number for one in node.attribute for number in one.ints]
+    names = [name.decode() for attribute in node.attribute for name in attribute.strings]
+    return names or [number for attribute in node.attribute for number in attribute.ints]
 
 
 def _tensor(name: str, element: int, *shape: int) -> "ValueInfoProto":

@@ -42,7 +42,7 @@ def with_fused_operators(content: bytes) -> bytes:
         return content
     try:
         graph = read_graph(content)
-        if graph.opset not in OPSETS or any(one.operator in WITH_GRAPHS for one in graph.nodes):
+        if graph.opset not in OPSETS or any(node.operator in WITH_GRAPHS for node in graph.nodes):
             return content
         if not (new := _Fusion(graph).new):
             return content
@@ -102,7 +102,7 @@ class _Fusion:
         joined = [new_node("HardSigmoid", [x], [name], alpha=1 / 6, beta=0.5)]
         if factor:
             joined.append(new_node("Mul", [factor, name], [output]))
-        self.new |= {one: [] for one in found} | {last: joined}
+        self.new |= {index: [] for index in found} | {last: joined}
 
     def _join_weighting(self, at: int, channels: Mapping[str, int]) -> None:
         """Replace ``x + x * h``, where ``x`` has channels."""
@@ -112,7 +112,7 @@ class _Fusion:
             if x not in channels or last is None or self._next(last) != at or {at, last} & self.new.keys():
                 continue
             made = self._nodes[last]
-            weights = [one for one in made.inputs if one != x]
+            weights = [name for name in made.inputs if name != x]
             if made.operator == "Mul" and not made.domain and len(weights) == 1:
                 one, more = f"{output}/one", f"{output}/more"
                 self.new[last] = []
@@ -133,7 +133,7 @@ class _Fusion:
         if shift is None:
             return
         output = self._nodes[last].outputs[0]
-        names = [f"{output}/{one}" for one in ("scale", "shift", "mean", "variance")]
+        names = [f"{output}/{part}" for part in ("scale", "shift", "mean", "variance")]
         self.new[at] = []
         self.new[last] = [
             *(_constant(n, [v] * channels) for n, v in zip(names, (scale, shift, 0, 1), strict=True)),
@@ -149,7 +149,7 @@ class _Fusion:
             return weights.shape[0] if weights is not None and weights.datatype == FLOAT else 0
         if node.operator not in _KEEP_CHANNELS:
             return 0
-        found = {channels.get(one, 0) for one in node.inputs if one and self._number(one) is None}
+        found = {channels.get(name, 0) for name in node.inputs if name and self._number(name) is None}
         return found.pop() if len(found) == 1 else 0
 
     def _next(self, at: int) -> int | None:

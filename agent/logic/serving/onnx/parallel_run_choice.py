@@ -57,7 +57,7 @@ class ParallelChoice:
 
     def copy(self) -> "ParallelChoice":
         """Return the same times for another version of the model; this one may be running meanwhile."""
-        return ParallelChoice({size: _Times(one.single) for size, one in self._times.copy().items()})
+        return ParallelChoice({size: _Times(times.single) for size, times in self._times.copy().items()})
 
     def is_worthwhile(self, input_bytes: int, now: float) -> bool:
         """Whether to use several threads; never for the first input of a size, which has to be measured with one."""

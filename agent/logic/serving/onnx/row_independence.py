@@ -249,13 +249,13 @@ def _with_order(node: Node, inputs: Sequence[Value | None], found: Sequence[Outc
         raise Unproven("its inputs have the rows in different orders")
     ((before, size),) = orders
     ordered: list[Outcome] = []
-    for one in found:
-        if isinstance(one, Unproven) or one.shape is None or one.axis is None:
-            ordered.append(one)
-        elif one.shape[one.axis] != size:
+    for result in found:
+        if isinstance(result, Unproven) or result.shape is None or result.axis is None:
+            ordered.append(result)
+        elif result.shape[result.axis] != size:
             raise Unproven("rows are cut into pieces")
         else:
-            ordered.append(replace(one, before=before))
+            ordered.append(replace(result, before=before))
     return ordered
 
 
@@ -270,6 +270,6 @@ def _with_bits(node: Node, inputs: Sequence[Value | None], found: Sequence[Outco
     is_rounded = was_rounded or node.operator not in _EXACT
     chosen = _CHOICES.get(node.operator)
     return [
-        one if isinstance(one, Unproven) else rounded(one, is_rounded=is_rounded and index != chosen)
-        for index, one in enumerate(found)
+        result if isinstance(result, Unproven) else rounded(result, is_rounded=is_rounded and index != chosen)
+        for index, result in enumerate(found)
     ]

@@ -114,7 +114,7 @@ class OperatorUse:
         found = self.elements(index)
         if found is None:
             return None
-        numbers = [one.number for one in found if isinstance(one, Size)]
+        numbers = [size.number for size in found if isinstance(size, Size)]
         if len(numbers) != len(found) or None in numbers:
             raise Unproven(f"its {name} are computed")
         return tuple(number for number in numbers if number is not None)
@@ -150,15 +150,15 @@ def elementwise(use: OperatorUse) -> Sequence[Outcome]:
     values = [value for value in use.inputs if value is not None]
     if all(value.elements is not None and len(value.shape or ()) <= 1 for value in values):
         return [_elementwise_on_sizes(use, [value.elements or () for value in values])]
-    given = [use.tensor(index) for index, one in enumerate(use.inputs) if one is not None]
+    given = [use.tensor(index) for index, operand in enumerate(use.inputs) if operand is not None]
     return [broadcast(given, use.unknown)]
 
 
 def _elementwise_on_sizes(use: OperatorUse, lists: Sequence[tuple[Element, ...]]) -> Value:
     """Elementwise on short lists of sizes."""
     length = max(map(len, lists), default=0)
-    columns = [one * length if len(one) == 1 else one for one in lists]
-    found = tuple(computed(use.node.operator, one) for one in zip(*columns, strict=True))
+    columns = [operand * length if len(operand) == 1 else operand for operand in lists]
+    found = tuple(computed(use.node.operator, operands) for operands in zip(*columns, strict=True))
     is_number = all(value is None or value.shape == () for value in use.inputs)
     return with_shape([] if is_number else [Size(length)], found)
 
@@ -253,7 +253,7 @@ def normalize_variance(use: OperatorUse) -> Sequence[Outcome]:
 
 def normalize_batch(use: OperatorUse) -> Sequence[Outcome]:
     """``BatchNormalization`` with the mean and variance of training, which are weights."""
-    if use.integer("training_mode", 0) or len([one for one in use.node.outputs if one]) > 1:
+    if use.integer("training_mode", 0) or len([output for output in use.node.outputs if output]) > 1:
         raise Unproven("it normalizes by the batch")
     return normalize_channels(use)
 
@@ -285,7 +285,7 @@ def reduce(since: int) -> Rule:
 
 def _product(use: OperatorUse, value: Value, axes: tuple[int, ...] | None) -> Value:
     """Reduce a list of sizes."""
-    sizes = [one for one in value.elements or () if isinstance(one, Size)]
+    sizes = [size for size in value.elements or () if isinstance(size, Size)]
     if len(sizes) != len(value.elements or ()) or axes not in (None, (), (0,), (-1,)):
         raise Unproven("something is computed from the number of rows")
     shape = [ONE] if use.integer("keepdims", 1) else []
@@ -388,7 +388,7 @@ def einsum(use: OperatorUse) -> Sequence[Outcome]:
                 raise Unproven("rows are combined with a dimension that is not the batch")
         if len(set(term)) != len(term):
             raise Unproven("it takes a diagonal")
-    if [one for one, size in sizes.items() if size.has_rows and one not in result]:
+    if [label for label, size in sizes.items() if size.has_rows and label not in result]:
         raise Unproven("it adds up the rows of the batch")
     return [with_shape([sizes[letter] for letter in result])]
 
@@ -606,15 +606,15 @@ def transpose(use: OperatorUse) -> Sequence[Outcome]:
         sizes = [size.number or 0 for size in shape]
         steps = [prod(sizes[place + 1 :]) for place in order]
         places = product(*(range(sizes[place]) for place in order))
-        elements = tuple(elements[sum(map(mul, one, steps))] for one in places)
+        elements = tuple(elements[sum(map(mul, place, steps))] for place in places)
     return [with_shape([shape[place] for place in order], elements)]
 
 
 def concat(use: OperatorUse) -> Sequence[Outcome]:
     """``Concat``, also for lists of sizes."""
-    if all(one is None or (one.axis is None and len(one.shape or ()) == 1) for one in use.inputs):
+    if all(operand is None or (operand.axis is None and len(operand.shape or ()) == 1) for operand in use.inputs):
         lists = [use.elements(index) or () for index in range(len(use.inputs))]
-        elements = tuple(element for one in lists for element in one)
+        elements = tuple(element for operand in lists for element in operand)
         if len(elements) > ELEMENTS_MAX:
             raise Unproven("a list of sizes is long")
         return [with_shape([Size(len(elements))], elements)]
@@ -739,7 +739,7 @@ def gather(use: OperatorUse) -> Sequence[Outcome]:
         raise Unproven("each row looks up all the others")
     elements = None
     if value.elements is not None and len(shape) == 1 and places.elements is not None:
-        numbers = [one.number if isinstance(one, Size) else None for one in places.elements]
+        numbers = [place.number if isinstance(place, Size) else None for place in places.elements]
         known = [number for number in numbers if number is not None]
         if len(known) == len(numbers):
             elements = tuple(value.elements[number] for number in known)
@@ -769,7 +769,7 @@ def expand(use: OperatorUse) -> Sequence[Outcome]:
     wanted = use.elements(1)
     if wanted is None:
         raise Unproven("its shape is missing")
-    sizes = [_size(one, use) for one in wanted]
+    sizes = [_size(size, use) for size in wanted]
     return [broadcast([use.tensor(), with_shape(sizes)], use.unknown)]
 
 
@@ -798,7 +798,7 @@ def constant_of_shape(use: OperatorUse) -> Sequence[Outcome]:
     wanted = use.elements(0)
     if wanted is None:
         raise Unproven("its shape is missing")
-    sizes = [_size(one, use) for one in wanted]
+    sizes = [_size(size, use) for size in wanted]
     value = use.node.attributes.get("value")
     number = value.numbers if isinstance(value, Constant) else (0.0,)
     length = total(sizes).number

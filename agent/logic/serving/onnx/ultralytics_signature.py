@@ -27,7 +27,7 @@ def picture_signature(signature: Signature) -> Signature | None:
     """Return the signature for pictures; None for other models."""
     notes = dict(signature.notes)
     is_exported = signature.platform == PLATFORM and notes.keys() >= {"task", "imgsz", "stride"}
-    if not is_exported or [(one.name, len(one.shape)) for one in signature.inputs] != [("images", 4)]:
+    if not is_exported or [(spec.name, len(spec.shape)) for spec in signature.inputs] != [("images", 4)]:
         return None
     task = "image-classification" if notes["task"] == "classify" else "object-detection"
     inputs = (PICTURE, replace(THRESHOLD, is_optional=True))
@@ -40,7 +40,7 @@ def signature_for_body(signature: Signature, body: bytes, content_type: str) -> 
         return signature
     if content_type.lower().startswith(MULTIPART):
         has_picture = any(
-            one.name != "images" or may_be_image(one.content) for one in read_multipart(body, content_type)
+            field.name != "images" or may_be_image(field.content) for field in read_multipart(body, content_type)
         )
     else:
         has_picture = may_be_image(body) or b'"image"' in body

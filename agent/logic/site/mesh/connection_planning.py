@@ -116,10 +116,12 @@ class ConnectionPlanner:
         found = dict.fromkeys((*addresses_of(record), *self.found_at(site)))
         is_lan_useless = is_hidden(record) and not (is_test or is_private(own.endpoint.host))
         usable = [
-            one for one in found if one not in addresses_of(own) and not (is_lan_useless and is_private(one.host))
+            address
+            for address in found
+            if address not in addresses_of(own) and not (is_lan_useless and is_private(address.host))
         ]
-        is_outside = any(not is_private(one.host) for one in usable)
-        return tuple(sorted(usable, key=lambda one: is_outside and is_private(one.host)))
+        is_outside = any(not is_private(address.host) for address in usable)
+        return tuple(sorted(usable, key=lambda address: is_outside and is_private(address.host)))
 
     def is_public(self, site: SiteId) -> bool:
         """Whether a member is known at an address that is not private."""
@@ -127,7 +129,7 @@ class ConnectionPlanner:
         if record is None or (record.closed and record.closed & Closed.BY_CHOICE):
             return False
         own, found = addresses_of(self.own()), (*addresses_of(record), *self.found_at(site))
-        return any(not is_private(one.host) and one not in own for one in found)
+        return any(not is_private(address.host) and address not in own for address in found)
 
     def home_candidates(
         self, distance_s: Callable[[SiteId], float | None], among: Collection[SiteId] | None = None
@@ -140,22 +142,22 @@ class ConnectionPlanner:
         me, living, gone = self.own().site, [], []
         region = None if (own := self.claims(me)) is None else own.region
         allows = cache(partial(self._allows, me))
-        for one in map(self.members.get, self.members if among is None else among):
-            if one is not None and can_relay(one.record) and (claims := self.claims(one.site)):
+        for member in map(self.members.get, self.members if among is None else among):
+            if member is not None and can_relay(member.record) and (claims := self.claims(member.site)):
                 guess_s = RTT_UNKNOWN_S / 2 if claims.region == region else RTT_UNKNOWN_S
                 candidate = HomeCandidate(
-                    one.site,
+                    member.site,
                     claims.region,
-                    distance_s(one.site) or guess_s,
-                    one.state == "alive",
-                    self.is_public(one.site),
+                    distance_s(member.site) or guess_s,
+                    member.state == "alive",
+                    self.is_public(member.site),
                     allows(folded(claims.jurisdiction)),
                 )
-                if one.state in REACHABLE:
+                if member.state in REACHABLE:
                     living.append(candidate)
                 elif candidate.is_public:
                     gone.append(candidate)
-        return living if any(one.is_public for one in living) else living + gone
+        return living if any(relay.is_public for relay in living) else living + gone
 
     # --- residency -------------------------------------------------------------------------------
     def jurisdiction(self, site: SiteId) -> str:
@@ -193,20 +195,20 @@ class ConnectionPlanner:
             may_relay: False if this site is itself the relay: no connection passes two.
         """
         record, own, memory = self.members[site].record, self.own(), self._memory(site)
-        homes = self._living([one for one in record.homes if one != own.site])
+        homes = self._living([home for home in record.homes if home != own.site])
         ways = [DIRECT] if self.addresses(site) else []
         if is_guest:
             ways.append(Way("reversed", own.site))
         elif not is_hidden(own):
-            ways += [Way("reversed", one) for one in homes]
+            ways += [Way("reversed", home) for home in homes]
         if may_relay and (may_detour or is_hidden(record) or record.homes):
             self._update_shortlist(now)
             if memory.can_punch:
-                ways += [Way("punched", one) for one in homes[:1]]
-            ways += [Way("relayed", one) for one in self._relays(site, homes)]
+                ways += [Way("punched", home) for home in homes[:1]]
+            ways += [Way("relayed", relay) for relay in self._relays(site, homes)]
         if memory.way is not None and now < memory.direct_at:
             kinds = ("punched", memory.way.kind)
-            ways.sort(key=lambda one: (one.kind not in kinds, one.kind == "direct"))
+            ways.sort(key=lambda way: (way.kind not in kinds, way.kind == "direct"))
         return ways
 
     def _update_shortlist(self, now: float) -> None:
@@ -221,20 +223,20 @@ class ConnectionPlanner:
         among = self.members
         if self._shortlist is not None and has_one_port(record):
             places = {self.jurisdiction(site), self.jurisdiction(own.site), ANYWHERE}
-            listed = (one for place in places for one in self._shortlist.get(place, ()))
-            among = {one: member for one in listed if (member := self.members.get(one))}
+            listed = (relay for place in places for relay in self._shortlist.get(place, ()))
+            among = {relay: member for relay in listed if (member := self.members.get(relay))}
         others: Sequence[SiteId] = relays(site, among, self.jurisdiction)
         if not has_one_port(record):  # it waits at the first ones
             here = [own.site] if self.waits_here(site) else []
-            return here + [one for one in others if not self.refusal(one, own.site, site)][:RELAYS_MAX]
+            return here + [other for other in others if not self.refusal(other, own.site, site)][:RELAYS_MAX]
         others = [
-            one
-            for one in others
+            other
+            for other in others
             # An older relay cannot have it called back.
-            if can_relay(its := self.members[one].record) or not (record.homes or has_one_port(its))
+            if can_relay(its := self.members[other].record) or not (record.homes or has_one_port(its))
         ]
-        wanted = [one for one in dict.fromkeys((*homes, *own.homes, *others)) if one != site]
-        allowed = [one for one in self._living(wanted) if not self.refusal(one, own.site, site)]
+        wanted = [relay for relay in dict.fromkeys((*homes, *own.homes, *others)) if relay != site]
+        allowed = [relay for relay in self._living(wanted) if not self.refusal(relay, own.site, site)]
         return allowed[:RELAYS_MAX]
 
     def _living(self, sites: Sequence[SiteId]) -> list[SiteId]:
@@ -252,7 +254,7 @@ class ConnectionPlanner:
         if record is None or not (is_hidden(own) and is_hidden(record)) or self._memory(site).way == DIRECT:
             return ""
         relays_in_reach = self._living(list(dict.fromkeys((*record.homes, *own.homes))))
-        refusals = [self.refusal(one, own.site, site) for one in relays_in_reach]
+        refusals = [self.refusal(relay, own.site, site) for relay in relays_in_reach]
         return refusals[0] if refusals and not self._relays(site, list(record.homes)) else ""
 
     def is_cut_off_by_residency(self, site: SiteId) -> bool:

@@ -207,7 +207,7 @@ class DuplicateIdentities:
     def reports(self, now: float) -> list[str]:
         """All findings, for ``atoll status`` and ``atoll doctor``."""
         found = [self.text] if self.text else []
-        return found + [one.text for one in self._reports.values() if now - one.at <= FORGET_S]
+        return found + [report.text for report in self._reports.values() if now - report.at <= FORGET_S]
 
 
 def _start_order(mark: bytes, boot_epoch: int) -> tuple[bytes, int, bytes]:

@@ -112,7 +112,7 @@ class InboundReachability:
         Waiting for a real check would take too long: a failing connection takes longer than a suspicion. ``sites``: the
         members that have changed; None: any.
         """
-        if self._is_decided or not all(is_private(one.host) for one in addresses_of(self._swim.record)):
+        if self._is_decided or not all(is_private(address.host) for address in addresses_of(self._swim.record)):
             return
         if (sites is None or any(map(self._is_public, sites))) and self._askable()[1]:
             self._is_decided, self._ports = True, Closed.MESH | Closed.DATA
@@ -136,7 +136,7 @@ class InboundReachability:
         if now < self._next_at or self._waiting:
             return
         alive, self._is_public_asked = self._askable()
-        self._is_costly = self._swim.is_metered or all(one.record.is_metered for one in alive)
+        self._is_costly = self._swim.is_metered or all(peer.record.is_metered for peer in alive)
         self._next_at = now + (METERED_PAUSE_S / 12 if alive and self._is_costly else CLOSED_PAUSE_S)
         self._votes, self.evidence = [], self.evidence if alive else ()
         count = 1 if self._equal_results else ASKED
@@ -149,10 +149,10 @@ class InboundReachability:
 
     def _askable(self) -> tuple[list[Member], bool]:
         """The members that are best asked, and whether they are public."""
-        alive = [one for one in self._swim.members().values() if one.state == "alive"]
-        alive = [one for one in alive if not one.record.is_metered] or alive
-        alive = [one for one in alive if not is_hidden(one.record)] or alive
-        public = [one for one in alive if self._is_public(one.site)]
+        alive = [member for member in self._swim.members().values() if member.state == "alive"]
+        alive = [member for member in alive if not member.record.is_metered] or alive
+        alive = [member for member in alive if not is_hidden(member.record)] or alive
+        public = [member for member in alive if self._is_public(member.site)]
         return public or alive, bool(public)
 
     def _answered(self, ended: CallEnded, now: float) -> None:
@@ -172,8 +172,8 @@ class InboundReachability:
         That outweighs members whose own network is at fault, and whose verdict would cost the guests their home.
         """
         record = self._swim.record
-        is_public = not all(is_private(one.host) for one in addresses_of(record))
-        return is_public and any(one not in record.homes for one in self._links)
+        is_public = not all(is_private(address.host) for address in addresses_of(record))
+        return is_public and any(linked not in record.homes for linked in self._links)
 
     def _count_votes(self, now: float) -> None:
         count = len(self._votes)

@@ -182,7 +182,7 @@ class MemberSync:
         tree, theirs = self._current(), unpack_heads(request.member_heads)
         pairs = (
             (site, head, theirs.get(head.short_id) or Head(head.short_id))
-            for part in sorted(parts_in(request.member_parts), key=lambda one: one != self._me[0])
+            for part in sorted(parts_in(request.member_parts), key=lambda part: part != self._me[0])
             for site, head in tree.heads(part).items()
         )
         answer = self._lacking(pairs, wall_s)

@@ -181,7 +181,7 @@ class SiteMembership:
         """Whether this site may have missed documents, and there is a member to ask."""
         if not self._was_away or self.is_isolated:
             return False
-        return any(one.state in ("alive", "suspect") for one in self.swim.members().values())
+        return any(member.state in ("alive", "suspect") for member in self.swim.members().values())
 
     def wake_at(self) -> float:
         """When the next timer is due."""
@@ -370,7 +370,7 @@ class SiteMembership:
 
     def _sync_with_witnesses(self) -> None:
         """Sync with a few members. Suspects are included: while two copies use one key, packets reach the wrong one."""
-        there = [one for one in self.swim.members().values() if one.state in ("alive", "suspect")]
+        there = [peer for peer in self.swim.members().values() if peer.state in ("alive", "suspect")]
         for member in self._rng.sample(there, min(WITNESSES, len(there))):
             self._sync(member.site, member.record.endpoint)
 
@@ -409,7 +409,7 @@ class SiteMembership:
         """Admit sites with a valid passport and take their records."""
         admitted = self.state_sync.admit(tuple(introductions), self._host.wall_s(now))
         if admitted:
-            records = tuple(one.record for one in admitted)
+            records = tuple(introduction.record for introduction in admitted)
             self.step(swim_events.Introduced(records, is_from_book, not is_from_book, is_caller), now)
         self._passports_changed(now)
 
@@ -450,8 +450,10 @@ class SiteMembership:
     def look_for(self, record: SiteRecord, now: float) -> None:
         """Try the addresses of a site that has been a member."""
         # Hidden sites would take the places of those through which the others are found.
-        for one in () if is_hidden(record) and record.homes else addresses_of(record):
-            self.discovery.learn(Endpoint(one.host, one.port, record.endpoint.data_port), "book", record.site, now)
+        for address in () if is_hidden(record) and record.homes else addresses_of(record):
+            self.discovery.learn(
+                Endpoint(address.host, address.port, record.endpoint.data_port), "book", record.site, now
+            )
 
     def _look_for_successor(self, site: SiteId, now: float) -> None:
         """Call whoever is at a lost member's address: a new hub has other keys, and cannot call a hidden site."""
@@ -465,14 +467,14 @@ class SiteMembership:
         """Start a state sync with each address that discovery has due."""
         if now < self.discovery.wake_at():
             return  # called at every wake-up, and the rest is O(members)
-        alive = {site: one for site, one in self.swim.members().items() if one.state == "alive"}
+        alive = {site: member for site, member in self.swim.members().items() if member.state == "alive"}
         if self.is_isolated:
             alive = {}  # nobody answers any more; a call shows the reason
         # The private address of a hidden site elsewhere may be that of a new one in this network.
-        records = [one.record for one in alive.values() if not (is_hidden(one.record) and one.record.homes)]
+        records = [member.record for member in alive.values() if not (is_hidden(member.record) and member.record.homes)]
         own = self.swim.record.endpoint
-        addresses = {(one.host, one.port) for record in records for one in addresses_of(record)}
-        addresses |= {(one.endpoint.host, one.endpoint.mesh_port) for one in records}
+        addresses = {(address.host, address.port) for record in records for address in addresses_of(record)}
+        addresses |= {(record.endpoint.host, record.endpoint.mesh_port) for record in records}
         addresses.add((own.host, own.mesh_port))
         known = set(alive)
         for hint in self.discovery.take_due(now, addresses, known | {self.me}):

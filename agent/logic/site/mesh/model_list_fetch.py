@@ -57,7 +57,7 @@ class ModelListFetch:
         """Request the lists that are due."""
         if now < self.wake_at():
             return
-        for site in [one for one in self._due if not self._swim.lacks_inventory(one)]:
+        for site in [due for due in self._due if not self._swim.lacks_inventory(due)]:
             self._remove(site)
         self._due_at = min(self._due.values(), default=NEVER)
         if now < self._due_at:
@@ -96,19 +96,19 @@ class ModelListFetch:
         if not self._tries.get(owner, 0) % 2:
             return owner
         others = [
-            one.site
-            for one in self._swim.members().values()
-            if one.state == "alive" and one.record.inventory is not None and one.site != owner
+            member.site
+            for member in self._swim.members().values()
+            if member.state == "alive" and member.record.inventory is not None and member.site != owner
         ]
         return self._rng.choice(others) if others else owner
 
     def _take(self, reply: Inventories, sender: SiteId, now: float) -> None:
-        for one in reply.known:
+        for inventory in reply.known:
             try:
-                require_inventory(one.packed)
+                require_inventory(inventory.packed)
             except Malformed:
                 continue
-            self._tell(InventoryTold(one.site, one.packed, one.site == sender), now)
+            self._tell(InventoryTold(inventory.site, inventory.packed, inventory.site == sender), now)
 
     def _remove(self, site: SiteId) -> None:
         self._due.pop(site, None)

@@ -176,34 +176,34 @@ class Discovery:
     # --- room ------------------------------------------------------------------------------------
     def _make_room(self, hint: Hint, now: float) -> bool:
         if hint.is_configured:
-            return sum(1 for one in self._hints.values() if one.is_configured) < CONFIGURED_MAX
+            return sum(1 for known in self._hints.values() if known.is_configured) < CONFIGURED_MAX
         self._expire(now)
-        untrusted = [one for one in self._hints.values() if one.is_untrusted]
-        same = [one for one in untrusted if one.sender == hint.sender]
+        untrusted = [known for known in self._hints.values() if known.is_untrusted]
+        same = [known for known in untrusted if known.sender == hint.sender]
         if len(same) >= PER_SENDER_MAX:
-            return self._drop([one for one in same if one.failures])
+            return self._drop([known for known in same if known.failures])
         if len(untrusted) < UNTRUSTED_MAX:
             return True
         return any(self._drop(among) for among in self._replaceable(hint, untrusted, len(same)))
 
     def _replaceable(self, hint: Hint, untrusted: list[Hint], same: int) -> Iterator[list[Hint]]:
         """Groups of addresses that ``hint`` may replace, the least valuable first."""
-        yield [one for one in untrusted if one.failures]
-        busiest, number = Counter(one.sender for one in untrusted).most_common(1)[0]
+        yield [known for known in untrusted if known.failures]
+        busiest, number = Counter(known.sender for known in untrusted).most_common(1)[0]
         if number > same + 1:
-            yield [one for one in untrusted if one.sender == busiest]
+            yield [known for known in untrusted if known.sender == busiest]
         if hint.is_self_announced:
-            yield [one for one in untrusted if not one.is_self_announced]
+            yield [known for known in untrusted if not known.is_self_announced]
         if self._rng.uniform(0.0, 1.0) < REPLACED_SHARE:
             yield untrusted
 
     def _drop(self, among: list[Hint]) -> bool:
         """Forget the least promising one that is not being tried."""
-        idle = [one for one in among if not one.is_being_tried]
+        idle = [hint for hint in among if not hint.is_being_tried]
         if not idle:
             return False
         self._rng.shuffle(idle)
-        worst = max(idle, key=lambda one: (one.failures, not one.is_self_announced))
+        worst = max(idle, key=lambda hint: (hint.failures, not hint.is_self_announced))
         del self._hints[worst.endpoint.host, worst.endpoint.mesh_port]
         return True
 
@@ -250,13 +250,13 @@ class Discovery:
 
     def _paced(self, due: list[Hint], now: float) -> list[Hint]:
         """Return the addresses to try now; the peer book's other addresses follow later, least recently tried first."""
-        book = [one for one in due if one.mechanisms == {"book"}]
+        book = [known for known in due if known.mechanisms == {"book"}]
         self._rng.shuffle(book)  # all sites have the same book
-        book.sort(key=lambda one: -NEVER if one.last_at is None else one.last_at)
+        book.sort(key=lambda known: -NEVER if known.last_at is None else known.last_at)
         taken = list(takewhile(lambda _: self._book_rate.take(now), book))
         for hint in book[len(taken) :]:
             hint.next_at = now + 1 / BOOK_PER_S
-        return [one for one in due if one.mechanisms != {"book"}] + taken
+        return [known for known in due if known.mechanisms != {"book"}] + taken
 
     def _untrusted_attempts(self) -> int:
         return sum(1 for hint in self._hints.values() if hint.is_untrusted and hint.is_being_tried)

@@ -23,13 +23,17 @@ ANYWHERE: Final = "*"
 def relays(site: SiteId, members: Mapping[SiteId, Member], jurisdiction: Callable[[SiteId], str]) -> tuple[SiteId, ...]:
     """The living members that others can call, in the order to try them: first in the jurisdiction of ``site``."""
     home = jurisdiction(site)
-    able = [one for one in members.values() if one.state == "alive" and one.site != site and not one.record.closed]
+    able = [
+        member
+        for member in members.values()
+        if member.state == "alive" and member.site != site and not member.record.closed
+    ]
 
     def place(one: Member) -> tuple[bool, bytes]:
         digest = sha256(b"atoll relay\0" + site + one.site).digest()
         return jurisdiction(one.site) != home, digest
 
-    return tuple(one.site for one in sorted(able, key=place))
+    return tuple(member.site for member in sorted(able, key=place))
 
 
 def shortlist(

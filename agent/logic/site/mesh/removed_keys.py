@@ -37,7 +37,7 @@ class RemovedKeys:
         self._awaited: frozenset[bytes] = frozenset()
 
     def _taken_over(self) -> frozenset[bytes]:
-        submitters = (one for one in self._catalog.of_kind(Submitter) if not one.is_active)
+        submitters = (submitter for submitter in self._catalog.of_kind(Submitter) if not submitter.is_active)
         return self._trust.taken_over_admins().union(map(author_of, submitters))
 
     def counting(self) -> frozenset[bytes]:
@@ -84,11 +84,11 @@ class RemovedKeys:
         waiting = self._trust.every_admin().keys() - self._trust.taken_over_admins()
         expelled: list[Body] = []
         for _ in ("admins", "the keys that they have added", "the keys that claims name"):
-            found = [one for one in self.without_signer() if one.document.author not in waiting]
-            self._catalog.remove([one.head.key for one in found])
-            for one in found:
-                self.orphans.add(one.document, one.body)
-                expelled.append(one.body)
+            found = [entry for entry in self.without_signer() if entry.document.author not in waiting]
+            self._catalog.remove([entry.head.key for entry in found])
+            for entry in found:
+                self.orphans.add(entry.document, entry.body)
+                expelled.append(entry.body)
         return expelled
 
     def restore(self, document: Document) -> None:
@@ -97,7 +97,7 @@ class RemovedKeys:
         Raises:
             Refused, Malformed: it never was valid.
         """
-        submitters = (replace(one, is_active=True) for one in self._ever_known(Submitter))
+        submitters = (replace(submitter, is_active=True) for submitter in self._ever_known(Submitter))
         holders = map(as_unlimited, list_holders(self._ever_known(Publisher), self._ever_known(KeyClaim)))
         body = check_document(document, self._trust.every_admin(), submitters, holders)
         valid = self._catalog.get(key_of(body))

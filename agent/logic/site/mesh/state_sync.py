@@ -57,7 +57,7 @@ TRUST_DOUBTED = "trust_doubted"
 def digest8(catalog: Catalog, trust: TrustLog) -> bytes:
     """Digest of catalog and trust log together; if a member's differs, a sync is needed."""
     pairs = zip(catalog.digest8, trust.digest8, strict=True)
-    return bytes(one ^ other for one, other in pairs)
+    return bytes(byte ^ other for byte, other in pairs)
 
 
 def _refusal(identity: Identity | None, site: SiteId, trust: TrustLog) -> str:
@@ -360,11 +360,11 @@ class StateSync:
     def come_back(self) -> list[Key]:
         """Return documents that were replaced here, and came back when an earlier release dropped their successor."""
         return [
-            one.head.key
-            for one in (self._catalog if self._trust.removed_admins() else ())
-            if (replaced := self._history.newest(one.head.key)) is not None
-            and replaced >= one.document.stamp
-            and not isinstance(one.body, ModelVersion | KeyClaim)  # of these, the first wins
+            entry.head.key
+            for entry in (self._catalog if self._trust.removed_admins() else ())
+            if (replaced := self._history.newest(entry.head.key)) is not None
+            and replaced >= entry.document.stamp
+            and not isinstance(entry.body, ModelVersion | KeyClaim)  # of these, the first wins
         ]
 
     def forget(self, wall_s: float) -> list[Write]:

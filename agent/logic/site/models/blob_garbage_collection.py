@@ -105,12 +105,14 @@ class BlobRetention:
         items = self._site_blobs.site_models.items.values()
         served = {(item.version.name, item.version.version) for item in items}
         # This site may be the only one that still has a version which it has chosen for itself.
-        kept = [one for one in self._site_blobs.rollouts.own.versions() if (one.name, one.version) not in served]
-        for version, stage in (*((item.version, item.stage) for item in items), *((one, "kept") for one in kept)):
+        kept = [
+            model for model in self._site_blobs.rollouts.own.versions() if (model.name, model.version) not in served
+        ]
+        for version, stage in (*((item.version, item.stage) for item in items), *((model, "kept") for model in kept)):
             text = f"model {version.name}:{version.version}, {stage} here"
             for digest in version.blobs:
                 found[digest].append((text, BlobUse.WANTED))
-        versions = [one for one, _ in self._site_blobs.versions.published()]
+        versions = [model for model, _ in self._site_blobs.versions.published()]
         for version in (*versions, *self._catalog.of_kind(ModelVersion)):
             if (version.name, version.version) not in served:
                 text, use = self._describe_unserved(version)

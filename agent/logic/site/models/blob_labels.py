@@ -29,7 +29,7 @@ class BlobLabels(MutableMapping[Digest, tuple[str, ...]]):
         if readers is None:
             self._readers.pop(digest, None)
         elif digest in self._readers or digest not in self._labels:
-            earlier = (one for one in self._readers.get(digest, ()) if one not in readers)
+            earlier = (site for site in self._readers.get(digest, ()) if site not in readers)
             self._readers[digest] = (*earlier, *readers)[-READERS_MAX:]
         self._labels[digest] = label
         if before != (label, self.readers(digest)):

@@ -54,14 +54,14 @@ class BlobLeads:
                 found = self.of_model(version)
                 return Leads(residency, found.origins, found.holders, guesses=found.guesses)
         machines = self._site_jobs.machines.values()
-        keepers = [site for one in machines if one.needs(digest) for site in self._keepers(one.job)]
+        keepers = [site for machine in machines if machine.needs(digest) for site in self._keepers(machine.job)]
         return Leads(residency, guesses=lambda: keepers)
 
     def _publisher(self, version: ModelVersion) -> Job | None:
         """The job that has published a version, if one has."""
-        jobs = (one for one in self._catalog.of_kind(Job) if one.publish == version.name)
-        named = ((one, name) for one in jobs for name in version_names(one, self._site_jobs))
-        return next((one for one, name in named if version.version in (name, load_version(name))), None)
+        jobs = (job for job in self._catalog.of_kind(Job) if job.publish == version.name)
+        named = ((job, name) for job in jobs for name in version_names(job, self._site_jobs))
+        return next((job for job, name in named if version.version in (name, load_version(name))), None)
 
     def _keepers(self, job: Job) -> tuple[SiteId, ...]:
         """The sites that store a job's files: its aggregator and its committee."""
@@ -98,7 +98,7 @@ class BlobLeads:
 
     def _serving(self, *keys: bytes) -> list[SiteId]:
         members = self._swim.members().values()
-        return [one.site for one in members if not one.ready.isdisjoint(keys)]
+        return [member.site for member in members if not member.ready.isdisjoint(keys)]
 
     def _guesses(self, version: ModelVersion) -> Iterator[SiteId]:
         """Yield sites that may have the version's files.
@@ -107,13 +107,13 @@ class BlobLeads:
         where models were pushed.
         """
         key = model_key(version.name, version.version)
-        others = (one for one in self._catalog.of_kind(ModelVersion) if one.name == version.name)
-        found = self._serving(*(model_key(one.name, one.version) for one in others))
-        found += [one.site for one in self._swim.members().values() if key in one.refused]
+        others = (other for other in self._catalog.of_kind(ModelVersion) if other.name == version.name)
+        found = self._serving(*(model_key(other.name, other.version) for other in others))
+        found += [member.site for member in self._swim.members().values() if key in member.refused]
         yield from found or self._publishing_sites()
 
     def _publishing_sites(self) -> list[SiteId]:
-        return [SiteId(one.origin) for one in self._catalog.of_kind(ModelVersion) if one.origin]
+        return [SiteId(version.origin) for version in self._catalog.of_kind(ModelVersion) if version.origin]
 
 
 def _named(origin: bytes) -> tuple[SiteId, ...]:

@@ -184,7 +184,7 @@ class BlobSearch:
             self._ask_around(digest, search)
             return
         done = {*holders, *origins}
-        line = [one for one in leads.fetchers if one == me or one not in done]
+        line = [fetcher for fetcher in leads.fetchers if fetcher == me or fetcher not in done]
         rank = line.index(me) if me in line else 0
         sources = self._best(line[rank // 8 : rank // 2], PARENTS)
         if rank < max(SOURCES_MAX, PARENTS * len(holders)) << search.tries:
@@ -235,7 +235,7 @@ class BlobSearch:
         first, asked.up_to = asked.up_to, asked.up_to + count
         share = (members[(first + at) % len(members)] for at in range(min(count, len(members))))
         likely = (*leads.origins, *self._best(leads.holders(), PARENTS), *self._guesses(leads))
-        search.unasked = deque(one for one in dict.fromkeys((*likely, *share)) if one not in asked.holders)
+        search.unasked = deque(site for site in dict.fromkeys((*likely, *share)) if site not in asked.holders)
         self._ask_next(digest, search)
 
     def _ask_next(self, digest: Digest, search: _Search) -> None:
@@ -275,11 +275,11 @@ class BlobSearch:
 
     def _living(self, sites: Iterable[SiteId]) -> list[SiteId]:
         members = self._swim.members()
-        return [one for one in sites if one in members and members[one].state in REACHABLE]
+        return [site for site in sites if site in members and members[site].state in REACHABLE]
 
     def _allowed(self, residency: tuple[str, ...]) -> list[SiteId]:
         """The living members that may hold a blob with this label."""
-        living = [site for site, one in self._swim.members().items() if one.state == "alive"]
+        living = [site for site, member in self._swim.members().items() if member.state == "alive"]
         if not residency:
             return living
         groups, identity_of = self._identities.groups, self._identities.get

@@ -20,7 +20,7 @@ def model_ready(reports: Sequence[ModelLoaded]) -> ModelReady:
     """Return the event for the site, from the report of each worker that has the model; the latest is last."""
     last, devices = reports[-1], {*map(_device_of_worker, reports)}
     device = max(devices) if len(devices) == 1 or Device.GPU not in devices else Device.SPLIT
-    causes = dict.fromkeys(cause for one in reports for cause in one.passed_over)
+    causes = dict.fromkeys(cause for report in reports for cause in report.passed_over)
     fallback = "" if device is Device.GPU else "; ".join(causes)
     return ModelReady(last.key, last.providers, last.metadata, last.service_us, device, fallback)
 

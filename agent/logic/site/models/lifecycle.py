@@ -300,7 +300,7 @@ class SiteModels:
 
     def can_answer(self, name: str, version: str) -> bool:
         """Whether a version is ready, and does not wait for the worker with its job's code to start."""
-        item, code = (self.items.get(model_key(name, one)) for one in (version, load_version(version)))
+        item, code = (self.items.get(model_key(name, variant)) for variant in (version, load_version(version)))
         is_starting = code is not None and code.version.kind.is_attached and code.stage not in ("ready", "refused")
         return item is not None and item.stage == "ready" and not is_starting
 
@@ -316,7 +316,9 @@ class SiteModels:
 
     def has_code(self, digest: Digest) -> bool:
         """Whether a model to serve here is this code."""
-        return any(one.version.kind.needs_approval and one.version.manifest == digest for one in self.items.values())
+        return any(
+            state.version.kind.needs_approval and state.version.manifest == digest for state in self.items.values()
+        )
 
     def code_decided(self, digest: Digest, now: float) -> list[SiteEffect]:
         """The operator has approved or revoked code, or this site has read it: load or unload its models."""

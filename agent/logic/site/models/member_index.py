@@ -186,7 +186,10 @@ class MemberIndex:
         return news
 
     def _move_trials(self, site: SiteId, before: Iterable[RolloutProgress], after: Iterable[RolloutProgress]) -> None:
-        old, new = {one.rollout: one for one in before}, {one.rollout: one for one in after}
+        old, new = (
+            {progress.rollout: progress for progress in before},
+            {progress.rollout: progress for progress in after},
+        )
         for rollout in old.keys() - new.keys():
             del self._trials[rollout][site]
             if not self._trials[rollout]:
@@ -197,7 +200,7 @@ class MemberIndex:
 
 
 def _stages(trials: Mapping[bytes, RolloutProgress]) -> Iterator[tuple[bytes, Stage]]:
-    return ((rollout, one.stage) for rollout, one in trials.items())
+    return ((rollout, trial.stage) for rollout, trial in trials.items())
 
 
 def _recount(counts: Counter[K], came: Iterable[K], went: Iterable[K]) -> bool:

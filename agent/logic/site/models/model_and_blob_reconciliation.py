@@ -214,7 +214,7 @@ class SiteBlobs:
         versions = self.versions.to_serve(placed, now)
         for version in versions:
             # Other jobs may have the same code, and have labelled it for their sites.
-            blobs = [one for one in version.blobs if not (version.kind.is_attached and one in self.labels)]
+            blobs = [blob for blob in version.blobs if not (version.kind.is_attached and blob in self.labels)]
             self.labels.update(dict.fromkeys(blobs, version.residency))
         self._label_models(self.held)
         if self._lost_s and self._transfers.text:
@@ -245,7 +245,11 @@ class SiteBlobs:
         self._rollouts_at = NEVER
         if not (self.rollouts.parts or self.rollouts.own.by_model or self.rollouts.running()):
             return False
-        keys = [model_key(one.model, one.version) for one in self.rollouts.running() if self.rollouts.is_undecided(one)]
+        keys = [
+            model_key(deployment.model, deployment.version)
+            for deployment in self.rollouts.running()
+            if self.rollouts.is_undecided(deployment)
+        ]
         for effect in self.site_models.measure_again(keys, now):
             self._emit(effect)
         held = {model for model, part in self.rollouts.parts.items() if part.why_held}
@@ -316,7 +320,7 @@ class SiteBlobs:
         if key not in items:
             return
         items[key].device, items[key].fallback = device, fallback
-        devices = {one.device for one in items.values() if one.stage == "ready"}
+        devices = {state.device for state in items.values() if state.stage == "ready"}
         if devices & {Device.GPU, Device.SPLIT}:
             self._update_record(LocalChanged(capacity=site.capacity), now)
         elif device is Device.FALLBACK:
@@ -328,7 +332,7 @@ class SiteBlobs:
         self._update_record(LocalChanged(serving=self._serving()), now)
 
     def _serving(self) -> tuple[Served, ...]:
-        items = sorted(one for one in self.site_models.items.items() if one[0] not in self.versions.candidates)
+        items = sorted(entry for entry in self.site_models.items.items() if entry[0] not in self.versions.candidates)
         serving = [
             Served(key, item.service_us, False, *item.token_times, int(item.device), item.is_failing)
             for key, item in items
@@ -402,11 +406,11 @@ class SiteBlobs:
         self.overrides.require_room(name, version)
         if version != ALL:
             return matching
-        planned = {(one.name, one.version) for one in self.versions.planned()}
-        if planned_here := [one for one in matching if (one.name, one.version) in planned]:
+        planned = {(model.name, model.version) for model in self.versions.planned()}
+        if planned_here := [model for model in matching if (model.name, model.version) in planned]:
             return planned_here
         default = self.versions.defaults(every.values()).get(name)
-        return [one for one in matching if one.version == default] or matching[-1:]
+        return [model for model in matching if model.version == default] or matching[-1:]
 
     def check_unloadable(self, name: str, version: str) -> None:
         """Check that a model can be unloaded.
@@ -423,13 +427,13 @@ class SiteBlobs:
         decided = ModelOverride(event.name, event.version, event.is_served, event.who[:WHO_CHARS_MAX], wall_s)
         if event.is_served:
             targets = self.check_loadable(event.name, event.version)
-            planned = {(one.name, one.version) for one in self.versions.planned()}
+            planned = {(version.name, version.version) for version in self.versions.planned()}
             if event.name in self.placement.surroundings.offered:
                 planned = self._plan_by_demand(targets, now)
-            numbers = [one.version for one in targets]
+            numbers = [target.version for target in targets]
             writes: list[Write] = self.overrides.load(event.name, event.version, numbers, planned, decided.who, wall_s)
-            for one in targets:
-                self.site_models.retry(model_key(one.name, one.version))
+            for target in targets:
+                self.site_models.retry(model_key(target.name, target.version))
         else:
             writes = self.overrides.unload(decided)
         if writes:

@@ -78,7 +78,10 @@ class RolloutCatalog:
 
     def of_kind(self, kind: type[Deployment]) -> list[Deployment]:
         """See ``deployment_site_matching.ModelCatalog``."""
-        return [replace(one, version=self.rollouts.version_here(one)) for one in self.catalog.of_kind(kind)]
+        return [
+            replace(deployment, version=self.rollouts.version_here(deployment))
+            for deployment in self.catalog.of_kind(kind)
+        ]
 
 
 class Rollouts:
@@ -136,17 +139,17 @@ class Rollouts:
     # --- reading ---------------------------------------------------------------------------------
     def running(self) -> list[Deployment]:
         """The deployments that replace a version in waves."""
-        return [one for one in self.deployed.of_kind(Deployment) if is_rollout(one)]
+        return [deployment for deployment in self.deployed.of_kind(Deployment) if is_rollout(deployment)]
 
     def is_outside_of_any(self) -> bool:
         """Whether this site has no part in some rollout, so that the others' progress decides on its version."""
-        return any(one.model not in self.parts for one in self.running())
+        return any(deployment.model not in self.parts for deployment in self.running())
 
     def model(self, name: str, version: str) -> ModelVersion | None:
         """A version's document, also if only this site still has that version."""
         own = self.own.by_model.get(name)
         stored = () if own is None else (own.served, own.candidate)
-        return self.deployed.model(name, version) or next((one for one in stored if one.version == version), None)
+        return self.deployed.model(name, version) or next((model for model in stored if model.version == version), None)
 
     def previous_here(self, deployment: Deployment) -> str:
         """The version that this site serves until it is its turn in a rollout."""
@@ -239,10 +242,10 @@ class Rollouts:
     def previous_versions(self) -> list[ModelVersion]:
         """Previous versions that stay loaded beside the new ones."""
         found = []
-        for one in self.running():
-            part = self.part_in(one)
-            if part is not None and part.keeps_previous and one.rollout is not None:
-                version = self.model(one.model, self.previous_here(one))
+        for deployment in self.running():
+            part = self.part_in(deployment)
+            if part is not None and part.keeps_previous and deployment.rollout is not None:
+                version = self.model(deployment.model, self.previous_here(deployment))
                 if version is not None:
                     found.append(version)
         return found
@@ -251,11 +254,11 @@ class Rollouts:
         """Keys of the versions whose requests are counted."""
         is_all = self.counts_all or self.counts_for_settings
         found = set(self._site_models.items) if is_all else set()
-        for one in self.running():
-            part = self.part_in(one)
+        for deployment in self.running():
+            part = self.part_in(deployment)
             if part is not None and part.state.stage not in _SETTLED:
-                assert one.rollout is not None
-                found |= {model_key(one.model, v) for v in (one.version, self.previous_here(one))}
+                assert deployment.rollout is not None
+                found |= {model_key(deployment.model, v) for v in (deployment.version, self.previous_here(deployment))}
         return found
 
     def rollback_reasons(self, stages: Collection[Stage] = GONE_BACK) -> list[str]:
@@ -269,7 +272,11 @@ class Rollouts:
     def trials(self) -> tuple[RolloutProgress, ...]:
         """The progress to announce in this site's record; rollouts that other sites wait for come first."""
         found = [self._announced(model, part.trial) for model, part in sorted(self.parts.items())]
-        found = [one for one in found if one.stage is not Stage.WAITING or one.comparison or one.is_volunteer]
+        found = [
+            progress
+            for progress in found
+            if progress.stage is not Stage.WAITING or progress.comparison or progress.is_volunteer
+        ]
         release = [] if self.release_trial is None else [self.release_trial]
         room = TRIALS_PER_RECORD_MAX - len(release)
         if len(found) > room:
@@ -404,28 +411,28 @@ class Rollouts:
         self._fitting.clear()
         self._news_until = {id_: until for id_, until in self._news_until.items() if until > now}
         self._note_passed(placed)
-        for one in placed:
-            deployment = one.deployment
+        for placement in placed:
+            deployment = placement.deployment
             if not is_rollout(deployment):
                 continue
             assert deployment.rollout is not None
             part = self.part_in(deployment) or self._begin(deployment, now)
-            if not self._is_included(one, part):
+            if not self._is_included(placement, part):
                 if part.state.stage in GONE_BACK:  # keep the result after a replica moved away
                     present[deployment.model] = part
                 continue
             present[deployment.model] = part
-            self._holders[deployment.model] = one.holders
+            self._holders[deployment.model] = placement.holders
             if part.state.stage in _SETTLED:
-                peers = self._peers(deployment, one.holders, self._failed(part))
+                peers = self._peers(deployment, placement.holders, self._failed(part))
             else:
-                peers = self._current_peers(deployment, one.holders)
+                peers = self._current_peers(deployment, placement.holders)
                 followed.add(deployment.model)
             self._peers_seen += len(peers)
             if self._is_own_version_gone(deployment.model):
                 self.own.forget(deployment.model)
             self.own.begin(deployment, self.deployed, self.deployed.start_of(deployment, self._index.ready))
-            here = self._after_comparison(deployment, part, self._local_version(one, part))
+            here = self._after_comparison(deployment, part, self._local_version(placement, part))
             was_compared = part.comparison is Comparison.BETTER and part.state.stage not in GONE_ON
             stage_before = part.state.stage
             writes += _advance(part, deployment, peers, here, now)
@@ -433,7 +440,9 @@ class Rollouts:
                 self._news_until[part.id] = now + NEWS_S
             self.own.note_stage(deployment, has_passed=part.state.stage in GONE_ON, was_compared=was_compared)
         self._drop_unloadable_previous()
-        writes += self.own.take_writes({one.deployment.model for one in placed if is_rollout(one.deployment)})
+        writes += self.own.take_writes(
+            {placement.deployment.model for placement in placed if is_rollout(placement.deployment)}
+        )
         for model in self.parts.keys() - present.keys():
             writes += Delete(TABLE, (model,)), Delete("meta", (FAILED_COUNTS_KEY + model,))
             writes.append(Delete("meta", (OBSERVATION_KEY + model,)))
@@ -475,13 +484,13 @@ class Rollouts:
             return False
         # Members from the peer book count as alive at first, so one must have answered since the start.
         members = self._swim.members().values()
-        return any(one.state == "alive" and self._swim.heard_at(one.site) is not None for one in members)
+        return any(member.state == "alive" and self._swim.heard_at(member.site) is not None for member in members)
 
     def _failed(self, part: SiteRollout) -> list[SiteId]:
         """The sites that report a failure, which is all that matters once this site has ended."""
         if part.state.stage in GONE_BACK or self._index.stages(part.id).isdisjoint(_FAILURES):
             return []
-        return [site for site, one in self._index.trials(part.id).items() if one.stage in _FAILURES]
+        return [site for site, trial in self._index.trials(part.id).items() if trial.stage in _FAILURES]
 
     def _begin(self, deployment: Deployment, now: float) -> SiteRollout:
         id_ = rollout_id(deployment)
@@ -497,9 +506,9 @@ class Rollouts:
 
     def _forget_counts(self) -> None:
         watched = self.counted_models()
-        self._meters = {key: one for key, one in self._meters.items() if key in watched}
+        self._meters = {key: meter for key, meter in self._meters.items() if key in watched}
         self._errors_in_a_row = {key: errors for key, errors in self._errors_in_a_row.items() if key in watched}
-        self._crashed = {key: one for key, one in self._crashed.items() if key in watched}
+        self._crashed = {key: reason for key, reason in self._crashed.items() if key in watched}
 
     # --- what a part sees ------------------------------------------------------------------------
     def _is_included(self, placed: Placement, part: SiteRollout) -> bool:

@@ -34,10 +34,10 @@ def published(
     for machine in machines:
         job, value = machine.job, machine.value
         if job.repeat:  # cancelling is how it is stopped, so its versions stay
-            for one in machine.cycle.versions if catalog.get(Key("job", job.id)) else ():
-                version = _version(catalog, job, one.model, one.bytes, one.round)
-                name = version_name(job.id, one.cycle)
-                found.append((job, replace(version, version=name, published_ms=one.published_ms)))
+            for cycle_version in machine.cycle.versions if catalog.get(Key("job", job.id)) else ():
+                version = _version(catalog, job, cycle_version.model, cycle_version.bytes, cycle_version.round)
+                name = version_name(job.id, cycle_version.cycle)
+                found.append((job, replace(version, version=name, published_ms=cycle_version.published_ms)))
             continue
         is_wanted = job.publish and not job.is_cancelled and catalog.get(Key("job", job.id))
         if value is not None and value.exported and is_wanted:
@@ -50,7 +50,7 @@ def published(
     def order(job: Job, version: ModelVersion) -> tuple[Stamp, str]:
         return Stamp(version.published_ms, 0) if job.repeat else stamp_of(catalog, Key("job", job.id)), job.id
 
-    found.sort(key=lambda one: order(*one))
+    found.sort(key=lambda pair: order(*pair))
     return [(version, job.deploy_sites) for job, version in found]
 
 
@@ -119,8 +119,8 @@ class DeployedCatalog:
         for job in self._catalog.of_kind(Job):
             if job.publish and job.submitted_ms:
                 self._publishers.setdefault(job.publish, []).append(job)
-        for one in published(self._jobs.machines.values(), self._catalog, self._jobs.tombstone):
-            self._trained.setdefault(one[0].name, {})[one[0].version] = one
+        for pair in published(self._jobs.machines.values(), self._catalog, self._jobs.tombstone):
+            self._trained.setdefault(pair[0].name, {})[pair[0].version] = pair
 
     def model(self, name: str, version: str) -> ModelVersion | None:
         """See ``deployment_site_matching.ModelCatalog``."""
@@ -129,7 +129,7 @@ class DeployedCatalog:
 
     def of_kind(self, kind: type[Deployment]) -> list[Deployment]:
         """See ``deployment_site_matching.ModelCatalog``."""
-        return [self._continued(one) for one in self._catalog.of_kind(kind)]
+        return [self._continued(deployment) for deployment in self._catalog.of_kind(kind)]
 
     def deployment(self, model: str) -> Deployment | None:
         """The deployment of one model."""
@@ -161,7 +161,7 @@ class DeployedCatalog:
         if former is None or former.is_retired:
             return start
         others = (former.version, *self._trained.get(model, ()))
-        return former.version if any(model_key(model, one) in ready for one in others) else start
+        return former.version if any(model_key(model, other) in ready for other in others) else start
 
     def has_job(self, model: str) -> bool:
         """Whether a job has published this model, or may do so."""

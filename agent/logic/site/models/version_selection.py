@@ -120,18 +120,18 @@ class ModelVersions:
         if not (loads := load_versions(self._catalog, self._site_jobs)):
             return []
         used = self._ready().union(self._site_models.items)
-        return [one for one in loads.values() if model_key(one.name, one.version) in used]
+        return [version for version in loads.values() if model_key(version.name, version.version) in used]
 
     def _loads_for(self, versions: Sequence[ModelVersion]) -> list[ModelVersion]:
         """For each of these models that has been loaded and needs its job's code, return the version with that code."""
         items = self._site_models.items
         needing = [
-            (one.name, one.version)
-            for one in versions
-            if (item := items.get(model_key(one.name, one.version))) is not None and needs_code(item.metadata)
+            (version.name, version.version)
+            for version in versions
+            if (item := items.get(model_key(version.name, version.version))) is not None and needs_code(item.metadata)
         ]
         loads = load_versions(self._catalog, self._site_jobs) if needing else {}
-        return [loads[one] for one in needing if one in loads and self._may_stay(loads[one])]
+        return [loads[key] for key in needing if key in loads and self._may_stay(loads[key])]
 
     def to_serve(self, placed: Sequence[Placement], now: float) -> list[ModelVersion]:
         """All versions to serve here: placed by the catalog, overridden, or kept for a while."""
@@ -202,14 +202,14 @@ class ModelVersions:
     @property
     def has_replicas(self) -> bool:
         """Whether any deployment asks for a number of replicas, so that placement depends on the members."""
-        return any(one.replicas and one.is_active for one in self._catalog.of_kind(Deployment))
+        return any(deployment.replicas and deployment.is_active for deployment in self._catalog.of_kind(Deployment))
 
     def wake_at(self) -> float:
         """When to check versions again that are kept until other replicas are ready."""
         return min(self.handovers.wake_at(), self.stand_ins.wake_at())
 
     def _planned(self, placed: Sequence[Placement]) -> list[ModelVersion]:
-        versions = [one.model for one in placed if one.model is not None]
+        versions = [placement.model for placement in placed if placement.model is not None]
         known = {(v.name, v.version) for v in versions}
         # A job's own sites must not keep a version that is to follow demand.
         following = self._list_following()
@@ -233,9 +233,9 @@ class ModelVersions:
         """Previous versions that stay loaded until their rollout has ended."""
         present = {(v.name, v.version) for v in chosen}
         return [
-            one
-            for one in self._rollouts.previous_versions()
-            if (one.name, one.version) not in present and self._may_stay(one)
+            version
+            for version in self._rollouts.previous_versions()
+            if (version.name, version.version) not in present and self._may_stay(version)
         ]
 
     def _may_stay(self, version: ModelVersion) -> bool:
@@ -275,21 +275,21 @@ class ModelVersions:
         too.
         """
         refusal, found = self._site_models.permission.refusal_of_model, []
-        refused = [one for one in chosen if self._site_models.is_refused(one)]
+        refused = [version for version in chosen if self._site_models.is_refused(version)]
         ready = self._ready() if refused else set()
         for newer in refused:
             if model_key(newer.name, newer.version) not in ready:
                 former = [
-                    one
-                    for one in self._catalog.of_kind(ModelVersion)
-                    if one.name == newer.name
-                    and one.published_ms < newer.published_ms
-                    and one not in chosen
-                    and not (one.is_retired or refusal(one))
-                    and self._may_stay(one)
+                    version
+                    for version in self._catalog.of_kind(ModelVersion)
+                    if version.name == newer.name
+                    and version.published_ms < newer.published_ms
+                    and version not in chosen
+                    and not (version.is_retired or refusal(version))
+                    and self._may_stay(version)
                 ]
-                former.sort(key=lambda one: -one.published_ms)
-                is_refused = [self._site_models.is_refused(one) for one in former]
+                former.sort(key=lambda version: -version.published_ms)
+                is_refused = [self._site_models.is_refused(version) for version in former]
                 found += former[: (*is_refused, False).index(False) + 1]
         return found
 
@@ -345,7 +345,7 @@ class ModelVersions:
     def deployed(self) -> dict[str, str]:
         """The version of each model that is to answer here, whether or not it is ready."""
         is_gated = self._rollouts.deployed.is_gated
-        found = {one.name: one.version for one, _ in newest(self._not_retired()) if not is_gated(one)}
+        found = {version.name: version.version for version, _ in newest(self._not_retired()) if not is_gated(version)}
         for deployment in self._rollouts.deployed.of_kind(Deployment):
             if deployment.is_active:
                 found[deployment.model] = self._rollouts.default_version(deployment)
@@ -367,9 +367,9 @@ class ModelVersions:
         own = self._rollouts.own.by_model
         items = self._site_models.items.values() if own else ()
         return {
-            (one.version.name, one.version.version)
-            for one in items
-            if one.version.name in own and one.stage != "refused" and not one.is_stuck
+            (state.version.name, state.version.version)
+            for state in items
+            if state.version.name in own and state.stage != "refused" and not state.is_stuck
         }
 
     def basis(self) -> tuple[object, ...]:
@@ -390,6 +390,6 @@ class ModelVersions:
         found, own = {}, self._own_choices()
         for name, number in self.deployed().items():
             numbers = served.get(name, [])
-            is_served = not numbers or (name, number) in own or any(one == number for _, one in numbers)
+            is_served = not numbers or (name, number) in own or any(other == number for _, other in numbers)
             found[name] = number if is_served else max(numbers)[1]
         return found

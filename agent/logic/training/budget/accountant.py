@@ -56,7 +56,7 @@ def add(*curves: Curve) -> Curve:
 
 def times(curve: Curve, count: float) -> Curve:
     """The cost of ``count`` releases that each cost ``curve``."""
-    return tuple(one * count for one in curve)
+    return tuple(cost * count for cost in curve)
 
 
 def epsilon_of(curve: Curve, delta: float) -> float:

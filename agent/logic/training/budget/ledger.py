@@ -137,12 +137,12 @@ class Ledger:
 
     def spent(self) -> Curve:
         """The cost of everything that has left the site."""
-        return add(*(one.spent for one in self.accounts.values() if not one.is_exact))
+        return add(*(account.spent for account in self.accounts.values() if not account.is_exact))
 
     def committed(self, without: str = "") -> Curve:
         """The cost spent so far, plus what open jobs other than ``without`` have reserved."""
-        others = (one for one in self.accounts.values() if one.name != without)
-        return add(self.spent(), *(one.reserved for one in others if self.is_open(one.name)))
+        others = (account for account in self.accounts.values() if account.name != without)
+        return add(self.spent(), *(other.reserved for other in others if self.is_open(other.name)))
 
     def room(self) -> float:
         """Estimate the largest epsilon that one more job can have.
@@ -158,13 +158,13 @@ class Ledger:
 
     def accounts_of(self, job: str) -> list[Account]:
         """The account of a job, or those of its cycles."""
-        return [one for name, one in self.accounts.items() if name.partition(CYCLE)[0] == job]
+        return [account for name, account in self.accounts.items() if name.partition(CYCLE)[0] == job]
 
     def why_no_cycle(self, job: Job) -> str:
         """Why the budget will never cover another cycle like the job's dearest; empty if it may."""
         total, delta = self.floor.epsilon_total, self.floor.delta
-        costs = (one.spent for one in self.accounts_of(job.id))
-        dearest = max(costs, key=lambda one: epsilon_of(one, delta), default=NOTHING)
+        costs = (account.spent for account in self.accounts_of(job.id))
+        dearest = max(costs, key=lambda cost: epsilon_of(cost, delta), default=NOTHING)
         if not total or (after := epsilon_of(add(self.spent(), dearest), delta)) <= total * TOLERANCE:
             return ""
         return f"dataset '{self.dataset}' would reach epsilon {after:.2f}, and its budget is {total:g}"
@@ -258,7 +258,7 @@ class Ledger:
                 why="what has left is never refunded",
                 mend="give that number or a higher one",
             )
-        changed = [self.close(one) for one in under_way]
+        changed = [self.close(job) for job in under_way]
         if spent > round(least, 2):
             missing = gaussian(noise_for(spent, delta, beside=known))
             account = self._shared_account(CORRECTION, "not known", self.person if is_for_person else "")
@@ -285,8 +285,8 @@ class Ledger:
         """If there are too many accounts, return the oldest finished job and the account into which it is merged."""
         if len(self.accounts) <= ACCOUNTS_MAX:
             return None
-        over = (one for one in self.accounts.values() if is_job(one) and not self.is_open(one.name))
-        if (old := min(over, key=lambda one: one.last_s, default=None)) is None:
+        over = (account for account in self.accounts.values() if is_job(account) and not self.is_open(account.name))
+        if (old := min(over, key=lambda account: account.last_s, default=None)) is None:
             return None
         column = self.person if self.protects_person(old) else ""
         into = self._shared_account(EARLIER_EXACT if old.is_exact else EARLIER, "various", column)
@@ -318,7 +318,7 @@ class Ledger:
         return self.accounts.get(name) or Account(name, protection, self.now_s, self.now_s)
 
     def _paid(self, account: Account, cost: Curve) -> Account:
-        left = tuple(max(0.0, one - paid) for one, paid in zip(account.reserved, cost, strict=True))
+        left = tuple(max(0.0, reserved - paid) for reserved, paid in zip(account.reserved, cost, strict=True))
         return replace(account, spent=add(account.spent, cost), reserved=left, last_s=self.now_s)
 
     def _check(self, account: Account, cost: Curve) -> None:

@@ -59,7 +59,7 @@ def _noisy_part(cells: Sequence[int], rows_max: int, deviation: float, rng: Rand
 
 
 def _with_noise(cells: Sequence[int], deviation: float, rng: Random) -> list[int]:
-    return [one + round(rng.normalvariate(0.0, deviation)) for one in cells]
+    return [cell + round(rng.normalvariate(0.0, deviation)) for cell in cells]
 
 
 def _nearest(noisy: Sequence[int], rows: int, rng: Random) -> list[int]:
@@ -133,23 +133,23 @@ def noisy_sums(sums: DataSums, request: StatisticsRequest, noise: float, rng: Ra
     """
     ranges = {column_name(name): ends for name, ends in request.ranges.items()}
     names = set(map(column_name, request.columns))
-    changed = sum(CHANGED_IN_A_RANGE if one in ranges else CHANGED_IN_CLASSES for one in names)
+    changed = sum(CHANGED_IN_A_RANGE if name in ranges else CHANGED_IN_CLASSES for name in names)
     deviation = noise * sqrt(changed)
     columns = []
-    for one in sums.columns:
-        if one.kind in (NUMBERS, DATES):
-            if one.name not in ranges:
+    for column in sums.columns:
+        if column.kind in (NUMBERS, DATES):
+            if column.name not in ranges:
                 raise Refused(
-                    f"column {one.name!r} has {one.kind}, and noise needs their range",
-                    mend=f"add --range {one.name}=LOW,HIGH",
+                    f"column {column.name!r} has {column.kind}, and noise needs their range",
+                    mend=f"add --range {column.name}=LOW,HIGH",
                 )
-            columns.append(_noisy_numbers(one, sums.rows, ranges[one.name], deviation, rng))
-        elif one.kind in (CLASSES, TEXT):
-            cells = (one.missing, sums.rows - one.missing - sum(one.classes), *one.classes)
+            columns.append(_noisy_numbers(column, sums.rows, ranges[column.name], deviation, rng))
+        elif column.kind in (CLASSES, TEXT):
+            cells = (column.missing, sums.rows - column.missing - sum(column.classes), *column.classes)
             missing, _, *classes = noisy_cells(cells, sums.rows, deviation, rng)
-            columns.append(ColumnSums(one.name, one.kind, missing, tuple(classes)))
+            columns.append(ColumnSums(column.name, column.kind, missing, tuple(classes)))
         else:  # all that there is to say follows from the kind
-            columns.append(ColumnSums(one.name, one.kind, one.missing))
+            columns.append(ColumnSums(column.name, column.kind, column.missing))
     return replace(sums, columns=tuple(columns))
 
 
@@ -167,8 +167,8 @@ def _noisy_numbers(column: ColumnSums, rows: int, ends: Sequence[float], deviati
     if not (count := rows - missing):
         return ColumnSums(column.name, column.kind, missing)
     first, second = (
-        min(1.0, max(-1.0, (one + round(rng.normalvariate(0.0, GRID * deviation))) / (GRID * count)))
-        for one in (total, squares)
+        min(1.0, max(-1.0, (figure + round(rng.normalvariate(0.0, GRID * deviation))) / (GRID * count)))
+        for figure in (total, squares)
     )
     variance = max(0.0, (second + 1) / 2 - first**2) * half**2
     buckets: Counter[int] = Counter()

@@ -36,7 +36,7 @@ def edges(kind: str) -> Sequence[float]:
         days = ((date(year, month, 1) - date(1970, 1, 1)).days for year in _YEARS for month in range(1, 13))
         return array("d", (-inf, *days))
     above = {float(f"{digits}e{power}") for power in _EXPONENTS for digits in range(100, 1000)}
-    return array("d", sorted({-inf, 0.0, *above, *(-one for one in above), *range(1900, 2101)}))
+    return array("d", sorted({-inf, 0.0, *above, *(-edge for edge in above), *range(1900, 2101)}))
 
 
 def bar_edges(kind: str, filled: Sequence[int], bars_max: int) -> list[int]:
@@ -45,11 +45,11 @@ def bar_edges(kind: str, filled: Sequence[int], bars_max: int) -> list[int]:
     ``filled``: the buckets with rows, in order, from one in the first bar to one in the last.
     """
     lower = edges(kind)
-    filled = [one for one in filled if 0 < one < len(lower) - 1]
+    filled = [bucket for bucket in filled if 0 < bucket < len(lower) - 1]
     if not filled[1:]:
         return []
     # Months are counted from a January; ``repr`` gives 0.1 as the decimal number that it stands for.
-    places = [Fraction(one - 1) if kind == DATES else Fraction(repr(lower[one])) for one in filled]
+    places = [Fraction(bucket - 1) if kind == DATES else Fraction(repr(lower[bucket])) for bucket in filled]
     gap = min(after - before for before, after in pairwise(places))
     widths = list(_widths(kind))
     # Narrower bars would stay empty between whole numbers.
@@ -60,8 +60,8 @@ def bar_edges(kind: str, filled: Sequence[int], bars_max: int) -> list[int]:
         if kind == DATES:
             return [int(step * width) + 1 for step in steps]
         values = [float(step * width) for step in steps]
-        found = [bisect_right(lower, one) - 1 for one in values]
-        if [lower[one] for one in found] == values:
+        found = [bisect_right(lower, number) - 1 for number in values]
+        if [lower[bucket] for bucket in found] == values:
             return found
     return []
 

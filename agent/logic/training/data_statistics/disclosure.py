@@ -34,14 +34,16 @@ def describe(totals: Totals) -> dict[str, Any]:
 
 def _column(kinds: dict[str, ColumnTotal], classes: Sequence[str]) -> dict[str, Any]:
     """Describe the kind that most rows have. Sites where the column is empty fit any."""
-    kind = max(kinds, key=lambda one: (one != EMPTY, one != UNCLEAR, kinds[one].rows))
-    fitting = [total for one, total in kinds.items() if one in (kind, EMPTY)]
-    total, missing = kinds[kind], sum(one.missing for one in fitting)
+    kind = max(kinds, key=lambda other_kind: (other_kind != EMPTY, other_kind != UNCLEAR, kinds[other_kind].rows))
+    fitting = [total for other_kind, total in kinds.items() if other_kind in (kind, EMPTY)]
+    total, missing = kinds[kind], sum(part.missing for part in fitting)
     found: dict[str, Any] = {
         "kind": kind,
-        "sites": sum(one.sites for one in fitting),
+        "sites": sum(part.sites for part in fitting),
         "rows": total.count + missing,
-        "other_kinds": {one: other.sites for one, other in kinds.items() if one not in (kind, EMPTY)},
+        "other_kinds": {
+            other_kind: other.sites for other_kind, other in kinds.items() if other_kind not in (kind, EMPTY)
+        },
         "count": None,
         "missing": None,
     }
@@ -91,7 +93,7 @@ def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, d
     is_told = count >= CELL_ROWS_MIN and not _moments_betray(buckets)
     mean, deviation = total.moments() if is_told else (None, None)
     lower, filled = edges(kind), sorted(buckets)
-    up_to = list(accumulate(buckets[one] for one in filled))
+    up_to = list(accumulate(buckets[index] for index in filled))
     quantiles: dict[str, float | None] = {}
     for percent in PERCENTS:
         rank = ceil(percent * count / 100)
@@ -102,9 +104,9 @@ def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, d
     tail = max(CELL_ROWS_MIN, count // 100)
     inner = filled[bisect_left(up_to, tail) : bisect_left(up_to, count + 1 - tail) + 1]
     starts = bar_edges(kind, inner, min(BARS_MAX, max(BARS_MIN, count // ROWS_OF_A_BAR)))
-    before = [[0, *up_to][bisect_left(filled, one)] for one in starts]
+    before = [[0, *up_to][bisect_left(filled, start)] for start in starts]
     cells, shown_missing = _hidden([b - a for a, b in pairwise([0, *before, count])], missing)
-    ends = pairwise([None, *(lower[one] for one in starts), None])
+    ends = pairwise([None, *(lower[start] for start in starts), None])
     bars = [{"from": a, "to": b, "rows": rows} for (a, b), rows in zip(ends, cells, strict=True)]
     return shown_missing, {
         "mean": mean,

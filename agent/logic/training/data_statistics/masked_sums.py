@@ -89,13 +89,13 @@ class Layout:
         Raises:
             Malformed: the lists of columns are not those that the keys name, or are too long.
         """
-        lists = {_digest_of(one): one for one in cohort.lists}
+        lists = {_digest_of(shapes): shapes for shapes in cohort.lists}
         holders: dict[tuple[bytes, int], dict[int, bool]] = {}
         for place, key in enumerate(cohort.keys):
             if key.columns not in lists:
                 raise Malformed("the columns of a site are not those that it has signed")
-            for one in lists[key.columns]:
-                holders.setdefault((one.mark, one.classes), {})[place] = one.has_buckets
+            for shape in lists[key.columns]:
+                holders.setdefault((shape.mark, shape.classes), {})[place] = shape.has_buckets
         if len(holders) > ADDED_COLUMNS_MAX:
             raise Malformed(f"the sites have more than {ADDED_COLUMNS_MAX:,} different columns")
         self.columns = [
@@ -103,7 +103,7 @@ class Layout:
             for column, sites in sorted(holders.items())
             if len(sites) >= max(cohort.keys[place].sites_min for place in sites)
         ]
-        self.first_parts = tuple((at, 0) for at, one in enumerate(self.columns) if one.shape.has_buckets)
+        self.first_parts = tuple((at, 0) for at, column in enumerate(self.columns) if column.shape.has_buckets)
 
     def widths(self, level: int, parts: Sequence[Part]) -> list[int]:
         """Return the bytes of each number in a row.
@@ -113,7 +113,7 @@ class Layout:
         """
         if not {column for column, _ in parts} <= {column for column, _ in self.first_parts}:
             raise Malformed("buckets are asked of a column that has none")
-        found = [] if level else [width for one in self.columns for width in one.widths]
+        found = [] if level else [width for column in self.columns for width in column.widths]
         found += [COUNT_BYTES] * (FAN * len(parts))
         if sum(found) > ROW_BYTES_MAX:
             raise Malformed("the sums do not fit into a message", mend="ask for fewer columns")
@@ -127,15 +127,19 @@ class OwnSums:
         """``sites_min``: fewest sites in a sum with these numbers. ``secret``: new, from the system's randomness."""
         self._signer, self._request, self._secret = signer, request, secret
         self._columns = {
-            mark_of(request, one.name, one.kind): one for one in sums.columns if one.kind not in WITHOUT_SUMS
+            mark_of(request, column.name, column.kind): column
+            for column in sums.columns
+            if column.kind not in WITHOUT_SUMS
         }
         shapes = tuple(
-            ColumnShape(mark, len(one.classes), bool(one.buckets) or (one.missing == sums.rows and not one.classes))
-            for mark, one in self._columns.items()
+            ColumnShape(
+                mark, len(column.classes), bool(column.buckets) or (column.missing == sums.rows and not column.classes)
+            )
+            for mark, column in self._columns.items()
         )
         key = StatisticsKey(me, public_key(secret), _digest_of(shapes), sites_min, bytes(64))
         key = replace(key, signature=signer.sign(_statement(request, key)))
-        names = tuple((one.name, one.kind) for one in sums.columns)
+        names = tuple((column.name, column.kind) for column in sums.columns)
         self.offer = StatisticsOffer(sums.rows, names, shapes, key, sums.label, sums.is_by_person)
         self._cohort: StatisticsCohort | None = None
 
@@ -150,11 +154,11 @@ class OwnSums:
             return
         if self._cohort is not None:
             raise Refused("it has masked its numbers for other sites already")
-        own, sites = self.offer.key, {one.site for one in cohort.keys}
+        own, sites = self.offer.key, {key.site for key in cohort.keys}
         if own not in cohort.keys or len(sites) < max(own.sites_min, len(cohort.keys)):
             raise Refused(f"its numbers go only into a sum of {own.sites_min} different sites")
-        for one in cohort.keys:
-            if not self._signer.is_signed_by(one.site, _statement(self._request, one), one.signature):
+        for key in cohort.keys:
+            if not self._signer.is_signed_by(key.site, _statement(self._request, key), key.signature):
                 raise Refused("a key of the sum is not signed by a site that it knows")
         self._cohort = cohort
 
@@ -165,23 +169,23 @@ class OwnSums:
             Malformed: as ``Layout``; or a key is unusable.
         """
         assert wanted.cohort == self._cohort, "joined"
-        layout, keys = Layout(wanted.cohort), tuple(one.public for one in wanted.cohort.keys)
+        layout, keys = Layout(wanted.cohort), tuple(key.public for key in wanted.cohort.keys)
         widths = layout.widths(wanted.level, wanted.parts)
         row = row_of(self._numbers(layout, wanted), widths)
         if len(keys) == 1:
             return row
         site = SiteSecret(self._secret, Cohort(sha256(pack(wanted)).digest(), keys, len(keys)))
-        masks = (one for place, one in enumerate(site.masks()) if place != site.place)
+        masks = (mask for place, mask in enumerate(site.masks()) if place != site.place)
         return masked(row, masks, Stream.FIGURES)
 
     def _numbers(self, layout: Layout, wanted: MaskedSumsWanted) -> Iterator[int]:
         place = wanted.cohort.keys.index(self.offer.key)
         own = [
-            self._columns[one.shape.mark] if place in one.places else ColumnSums("", "", 0, (0,) * one.shape.classes)
-            for one in layout.columns
+            self._columns[slot.shape.mark] if place in slot.places else ColumnSums("", "", 0, (0,) * slot.shape.classes)
+            for slot in layout.columns
         ]
-        for one in () if wanted.level else own:
-            yield from (one.missing, *one.classes, *map(unpacked_number, (one.total, one.squares)))
+        for sums in () if wanted.level else own:
+            yield from (sums.missing, *sums.classes, *map(unpacked_number, (sums.total, sums.squares)))
         counts, span = Counter[tuple[int, int]](), SPANS[wanted.level]
         for column in {column for column, _ in wanted.parts}:
             for bucket, rows in BUCKET.iter_unpack(own[column].buckets):
@@ -200,8 +204,8 @@ class CohortTotal:
             Malformed: as ``Layout``.
         """
         self._request, self._offers = request, offers
-        lists = tuple(dict.fromkeys(one.shapes for one in offers))
-        cohort = StatisticsCohort(tuple(one.key for one in offers), lists)
+        lists = tuple(dict.fromkeys(offer.shapes for offer in offers))
+        cohort = StatisticsCohort(tuple(offer.key for offer in offers), lists)
         self._layout = Layout(cohort)
         self.wanted: MaskedSumsWanted | None = MaskedSumsWanted(
             request_digest(request), cohort, 0, self._layout.first_parts
@@ -221,8 +225,8 @@ class CohortTotal:
         wanted, layout = self.wanted, self._layout
         assert wanted is not None, "asked for"
         numbers = iter(numbers_of(row, layout.widths(wanted.level, wanted.parts)))
-        for one in () if wanted.level else layout.columns:
-            missing, *classes, total, squares = islice(numbers, len(one.widths))
+        for slot in () if wanted.level else layout.columns:
+            missing, *classes, total, squares = islice(numbers, len(slot.widths))
             self._sums.append(ColumnSums("", "", missing, tuple(classes), *map(packed_number, (total, squares))))
         found: dict[int, dict[int, int]] = {}
         for column, part in wanted.parts:
@@ -240,7 +244,7 @@ class CohortTotal:
     def columns(self) -> Iterator[tuple[ColumnSums, int, int]]:
         """Return the total of each column, with its sites and their rows."""
         assert self.wanted is None, "complete"
-        names = {mark_of(self._request, *one): one for offer in self._offers for one in offer.names}
+        names = {mark_of(self._request, *named): named for offer in self._offers for named in offer.names}
         for at, (column, sums) in enumerate(zip(self._layout.columns, self._sums, strict=True)):
             name, kind = names[column.shape.mark]
             buckets = b"".join(starmap(BUCKET.pack, self._buckets.get(at, {}).items()))
@@ -253,7 +257,7 @@ class CohortTotal:
 
     def withheld(self, offer: StatisticsOffer) -> list[str]:
         """Return the names of a site's columns that too few sites have."""
-        summed = {one.shape.mark for one in self._layout.columns}
+        summed = {column.shape.mark for column in self._layout.columns}
         return [
             name
             for name, kind in offer.names
@@ -267,8 +271,8 @@ def check_offer(request: str, site: SiteId, signer: Signer, offer: StatisticsOff
     Raises:
         Malformed: its parts do not fit together.
     """
-    marks = [mark_of(request, *one) for one in offer.names if one[1] not in WITHOUT_SUMS]
-    is_whole = marks == [one.mark for one in offer.shapes] and offer.key.columns == _digest_of(offer.shapes)
+    marks = [mark_of(request, *name) for name in offer.names if name[1] not in WITHOUT_SUMS]
+    is_whole = marks == [shape.mark for shape in offer.shapes] and offer.key.columns == _digest_of(offer.shapes)
     is_signed = signer.is_signed_by(site, _statement(request, offer.key), offer.key.signature)
     is_unique = len({name for name, _ in offer.names}) == len(offer.names)
     if not (is_whole and is_signed and is_unique and offer.key.site == site):
@@ -281,7 +285,7 @@ def _finer_parts(found: Mapping[int, Mapping[int, int]]) -> tuple[Part, ...]:
     If there are too many, the columns with the most non-zero counts get no histogram.
     """
     parts: list[Part] = []
-    for column in sorted(found, key=lambda one: len(found[one])):
+    for column in sorted(found, key=lambda mark: len(found[mark])):
         if len(parts) + len(found[column]) <= PARTS_MAX:
             parts += ((column, at) for at in found[column])
         elif len(found[column]) <= CELL_ROWS_MIN:  # only its buckets show whether its mean reveals a small count

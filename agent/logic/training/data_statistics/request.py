@@ -65,7 +65,7 @@ class StatisticsRequest:
     def listed_classes(self) -> dict[str, list[str]]:
         """The classes to count, by the name that the table has for their column."""
         return {
-            column_name(column): [one for one in dict.fromkeys(names) if one.strip() not in NO_CLASSES]
+            column_name(column): [name for name in dict.fromkeys(names) if name.strip() not in NO_CLASSES]
             for column, names in self.classes.items()
         }
 
@@ -102,7 +102,7 @@ def parse_request(text: str) -> StatisticsRequest:
 
 def _problems(request: StatisticsRequest) -> Iterator[str]:
     for column, names in request.classes.items():
-        if not isinstance(names, list) or not all(isinstance(one, str) for one in names):
+        if not isinstance(names, list) or not all(isinstance(label, str) for label in names):
             yield f"the classes of {column!r:.80} are no list of texts"
         elif len(names) > LISTED_CLASSES_MAX:
             yield f"{column!r:.80} has more than {LISTED_CLASSES_MAX:,} classes"
@@ -124,7 +124,7 @@ def _problems_of_noise(request: StatisticsRequest) -> Iterator[str]:
         )
     for column, ends in request.ranges.items():
         is_pair = isinstance(ends, list) and len(ends) == len(("low", "high"))
-        are_numbers = is_pair and all(type(one) in (int, float) for one in ends)
+        are_numbers = is_pair and all(type(end) in (int, float) for end in ends)
         is_within = are_numbers and -RANGE_MAX <= ends[0] < ends[1] <= RANGE_MAX
         if not (is_within and ends[1] - ends[0] > 1 / RANGE_MAX):
             yield f"the range of {column!r:.80} must be two numbers, the lower one first"

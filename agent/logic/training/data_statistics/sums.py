@@ -99,15 +99,15 @@ class Totals:
         Raises:
             Malformed: its numbers contradict each other, or the sites have too many different columns.
         """
-        keys = [(one.name, one.kind) for one in sums.columns]
+        keys = [(column.name, column.kind) for column in sums.columns]
         is_unique = len({name for name, _ in keys}) == len(keys)
-        if not is_unique or not all(self._fits(sums.rows, one) for one in sums.columns):
+        if not is_unique or not all(self._fits(sums.rows, column) for column in sums.columns):
             raise Malformed("its numbers contradict each other")
         if len({*self.columns, *keys}) > ADDED_COLUMNS_MAX:
             raise Malformed(f"with its columns, the sites have more than {ADDED_COLUMNS_MAX:,} different ones")
         self.rows += sums.rows
-        for key, one in zip(keys, sums.columns, strict=True):
-            self.columns.setdefault(key, ColumnTotal()).add(sums.rows, one)
+        for key, column in zip(keys, sums.columns, strict=True):
+            self.columns.setdefault(key, ColumnTotal()).add(sums.rows, column)
 
     def add_cohort(self, rows: int, columns: Iterable[tuple[ColumnSums, int, int]]) -> None:
         """Add the total of several sites: each column with its sites and their rows.

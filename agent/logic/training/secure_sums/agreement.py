@@ -67,7 +67,7 @@ class Terms:
 
     def cohort(self, round_: int, base: Digest, keys: Iterable[SumKey]) -> SumCohort:
         """The cohort of the sites with these keys."""
-        ordered = tuple(sorted(keys, key=lambda one: one.site))
+        ordered = tuple(sorted(keys, key=lambda key: key.site))
         return SumCohort(self.name, round_, base, self.colluders, self.sites_min, ordered)
 
 
@@ -152,7 +152,9 @@ def signers(
     """The sites of the cohort whose signatures of these survivors are among ``signatures``."""
     statement, sites = _of_survivors(cohort, survivors), set(cohort.sites)
     return {
-        one.site for one in signatures if one.site in sites and signer.is_signed_by(one.site, statement, one.signature)
+        signature.site
+        for signature in signatures
+        if signature.site in sites and signer.is_signed_by(signature.site, statement, signature.signature)
     }
 
 
@@ -210,9 +212,9 @@ class SumMember:
         if survivors_min > max(cohort.survivors_min, pledge.survivors_min):
             pledge = replace(pledge, survivors_min=survivors_min)
         unproven = [
-            one.site
-            for one in (() if pledge.may_mask else cohort.keys)
-            if not is_signed_key(self._signer, cohort.name, cohort.round, cohort.base, one)
+            key.site
+            for key in (() if pledge.may_mask else cohort.keys)
+            if not is_signed_key(self._signer, cohort.name, cohort.round, cohort.base, key)
         ]
         if any(map(is_gone, unproven)):
             return SumRefused("a site of the cohort was revoked or retired")
@@ -226,12 +228,12 @@ class SumMember:
         if before is None or not before.survivors:
             signed = _short_hash(*pledge.survivors) if pledge.survivors else b""
             entry = UsedBase(_short_hash(cohort.base), self.recoveries, signed)
-            used = (*(one for one in used if one != before), entry)[-BASES_MAX:]
+            used = (*(base for base in used if base != before), entry)[-BASES_MAX:]
         self.memory = replace(self.memory, pledge=pledge, used=used)
 
     def _used(self, cohort: SumCohort) -> UsedBase | None:
         base = _short_hash(cohort.base)
-        return next((one for one in self.memory.used if one.base == base), None)
+        return next((entry for entry in self.memory.used if entry.base == base), None)
 
     def _pledge(self, cohort: SumCohort) -> Pledge | SumRefused:
         """The pledge that this site has made for the cohort, or can make."""
@@ -240,7 +242,7 @@ class SumMember:
             return pledge
         if objection := self._spent(cohort) or self._repeated(cohort) or self._unfit(cohort):
             return objection
-        own = next((one for one in cohort.keys if one.site == self._me), None)
+        own = next((key for key in cohort.keys if key.site == self._me), None)
         if own is None or vector != OwnVector(cohort.round, cohort.base, own.key, own.weight):
             return SumRefused("it does not have the key that the cohort names")
         used = self._used(cohort)
@@ -274,7 +276,7 @@ class SumMember:
             return SumRefused(OTHER_TERMS)
         if len(cohort.keys) < cohort.survivors_min:
             return SumRefused("the cohort is too small")
-        if terms.has_equal_weights and len({one.weight for one in cohort.keys}) > 1:
+        if terms.has_equal_weights and len({key.weight for key in cohort.keys}) > 1:
             return SumRefused("the weights of the cohort differ")
         return None
 

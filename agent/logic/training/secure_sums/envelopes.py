@@ -75,7 +75,7 @@ class Tally:
 
     def boxes_for(self, place: int) -> list[bytes]:
         """Return what each survivor has sealed for this site."""
-        return [one.boxes[place] if place < len(one.boxes) else b"" for one in self.shares]
+        return [sealed.boxes[place] if place < len(sealed.boxes) else b"" for sealed in self.shares]
 
 
 def check_of(seed: bytes) -> bytes:
@@ -92,13 +92,13 @@ def tally_of(cohort: Cohort, envelopes: Iterable[tuple[int, Envelope]], figures:
     sites, shares, faulty = len(cohort.keys), {}, []
     sums = bytes(figures), bytes(wide)
     wanted = figures, wide, sites * CHECK_BYTES, [sites * SHARE_BYTES + TAG_BYTES] * sites
-    for place, one in envelopes:
-        sizes = len(one.figures), len(one.wide), len(one.shares.checks)
-        if (*sizes, [*map(len, one.shares.boxes)]) != wanted or place in shares:
+    for place, envelope in envelopes:
+        sizes = len(envelope.figures), len(envelope.wide), len(envelope.shares.checks)
+        if (*sizes, [*map(len, envelope.shares.boxes)]) != wanted or place in shares:
             faulty.append(place)
             continue
-        shares[place] = one.shares
-        sums = added(sums[0], one.figures), added(sums[1], one.wide)
+        shares[place] = envelope.shares
+        sums = added(sums[0], envelope.figures), added(sums[1], envelope.wide)
     if faulty:
         raise SitesAtFault("an envelope of a secure aggregation has the wrong size", faulty)
     survivors = tuple(sorted(shares))
@@ -113,7 +113,7 @@ def seeds_to_open(cohort: Cohort, survivors: Sequence[int]) -> Iterator[tuple[in
     """
     counted = set(survivors)
     for owner in sorted(counted):
-        yield from ((owner, one) for one in cohort.places if one == owner or one not in counted)
+        yield from ((owner, place) for place in cohort.places if place == owner or place not in counted)
 
 
 def opening_masks(cohort: Cohort, tally: Tally, released: Mapping[int, bytes]) -> list[Mask]:
@@ -130,8 +130,8 @@ def opening_masks(cohort: Cohort, tally: Tally, released: Mapping[int, bytes]) -
         Malformed: too few shares are right; shares from more sites may help.
     """
     wanted = list(seeds_to_open(cohort, tally.survivors))
-    checks = {place: one.checks for place, one in zip(tally.survivors, tally.shares, strict=True)}
-    holders = sorted(place for place, one in released.items() if len(one) == len(wanted) * SHARE_BYTES)
+    checks = {place: sealed.checks for place, sealed in zip(tally.survivors, tally.shares, strict=True)}
+    holders = sorted(place for place, data in released.items() if len(data) == len(wanted) * SHARE_BYTES)
     for group in islice(_groups(holders, cohort.threshold), GROUPS_MAX):
         factors, masks = factors_of(group), []
         for number, (owner, partner) in enumerate(wanted):

@@ -83,7 +83,7 @@ class Figures:
             nothing = (0,) * (self._classes or 0)
             counts = MetricCounts(0, 0.0, 0.0, nothing, nothing, nothing)
         reals += counts.loss, counts.absolute_error
-        numbers = [round(ldexp(min(max(one, -1e44), 1e44), UNIT_BITS)) for one in reals]
+        numbers = [round(ldexp(min(max(real, -1e44), 1e44), UNIT_BITS)) for real in reals]
         numbers += counts.rows, *counts.actual, *counts.predicted, *counts.correct
         numbers += self._dense(counts)
         return row_of(map(_bounded, numbers, self._widths), self._widths)
@@ -119,7 +119,7 @@ class Figures:
             counts = MetricCounts(rows, *sums, actual, predicted, correct, self._shift)
         except ValueError:  # a site may have put any numbers into its row
             return None
-        found = {self._first + (at << self._shift): one for at, one in enumerate(left) if one}
+        found = {self._first + (at << self._shift): count for at, count in enumerate(left) if count}
         return with_histogram(counts, found)
 
 

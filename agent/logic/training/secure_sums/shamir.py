@@ -30,14 +30,14 @@ def split(seed: bytes, holders: int, threshold: int, entropy: Entropy) -> list[b
 def factors_of(holders: Sequence[int]) -> list[int]:
     """Return Lagrange's factor for the share of each of these places."""
     return [
-        prod(other + 1 for other in holders if other != one)
-        * pow(prod(other - one for other in holders if other != one), -1, PRIME)
+        prod(other + 1 for other in holders if other != holder)
+        * pow(prod(other - holder for other in holders if other != holder), -1, PRIME)
         % PRIME
-        for one in holders
+        for holder in holders
     ]
 
 
 def combine(factors: Sequence[int], shares: Sequence[bytes]) -> bytes:
     """Return the seed. With a wrong share or too few shares, the result is some other bytes."""
-    terms = (factor * int.from_bytes(one) for factor, one in zip(factors, shares, strict=True))
+    terms = (factor * int.from_bytes(share) for factor, share in zip(factors, shares, strict=True))
     return (sum(terms) % PRIME).to_bytes(SHARE_BYTES)[-SEED_BYTES:]

@@ -63,16 +63,16 @@ class SiteSecret:
         self._common = [
             secret if place == self.place else _exchanged(key, cohort.keys[place]) for place in cohort.places
         ]
-        if faulty := [place for place, one in enumerate(self._common) if not one]:
+        if faulty := [place for place, common in enumerate(self._common) if not common]:
             raise SitesAtFault("a key of a secure aggregation is unusable", faulty)
 
     def masks(self) -> list[Mask]:
         """Return the site's own mask, and for each other site a mask that cancels with that site's mask."""
-        return [Mask(self._key(one, "mask"), one >= self.place) for one in self.cohort.places]
+        return [Mask(self._key(place, "mask"), place >= self.place) for place in self.cohort.places]
 
     def sealed_shares(self) -> SealedShares:
         """Return shares of the seeds of ``masks``."""
-        cohort, seeds = self.cohort, [one.seed for one in self.masks()]
+        cohort, seeds = self.cohort, [mask.seed for mask in self.masks()]
         stream = key_stream(self._key(self.place, "sharing"), Stream.SHARING)
         shares = [split(seed, len(seeds), cohort.threshold, lambda size: stream.update(bytes(size))) for seed in seeds]
         boxes = (
@@ -93,7 +93,7 @@ class SiteSecret:
         if not (is_whole and counted <= set(cohort.places)):
             raise Malformed(f"the survivors are not {cohort.threshold} sites of the cohort")
         held = {owner: self._opened(owner, box) for owner, box in zip(survivors, boxes, strict=True)}
-        if faulty := [one for one in held if len(held[one]) != len(cohort.keys) * SHARE_BYTES]:
+        if faulty := [place for place in held if len(held[place]) != len(cohort.keys) * SHARE_BYTES]:
             raise SitesAtFault("the sealed shares of a secure aggregation do not open", faulty)
         return b"".join(
             held[owner][partner * SHARE_BYTES : (partner + 1) * SHARE_BYTES]

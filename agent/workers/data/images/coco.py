@@ -52,7 +52,7 @@ def read_coco(folder: Path, files: Sequence[Path], images: Sequence[Path]) -> Li
                 )
             sources[sample.file] = file
         found.samples += samples
-    found.samples.sort(key=lambda one: one.file.parts)
+    found.samples.sort(key=lambda entry: entry.file.parts)
     return found
 
 
@@ -66,11 +66,11 @@ def _samples(
     content: Mapping[str, Any], file: Path, named: Mapping[str, Sequence[Path]], skipped: list[str]
 ) -> Iterator[Sample]:
     # Some tools write numbers as texts.
-    classes = {str(one["id"]): str(one["name"]) for one in content["categories"]}
+    classes = {str(category["id"]): str(category["name"]) for category in content["categories"]}
     drawn: dict[str, list[Any]] = {}
-    for one in content["annotations"]:
-        if not int(one.get("iscrowd") or 0):
-            drawn.setdefault(str(one["image_id"]), []).append(one)
+    for annotation in content["annotations"]:
+        if not int(annotation.get("iscrowd") or 0):
+            drawn.setdefault(str(annotation["image_id"]), []).append(annotation)
     split = split_within((file.stem, *file.parent.parts))
     for entry in content["images"]:
         if (image := _image(entry["file_name"], file, split, named)) is None:
@@ -78,8 +78,8 @@ def _samples(
             continue
         own = drawn.get(str(entry["id"]), [])
         try:
-            boxes = np.asarray_chkfinite([one["bbox"] for one in own], float).reshape(len(own), 4)
-            names = np.array([classes[str(one["category_id"])] for one in own], object)
+            boxes = np.asarray_chkfinite([annotation["bbox"] for annotation in own], float).reshape(len(own), 4)
+            names = np.array([classes[str(annotation["category_id"])] for annotation in own], object)
         except (KeyError, ValueError, TypeError):
             skipped.append(f"{image}: in {file}, a box lacks its four numbers or its category")
             continue

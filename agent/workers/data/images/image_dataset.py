@@ -53,7 +53,7 @@ class ImageDataset(Dataset[Any]):
     def _sample(self, row: int, image: Any) -> Any:
         target = None if self.targets is None else self.targets[row]
         if isinstance(target, dict):
-            target = {name: one.clone() for name, one in target.items()}  # transforms change them
+            target = {name: tensor.clone() for name, tensor in target.items()}  # transforms change them
             if self.transform is not None:
                 image, target = self.transform(image, _for_torchvision(target, image))
         elif self.transform is not None:

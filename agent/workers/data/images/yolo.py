@@ -40,7 +40,7 @@ def read_yolo(folder: Path, files: Sequence[Path], images: Sequence[Path]) -> Li
         splits = _splits(folder, described, settings, known, images)
     else:  # other folders may hold the same images with the boxes drawn in
         used = {image.parent for image, file in box_files.items() if file}
-        chosen = (one for one in images if one.parent in used or "images" in one.parent.parts)
+        chosen = (path for path in images if path.parent in used or "images" in path.parent.parts)
         splits = {image: split_within(image.parent.parts) for image in chosen}
     found = Listing()
     for image in filter(splits.__contains__, images):
@@ -51,7 +51,7 @@ def read_yolo(folder: Path, files: Sequence[Path], images: Sequence[Path]) -> Li
         except (OSError, ValueError, DatasetUnreadable) as error:
             found.skipped.append(f"{file}: {getattr(error, 'why', error)}")
             continue
-        classes = tuple(names[int(one)] if names else str(int(one)) for one in rows[:, 0])
+        classes = tuple(names[int(number)] if names else str(int(number)) for number in rows[:, 0])
         corners = np.hstack([rows[:, 1:3] - rows[:, 3:] / 2, rows[:, 1:3] + rows[:, 3:] / 2])
         found.samples.append(Sample(image, splits[image], classes, boxes=corners, is_relative=True))
     return found
@@ -71,7 +71,7 @@ def _rows(text: str, classes: int, *, has_keypoints: bool) -> NDArray[np.float64
             row = _row([float(word) for word in line.split()], has_keypoints=has_keypoints)
         except ValueError:
             raise ValueError(f"line {number} is not a class and four numbers") from None
-        if not all(-SLACK <= one <= 1 + SLACK for one in row[1:]):
+        if not all(-SLACK <= coordinate <= 1 + SLACK for coordinate in row[1:]):
             raise ValueError(f"line {number} has coordinates that are not from 0 to 1")
         if not (row[0].is_integer() and 0 <= row[0] < (classes or np.inf)):
             raise ValueError(f"line {number} has a class that the dataset does not name")
@@ -116,8 +116,8 @@ def _names(folder: Path, files: Sequence[Path], settings: Mapping[str, Any]) -> 
             return _texts(folder, [names[key] for key in sorted(names, key=int)])
         case None:
             # As Darknet, labelImg and Label Studio write them.
-            lists = (one for one in files if one.name == "classes.txt" or one.suffix == ".names")
-            found = {tuple(map(str.strip, _text(folder / one).strip().split("\n"))) for one in lists}
+            lists = (file for file in files if file.name == "classes.txt" or file.suffix == ".names")
+            found = {tuple(map(str.strip, _text(folder / path).strip().split("\n"))) for path in lists}
             if len(found) <= 1:
                 return next(iter(found), ())
             why = "its files of class names differ"
@@ -138,10 +138,10 @@ def _splits(
     for split in (TRAIN, VAL, TEST):
         given = settings.get(split) or (settings.get("validation") if split == VAL else None) or []
         for entry in _texts(folder, given if isinstance(given, list) else [given]):
-            listed = next((one for one in _places(entry) if one in files), None)
+            listed = next((path for path in _places(entry) if path in files), None)
             lines = [entry] if listed is None else _text(folder / listed).split("\n")
             for line in filter(None, map(str.strip, lines)):
-                for image in next((below[one] for one in _places(line) if one in below), ()):
+                for image in next((below[path] for path in _places(line) if path in below), ()):
                     splits.setdefault(image, split)
         if not splits:
             why = f"the directory has no images at {settings[TRAIN]}"
@@ -151,9 +151,9 @@ def _splits(
 
 def _texts(folder: Path, values: Collection[object]) -> list[str]:
     """Return classes or paths of the YAML file as text. With aliases, a short nested list would become gigabytes."""
-    if not any(isinstance(one, list | tuple | dict | set) for one in values):
+    if not any(isinstance(entry, list | tuple | dict | set) for entry in values):
         with suppress(ValueError):  # a number of thousands of digits
-            return [str(one) for one in values]
+            return [str(entry) for entry in values]
     raise _bad(folder, "a class or path in its YAML file is not text", "put it in quotes")
 
 

@@ -73,7 +73,7 @@ def compare_prompts(notes: Mapping[str, str], original: Any) -> None:
     """
     language = Language(notes)
     messages = [{"role": "user", "content": TEXTS[0]}]
-    requests: list[dict[str, Any]] = [*({"prompt": one} for one in TEXTS), {"messages": messages}]
+    requests: list[dict[str, Any]] = [*({"prompt": text} for text in TEXTS), {"messages": messages}]
     for asked in requests:
         try:
             found = language.prompt(read_text_request(asked), 1 << 16)
@@ -116,7 +116,7 @@ def compare_decoder(order: Order) -> str:
     else:
         apart = distance(served, original)
         most = LOSS_FACTOR_MAX * distance(alike, original) + LOSS_ADDED_MAX
-    same, explained = ((one.argmax(1) == original.argmax(1)).mean() for one in (served, alike))
+    same, explained = ((logits.argmax(1) == original.argmax(1)).mean() for logits in (served, alike))
     agreement = f"the same next token at {same * 100:.0f} % of {len(tokens)} places"
     if (bits := BITS[order.precision]) < FULL:
         agreement += f", where rounding the original to {bits} bits leaves {explained * 100:.0f} %"
@@ -140,7 +140,7 @@ def exact_distance(content: bytes, weights: mmap.mmap, tokens: Sequence[int], al
 
 def distance(found: Array, expected: Array) -> float:
     """Return the mean difference between rows of scores, relative to the spread of the scores within a row."""
-    found, expected = (one - one.mean(1, keepdims=True) for one in (found, expected))
+    found, expected = (logits - logits.mean(1, keepdims=True) for logits in (found, expected))
     spread = np.maximum(np.linalg.norm(expected, axis=1), 1e-3)
     return float((np.linalg.norm(found - expected, axis=1) / spread).mean())
 
@@ -172,10 +172,10 @@ def original_scores(order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
     kinds, sizes = set[str](), list[int]()
     for file in weight_files(folder):
         with safe_open(file, "pt") as stored:
-            names = [one for one in stored.keys() if not one.endswith(".inv_freq")]  # noqa: SIM118 - no mapping
-            for one in map(stored.get_slice, names):
-                kinds.add(one.get_dtype())
-                sizes.append(prod(one.get_shape()))
+            names = [key for key in stored.keys() if not key.endswith(".inv_freq")]  # noqa: SIM118 - no mapping
+            for tensor in map(stored.get_slice, names):
+                kinds.add(tensor.get_dtype())
+                sizes.append(prod(tensor.get_shape()))
     # Not the type that config.json names, which may round the weights.
     dtype = _TYPES.get("".join(kinds), torch.float32)
     require_memory(dtype.itemsize * sum(sizes) + 4 * max(sizes))

@@ -56,30 +56,32 @@ def compare_encoder(order: Order) -> str:
     encoder = Encoder(ModelSession(content, "", "", (), weights=mapped_weights(graph, content)), settings)
     tokenizer, is_embedding = EncoderTokenizer(notes, settings), settings.task == EMBED
     # A character may take several tokens, and no text is cut off.
-    query, *texts = (one[: settings.context // 8] for one in ("Where is my parcel?", *TEXTS))
+    query, *texts = (sample[: settings.context // 8] for sample in ("Where is my parcel?", *TEXTS))
     tokens = tokenizer.texts(texts) if is_embedding else tokenizer.pairs(query, texts)
-    found = np.stack([encoder.finished(encoder.run([one])[0], None) for one in tokens])
+    found = np.stack([encoder.finished(encoder.run([encoded])[0], None) for encoded in tokens])
     if find_spec("sentence_transformers"):
-        name, inputs = "sentence-transformers", texts if is_embedding else [(query, one) for one in texts]
+        name, inputs = "sentence-transformers", texts if is_embedding else [(query, sample) for sample in texts]
         ids, expected = _of_sentence_transformers(order.source, settings, inputs)
     else:
         first = (
-            [settings.prompt + one for one in texts] if is_embedding else [settings.query_prompt + query] * len(texts)
+            [settings.prompt + sample for sample in texts]
+            if is_embedding
+            else [settings.query_prompt + query] * len(texts)
         )
         original = AutoTokenizer.from_pretrained(folder, **SAFELY)
         name, ids = "transformers", original(first, None if is_embedding else texts)["input_ids"]
         expected = _of_transformers(folder, settings, encoder, tokens)
-    for text, one, other in zip(texts, tokens, ids, strict=True):
-        if list(one.ids) != other:
-            raise Wrong(f"{text!r:.40} has the tokens {one.ids[:12]}, and {name} gives {other[:12]}")
+    for text, encoded, other in zip(texts, tokens, ids, strict=True):
+        if list(encoded.ids) != other:
+            raise Wrong(f"{text!r:.40} has the tokens {encoded.ids[:12]}, and {name} gives {other[:12]}")
     if found.shape != expected.shape:
         raise Wrong(f"its responses have {found.shape[1]} numbers, and those of {name} {expected.shape[1]}")
     if not is_embedding:  # all scores as one vector
-        found, expected = (_logits(one, settings).T for one in (found, expected))
+        found, expected = (_logits(output, settings).T for output in (found, expected))
     lengths = np.maximum(np.linalg.norm(expected, axis=1), 1e-3)
     apart = (np.linalg.norm(found - expected, axis=1) / lengths).max()
     said = f"its {'vectors' if is_embedding else 'scores'} differ by {apart:.2g} of their size"
-    is_quantized = any(one in content for one in _QUANTIZED)
+    is_quantized = any(operator in content for operator in _QUANTIZED)
     if not apart <= (QUANTIZED_DISTANCE_MAX if is_quantized else DISTANCE_MAX):  # NaN fails too
         raise Wrong(f"{said} from those of {name}")
     return f"compared with {name}: the same token ids, and {said}"
@@ -110,16 +112,16 @@ def _of_sentence_transformers(
     model = kind(folder, device="cpu", model_kwargs=dict(_WEIGHTS), **SAFELY)
     run = model.encode if settings.task == EMBED else model.predict
     prompt = model.prompts.get(model.default_prompt_name)
-    ids = [model.preprocess([one], prompt=prompt)["input_ids"][0].tolist() for one in inputs]
+    ids = [model.preprocess([text], prompt=prompt)["input_ids"][0].tolist() for text in inputs]
     return ids, run(inputs, batch_size=1).reshape(len(inputs), -1)
 
 
 def _of_transformers(folder: Path, settings: EncoderSettings, encoder: Encoder, texts: Sequence[Tokens]) -> Floats:
     kind = AutoModel if settings.task == EMBED else AutoModelForSequenceClassification
     model, found = kind.from_pretrained(folder, **_WEIGHTS, **SAFELY), []
-    for one in texts:
-        types = {"token_type_ids": torch.tensor([one.types])} if any(one.types) else {}
+    for text in texts:
+        types = {"token_type_ids": torch.tensor([text.types])} if any(text.types) else {}
         with torch.no_grad():
-            output = model(input_ids=torch.tensor([one.ids]), **types)[0].numpy()
-        found.append(encoder.finished(encoder.answers(output, [one])[0], None))
+            output = model(input_ids=torch.tensor([text.ids]), **types)[0].numpy()
+        found.append(encoder.finished(encoder.answers(output, [text])[0], None))
     return np.stack(found)

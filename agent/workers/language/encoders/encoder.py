@@ -129,7 +129,7 @@ class Encoder:
             raise LoadRefused(f"the encoder has no output with {rank} dimensions")
         self._output = found[0]
         try:
-            self._steps = [_dense(**one) if one else _normalized for one in settings.after_pooling]
+            self._steps = [_dense(**step) if step else _normalized for step in settings.after_pooling]
             self.width = len(self.finished(self.run([Tokens((0,), (0,))])[0], None))
         except (LookupError, TypeError, ValueError) as error:
             raise LoadRefused("the encoder's Dense layers do not fit", why=str(error)) from None
@@ -145,12 +145,12 @@ class Encoder:
         Raises:
             UsageError, RunFailed, Terminated: as ``ModelSession.run``.
         """
-        shape = len(texts), max(len(one.ids) for one in texts)
+        shape = len(texts), max(len(text.ids) for text in texts)
         ids = np.full(shape, self._settings.pad, np.int64)
         mask, types = np.zeros(shape, np.int64), np.zeros(shape, np.int64)
-        for row, one in enumerate(texts):
-            length = len(one.ids)
-            ids[row, :length], mask[row, :length], types[row, :length] = one.ids, 1, one.types
+        for row, text in enumerate(texts):
+            length = len(text.ids)
+            ids[row, :length], mask[row, :length], types[row, :length] = text.ids, 1, text.types
         given = {"input_ids": ids, "attention_mask": mask, "token_type_ids": types}
         feeds = {name: given[name] for name in self._inputs}
         with self._with_cores():
@@ -162,9 +162,9 @@ class Encoder:
         if self._settings.task != EMBED:
             return _sigmoid(output) if self._settings.is_sigmoid else output
         mask = np.zeros(output.shape[:2], np.int64)
-        for row, one in enumerate(texts):
-            mask[row, min(one.skipped, len(one.ids) - 1) : len(one.ids)] = 1
-        found = np.concatenate([POOLING[one](output, mask) for one in self._settings.pooling], 1)
+        for row, text in enumerate(texts):
+            mask[row, min(text.skipped, len(text.ids) - 1) : len(text.ids)] = 1
+        found = np.concatenate([POOLING[mode](output, mask) for mode in self._settings.pooling], 1)
         for step in self._steps:
             found = step(found)
         return found

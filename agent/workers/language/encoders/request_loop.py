@@ -90,7 +90,7 @@ class EncoderRequests:
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:
         """Return the answer to one request, without a gateway."""
         parsed, texts = self._tokenize(read_content(feeds[REQUEST].item()))
-        return [element(self._response(parsed, texts, [self._encoder.run([one])[0] for one in texts]))]
+        return [element(self._response(parsed, texts, [self._encoder.run([text])[0] for text in texts]))]
 
     # --- threads of the connections ------------------------------------------------------------------
     def listen(self, link: GatewayConnection) -> None:
@@ -134,16 +134,16 @@ class EncoderRequests:
     def run(self) -> NoReturn:
         """Answer requests for ever."""
         while True:
-            for one in self._inbox.take(is_waiting=not self._schedule):
-                self._begin(one)
-            for one in [*self._questions]:
-                if not one.work.ended_at and one.work.is_over:
-                    self._end(one, Terminated("the request is over"))
+            for question in self._inbox.take(is_waiting=not self._schedule):
+                self._begin(question)
+            for question in [*self._questions]:
+                if not question.work.ended_at and question.work.is_over:
+                    self._end(question, Terminated("the request is over"))
             if self._schedule:
                 self._step()
-            for one in [*self._questions]:
-                if not one.work.is_paused or one.work.link.is_over:
-                    self._send(one)
+            for question in [*self._questions]:
+                if not question.work.is_paused or question.work.link.is_over:
+                    self._send(question)
 
     def _begin(self, one: _Question) -> None:
         one.work.begin_run()
@@ -225,7 +225,7 @@ class EncoderRequests:
     def _response(
         self, parsed: EmbeddingRequest | RerankRequest, texts: list[Tokens], found: list[Floats]
     ) -> dict[str, Any]:
-        tokens = sum(len(one.ids) for one in texts)
+        tokens = sum(len(text.ids) for text in texts)
         usage = {"prompt_tokens": tokens, "total_tokens": tokens}
         if isinstance(parsed, RerankRequest):
             return {"results": _results(parsed, found), "usage": usage}
@@ -233,9 +233,9 @@ class EncoderRequests:
             {
                 "object": "embedding",
                 "index": index,
-                "embedding": _vector(parsed, self._encoder.finished(one, parsed.dimensions)),
+                "embedding": _vector(parsed, self._encoder.finished(vector, parsed.dimensions)),
             }
-            for index, one in enumerate(found)
+            for index, vector in enumerate(found)
         ]
         return {"data": data, "usage": usage}
 
@@ -246,7 +246,7 @@ def _vector(parsed: EmbeddingRequest, values: Floats) -> Floats | str:
 
 def _results(parsed: RerankRequest, found: list[Floats]) -> list[dict[str, Any]]:
     """Return the best documents, the most relevant first."""
-    scores = [one.item() for one in found]
+    scores = [score.item() for score in found]
     order = sorted(range(len(scores)), key=lambda index: -scores[index])
     return [
         {

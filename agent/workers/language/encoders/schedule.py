@@ -38,7 +38,7 @@ class TextSchedule(Generic[Request]):
 
     def remove(self, request: Request) -> None:
         """Forget a request that is over; it may have no texts left."""
-        self._requests = deque(one for one in self._requests if one[0] is not request)
+        self._requests = deque(entry for entry in self._requests if entry[0] is not request)
 
     def next_run(self) -> list[tuple[Request, int]]:
         """Return the texts for the next run, by request and index.
@@ -56,5 +56,5 @@ class TextSchedule(Generic[Request]):
                 if is_near and len(run) < rows_max:
                     run.append((request, texts.pop(at)[1]))
         self._requests.rotate(-1)
-        self._requests = deque(one for one in self._requests if one[1])
+        self._requests = deque(entry for entry in self._requests if entry[1])
         return run

@@ -82,8 +82,8 @@ class EncoderTokenizer:
             raise UsageError("a list of tokens cannot get a prefix", mend="send texts")
         names = (f"input[{index}]" if len(texts) > 1 else "input" for index in range(len(texts)))
         return [
-            self._encoded(where, cut, prompt, one) if isinstance(one, str) else self._given(where, cut, one)
-            for where, one in zip(names, texts, strict=True)
+            self._encoded(where, cut, prompt, text) if isinstance(text, str) else self._given(where, cut, text)
+            for where, text in zip(names, texts, strict=True)
         ]
 
     def pairs(self, query: str, documents: Sequence[str], cut: Truncation | None = None) -> list[Tokens]:
@@ -100,8 +100,8 @@ class EncoderTokenizer:
                 mend="send fewer documents per request",
             )
         return [
-            self._encoded(f"documents[{index}] with the query", cut, prompt, query, one)
-            for index, one in enumerate(documents)
+            self._encoded(f"documents[{index}] with the query", cut, prompt, query, document)
+            for index, document in enumerate(documents)
         ]
 
     @cached_property
@@ -122,7 +122,7 @@ class EncoderTokenizer:
 
     def _encoded(self, where: str, cut: Truncation | None, prompt: str, *texts: str) -> Tokens:
         if cut is not None:
-            texts = tuple(_kept(one, CHARS_MAX, cut) for one in texts)
+            texts = tuple(_kept(text, CHARS_MAX, cut) for text in texts)
         elif (chars := sum(map(len, texts))) > CHARS_MAX:
             raise self._too_long(where, f"{chars} characters")
         given = prompt + texts[0] if len(texts) == 1 else (prompt + texts[0], texts[1])
@@ -150,8 +150,8 @@ class EncoderTokenizer:
                 why=f"the model adds {len(added)} tokens of its own",
             )
         lengths = [*map(min, map(len, own), cut.each_max)]
-        for one, length in zip(own, _longest_first(lengths, room), strict=True):
-            added += _kept(one, length, cut)
+        for ids, length in zip(own, _longest_first(lengths, room), strict=True):
+            added += _kept(ids, length, cut)
         return sorted(added)
 
     def _checked(self, where: str, tokens: Tokens) -> Tokens:

@@ -99,11 +99,11 @@ class Grammars:
         try:
             return self._compiled(grammar_of(form, tools, self._special, schema, has_blank=has_blank))
         except UsageError:
-            for one in tools.functions:
+            for function in tools.functions:
                 try:
-                    self._compiled(f"start: %json {json.dumps(confined(one))}")
+                    self._compiled(f"start: %json {json.dumps(confined(function))}")
                 except UsageError as error:
-                    raise UsageError(f"no call can follow the parameters of {one.name!r}", why=error.why) from None
+                    raise UsageError(f"no call can follow the parameters of {function.name!r}", why=error.why) from None
             raise
 
     def _compiled(self, grammar: str) -> Grammar:

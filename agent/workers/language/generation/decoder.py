@@ -134,7 +134,7 @@ class Decoder:
         """Most requests at once."""
         self.pool = None if gpu is None else self._gpu_memory(gpu, heads, head_size)
         self.cache: CacheMemory | GpuCache = self._memory(heads, head_size) if self.pool is None else self.pool.cache
-        logits = next(one for one in self._session.get_outputs() if one.name == "logits")
+        logits = next(output for output in self._session.get_outputs() if output.name == "logits")
         self._is_last_only, self.vocabulary = logits.shape[1] == 1, logits.shape[2]
         if logits.type not in _TYPES or not isinstance(self.vocabulary, int):
             raise LoadRefused(f"the decoder's scores are a {logits.type} for {self.vocabulary} tokens")
@@ -148,7 +148,7 @@ class Decoder:
 
     def _read_inputs(self) -> int:
         """Check the graph's inputs and note their form; return the number of the cache's heads."""
-        inputs = {one.name: one for one in self._session.get_inputs()}
+        inputs = {spec.name: spec for spec in self._session.get_inputs()}
         self._past: list[str] = [name for name in inputs if _PAST.fullmatch(name)]
         if others := inputs.keys() - {*self._past} - _OTHER_INPUTS:
             raise LoadRefused(

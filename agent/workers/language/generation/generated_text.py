@@ -34,7 +34,7 @@ class GeneratedText:
         if ends:
             end, self.stopped_by = min(ends)
             return self._release(end)
-        partial = max((partial_match_length(self._held, one) for one in self._stop), default=0)
+        partial = max((partial_match_length(self._held, stop) for stop in self._stop), default=0)
         return self._release(len(self._held) - partial)
 
     def finish(self) -> str:

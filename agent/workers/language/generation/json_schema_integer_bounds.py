@@ -16,10 +16,10 @@ _VALUES: Final = frozenset({"const", "enum", "default", "examples"})
 def bounded(schema: Any) -> Any:
     """Return the schema with bounds for each whole number that has none."""
     if isinstance(schema, list):
-        return [bounded(one) for one in schema]
+        return [bounded(child) for child in schema]
     if not isinstance(schema, dict):
         return schema
-    found = {key: one if key in _VALUES else bounded(one) for key, one in schema.items()}
+    found = {key: child if key in _VALUES else bounded(child) for key, child in schema.items()}
     kind = schema.get("type")
     if kind == "integer" or (isinstance(kind, list) and "integer" in kind):
         if not found.keys() & {"minimum", "exclusiveMinimum"}:

@@ -41,7 +41,7 @@ class KeptPrefixes(Generic[Content]):
     @property
     def tokens(self) -> int:
         """Number of tokens for which memory is taken."""
-        return sum(round_up(len(one.tokens), self._step) for one in self._kept)
+        return sum(round_up(len(prefix.tokens), self._step) for prefix in self._kept)
 
     def limit(self, tokens_max: int) -> None:
         """Forget the least recently used conversations while all together have more tokens than the limit."""
@@ -50,11 +50,11 @@ class KeptPrefixes(Generic[Content]):
 
     def __contains__(self, content: Content) -> bool:
         """Whether it is the content of a conversation that is still kept."""
-        return any(one.content is content for one in self._kept)
+        return any(prefix.content is content for prefix in self._kept)
 
     def find(self, owner: int, tokens: Sequence[int]) -> tuple[int, Content | None]:
         """Return how many first tokens are known, and what is kept of them."""
-        lengths = [common_length(one.tokens, tokens) if one.owner == owner else 0 for one in self._kept]
+        lengths = [common_length(prefix.tokens, tokens) if prefix.owner == owner else 0 for prefix in self._kept]
         most = max(lengths, default=0)
         if most < TOKENS_MIN:
             return 0, None
@@ -67,11 +67,11 @@ class KeptPrefixes(Generic[Content]):
         needed = round_up(len(tokens), self._step)
         if len(tokens) < TOKENS_MIN or needed > self._tokens_max:
             return
-        own = [one for one in self._kept if one.owner == owner]
-        if any(common_length(one.tokens, tokens) == len(tokens) for one in own):
+        own = [prefix for prefix in self._kept if prefix.owner == owner]
+        if any(common_length(prefix.tokens, tokens) == len(tokens) for prefix in own):
             return
-        begun = [one for one in own if common_length(one.tokens, tokens) == len(one.tokens)]
-        self._kept = [one for one in self._kept if one not in begun]
+        begun = [prefix for prefix in own if common_length(prefix.tokens, tokens) == len(prefix.tokens)]
+        self._kept = [prefix for prefix in self._kept if prefix not in begun]
         self._forget_down_to(self._tokens_max - needed)
         self._kept.append(Kept(owner, tokens, read()))
 

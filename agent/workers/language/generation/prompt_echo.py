@@ -64,7 +64,7 @@ def _within(tokens: Sequence[bytes], text: bytes) -> list[bytes]:
     if at < 0:  # the tokenizer has changed the text
         return [*tokens]
     found = []
-    for one in tokens:
-        found.append(one[max(at, 0) : max(at + len(text), 0)])
-        at -= len(one)
+    for token in tokens:
+        found.append(token[max(at, 0) : max(at + len(text), 0)])
+        at -= len(token)
     return found

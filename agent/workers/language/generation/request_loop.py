@@ -116,8 +116,8 @@ class LanguageRequests:
         completion.close()
         found = completion.response()
         del found["usage"]
-        for one in found.get("choices", [found]):  # golden answers are the same in all releases
-            one.pop("stop_reason", None)
+        for choice in found.get("choices", [found]):  # golden answers are the same in all releases
+            choice.pop("stop_reason", None)
         return [element(found)]
 
     # --- threads of the connections ------------------------------------------------------------------
@@ -172,18 +172,18 @@ class LanguageRequests:
     def run(self) -> NoReturn:
         """Answer requests for ever."""
         while True:
-            is_idle = not self._waiting and not any(one.sequences for one in self._answers)
+            is_idle = not self._waiting and not any(answer.sequences for answer in self._answers)
             self._waiting += self._inbox.take(is_waiting=is_idle)
             self._end_unwanted()
             while self._waiting and self._generation.has_room(len(self._waiting[0].completion.prompt)):
                 self._begin(self._waiting.popleft())
-            for one in self._waiting:
-                one.has_waited = True
-            for one in self._answers:
-                self._add_sequences(one)
+            for answer in self._waiting:
+                answer.has_waited = True
+            for answer in self._answers:
+                self._add_sequences(answer)
             self._publish_room()
             self._step()
-            self._answers = [one for one in self._answers if not self._send(one)]
+            self._answers = [answer for answer in self._answers if not self._send(answer)]
             self._publish_room()  # the next request may be long in coming
 
     def _publish_room(self) -> None:
@@ -200,16 +200,16 @@ class LanguageRequests:
     def _end_unwanted(self) -> None:
         """End what nobody waits for any more, and what would be late after another run of the model."""
         now = time.monotonic() + self._step_s
-        for one in (*self._answers, *self._waiting):
-            margin_s = REFUSAL_MARGIN_S if one.has_waited and not one.work.run_at else 0.0
-            is_late = now + margin_s >= one.work.deadline and not one.completion.finish
-            if one.error is None and (one.work.is_cancelled or is_late):
-                is_refused = one.has_waited and not (one.work.run_at or one.work.is_cancelled)
-                self._end(one, _no_room() if is_refused else Terminated("the request is over"))
-        over = [one for one in self._waiting if one.error is not None]
-        for one in over:
-            self._waiting.remove(one)
-            self._send(one)
+        for answer in (*self._answers, *self._waiting):
+            margin_s = REFUSAL_MARGIN_S if answer.has_waited and not answer.work.run_at else 0.0
+            is_late = now + margin_s >= answer.work.deadline and not answer.completion.finish
+            if answer.error is None and (answer.work.is_cancelled or is_late):
+                is_refused = answer.has_waited and not (answer.work.run_at or answer.work.is_cancelled)
+                self._end(answer, _no_room() if is_refused else Terminated("the request is over"))
+        over = [answer for answer in self._waiting if answer.error is not None]
+        for answer in over:
+            self._waiting.remove(answer)
+            self._send(answer)
 
     def _begin(self, one: _Answer) -> None:
         one.work.begin_run()
@@ -249,25 +249,25 @@ class LanguageRequests:
             found = self._generation.step()
         except StepFailed as error:
             found = []
-            for one in self._answers:
-                if not error.sequences.isdisjoint(one.sequences):
-                    self._end(one, error)
+            for answer in self._answers:
+                if not error.sequences.isdisjoint(answer.sequences):
+                    self._end(answer, error)
         self._step_s = max(time.monotonic() - begun, self._step_s * STEP_DECAY)
-        by_sequence = {sequence: one for one in self._answers for sequence in one.sequences}
+        by_sequence = {sequence: owner for owner in self._answers for sequence in owner.sequences}
         for sequence, scores in found:
-            one = by_sequence[sequence]
-            if one.error is not None:  # another one of its answers has failed
+            answer = by_sequence[sequence]
+            if answer.error is not None:  # another one of its answers has failed
                 continue
             try:
-                one.completion.take(sequence, scores)
-                one.first_at = one.first_at or time.monotonic()
+                answer.completion.take(sequence, scores)
+                answer.first_at = answer.first_at or time.monotonic()
             except Exception as error:  # noqa: BLE001 - the others go on
-                self._end(one, failure(error, self.signature.name))
+                self._end(answer, failure(error, self.signature.name))
             else:
-                if one.completion.finish:
-                    self._end(one)
-                elif len(one.sequences) > one.completion.unfinished:
-                    one.sequences.remove(sequence)
+                if answer.completion.finish:
+                    self._end(answer)
+                elif len(answer.sequences) > answer.completion.unfinished:
+                    answer.sequences.remove(sequence)
                     self._generation.leave(sequence)
 
     def _send(self, one: _Answer) -> bool:

@@ -106,16 +106,16 @@ class Schedule:
 
     def settle(self) -> Move | None:
         """Put a request whose prompt was read beside those that generate; None if all are in their place."""
-        for one in self.rows[self._generating :]:
-            if one is not None and not one.is_reading:
+        for sequence in self.rows[self._generating :]:
+            if sequence is not None and not sequence.is_reading:
                 self._generating += 1
-                if one.row >= self._generating:
-                    return self._exchange(one.row, self._generating - 1)
+                if sequence.row >= self._generating:
+                    return self._exchange(sequence.row, self._generating - 1)
         return None
 
     def next_step(self) -> Step | None:
         """Return what to compute next; None if nothing is left. ``settle`` comes before."""
-        reading = [one for one in self.rows[self._generating :] if one is not None]
+        reading = [sequence for sequence in self.rows[self._generating :] if sequence is not None]
         if reading and (self._is_turn_of_prompts or not self._generating):
             self._is_turn_of_prompts = False
             one = min(reading, key=lambda sequence: sequence.due)
@@ -126,14 +126,14 @@ class Schedule:
 
     def done(self, step: Step, took_s: float) -> list[TokenSequence]:
         """Record a step and its duration; return the requests whose next token follows from it."""
-        found = [one for one in self.rows[step.first : step.first + step.rows] if one is not None]
-        for one in found:
-            one.cached += step.tokens
+        found = [sequence for sequence in self.rows[step.first : step.first + step.rows] if sequence is not None]
+        for sequence in found:
+            sequence.cached += step.tokens
         if step.first >= self._generating:
             self._read += step.tokens
             if step.tokens >= PIECE_MIN:
                 self._token_s = (self._token_s + took_s / step.tokens) / 2
-        return [one for one in found if not one.left]
+        return [sequence for sequence in found if not sequence.left]
 
     def _exchange(self, source: int, target: int) -> Move | None:
         if source == target:

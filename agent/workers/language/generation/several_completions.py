@@ -34,7 +34,7 @@ class SeveralCompletions:
     @property
     def unfinished(self) -> int:
         """Number of answers that are not complete."""
-        return sum(one.unfinished for one in self._all)
+        return sum(completion.unfinished for completion in self._all)
 
     @property
     def finish(self) -> str:
@@ -44,7 +44,7 @@ class SeveralCompletions:
     @property
     def tokens(self) -> int:
         """Number of tokens chosen."""
-        return sum(one.tokens for one in self._all)
+        return sum(completion.tokens for completion in self._all)
 
     @property
     def is_stream(self) -> bool:
@@ -59,7 +59,7 @@ class SeveralCompletions:
     @property
     def keepalive(self) -> dict[str, Any]:
         """An answer without text, which says that more will follow."""
-        index = next(index for index, one in enumerate(self._all) if one.unfinished)
+        index = next(index for index, completion in enumerate(self._all) if completion.unfinished)
         return {"choices": [{"index": index, "text": ""}]}
 
     def take(self, sequence: TokenSequence, scores: Scores) -> None:
@@ -76,9 +76,9 @@ class SeveralCompletions:
         """Return what is new since the last call, and at the end the numbers of tokens."""
         parts = []
         usage: dict[str, Any] = {}
-        for index, one in enumerate(self._all):
+        for index, completion in enumerate(self._all):
             if self._is_new(index):
-                part = one.response()
+                part = completion.response()
                 if found := part.pop("usage", {}):
                     self._ended.add(index)
                     usage = found
@@ -90,7 +90,7 @@ class SeveralCompletions:
             "total_tokens": len(self.prompt) + self.tokens,
             "prompt_tokens_details": {"cached_tokens": self.cached_tokens},
         }
-        if thoughts := sum(one.thought_tokens for one in self._all):
+        if thoughts := sum(completion.thought_tokens for completion in self._all):
             usage["completion_tokens_details"] = {"reasoning_tokens": thoughts}
         return {"choices": parts, "usage": usage}
 

@@ -45,24 +45,24 @@ def can_be_tagged(function: Function) -> bool:
         return False
     return isinstance(properties, dict) and all(
         _KEY.fullmatch(key)
-        and isinstance(one, dict)
-        and "$ref" not in json.dumps(one)
-        and not (function.is_strict and one.keys() & _LIMITS)
-        for key, one in properties.items()
+        and isinstance(spec, dict)
+        and "$ref" not in json.dumps(spec)
+        and not (function.is_strict and spec.keys() & _LIMITS)
+        for key, spec in properties.items()
     )
 
 
 def texts_of(function: Function) -> frozenset[str]:
     """Return the names of the arguments that are texts."""
     properties: Mapping[str, Any] = function.parameters.get("properties") or {}
-    return frozenset(key for key, one in properties.items() if _is_text(one))
+    return frozenset(key for key, spec in properties.items() if _is_text(spec))
 
 
 def _is_text(schema: Any) -> bool:
     if not isinstance(schema, dict):
         return False
     if "enum" in schema or "const" in schema:
-        return all(isinstance(one, str) for one in _choices(schema))
+        return all(isinstance(choice, str) for choice in _choices(schema))
     kind = schema.get("type")
     others = [*schema.get("anyOf", ()), *schema.get("oneOf", ())]
     return kind == "string" or (isinstance(kind, list) and "string" in kind) or any(map(_is_text, others))

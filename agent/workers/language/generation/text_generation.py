@@ -113,14 +113,14 @@ class TextGeneration:
 
     def has_room(self, tokens: int, rows: int = 1) -> bool:
         """Whether a request with a prompt of this length can begin while ``rows`` rows are free."""
-        if self._schedule.free < rows or any(one.row < 0 for one in self._joined):
+        if self._schedule.free < rows or any(sequence.row < 0 for sequence in self._joined):
             return False
         return self._fits([len(sequence.tokens) for sequence in self._joined], tokens)
 
     @property
     def used_bytes(self) -> int:
         """Memory of all texts."""
-        tokens = self._kept.tokens + sum(self._size(one.cached) for one in self._joined)
+        tokens = self._kept.tokens + sum(self._size(sequence.cached) for sequence in self._joined)
         return tokens * self._model.token_bytes
 
     def join(self, tokens: Sequence[int], owner: int = 0) -> TokenSequence:
@@ -162,15 +162,15 @@ class TextGeneration:
         step = self._schedule.next_step()
         if step is None:
             return []
-        rows = [one for one in self._schedule.rows[step.first : step.first + step.rows] if one]
-        tokens = [one.tokens[one.cached : one.cached + step.tokens] for one in rows]
+        rows = [sequence for sequence in self._schedule.rows[step.first : step.first + step.rows] if sequence]
+        tokens = [sequence.tokens[sequence.cached : sequence.cached + step.tokens] for sequence in rows]
         begun = time.monotonic()
         try:
-            scores = self._model.run(np.array(tokens), step.first, [one.cached for one in rows])
+            scores = self._model.run(np.array(tokens), step.first, [sequence.cached for sequence in rows])
         except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
             raise _step_failure(rows, error) from None
         is_next = self._schedule.done(step, time.monotonic() - begun)
-        return [(one, scores[one.row - step.first]) for one in is_next]
+        return [(sequence, scores[sequence.row - step.first]) for sequence in is_next]
 
     def _size(self, tokens: int) -> int:
         """Return for how many tokens a text takes memory."""

@@ -149,7 +149,7 @@ class Language:
         self._roles = {*ROLES, *re.findall(r"""(?<=['"])\w+(?=['"])""", template + for_tools)}
         """Some templates name roles of their own, such as ``ipython``."""
         self.thinking = self._thinking(template)
-        ends = [self.vocabulary.spell(one).decode(errors="replace") for one in self.limits.eos]
+        ends = [self.vocabulary.spell(token).decode(errors="replace") for token in self.limits.eos]
         ends.append(self.limits.special.get("eos_token", ""))
         self.call_format = format_of(self._render, ends)
         """How the model writes calls; None if the template knows no functions."""

@@ -168,10 +168,10 @@ def _conversation(*arguments: Mapping[str, Any]) -> Messages:
     """Return a conversation with a call for each of the arguments."""
     known = list(zip(_NAMES, _IDS, strict=True))[: len(arguments)]
     called = [
-        {"type": "function", "id": one, "function": {"name": name, "arguments": given}}
-        for (name, one), given in zip(known, arguments, strict=True)
+        {"type": "function", "id": call_id, "function": {"name": name, "arguments": given}}
+        for (name, call_id), given in zip(known, arguments, strict=True)
     ]
-    results = [{"role": "tool", "name": name, "tool_call_id": one, "content": "7"} for name, one in known]
+    results = [{"role": "tool", "name": name, "tool_call_id": call_id, "content": "7"} for name, call_id in known]
     return [_QUESTION, {"role": "assistant", "content": "", "tool_calls": called}, *results]
 
 
@@ -193,8 +193,8 @@ def in_words(messages: Messages, tools: Tools) -> list[Mapping[str, Any]]:
     for message in messages:
         role, text = message["role"], message["content"]
         if calls := message.get("tool_calls"):
-            texts = [to_json(one["function"]) for one in calls]
-            written = "\n".join(f"<tool_call>\n{one}\n</tool_call>" for one in texts)
+            texts = [to_json(call["function"]) for call in calls]
+            written = "\n".join(f"<tool_call>\n{call_text}\n</tool_call>" for call_text in texts)
             text = f"{text}\n{written}".lstrip()
         if role == "tool":
             role, text = "user", f"<tool_response>\n{text}\n</tool_response>"
@@ -202,7 +202,7 @@ def in_words(messages: Messages, tools: Tools) -> list[Mapping[str, Any]]:
                 found[-1]["content"] += "\n" + text
                 continue
             message = {}  # noqa: PLW2901 - nothing else of it applies to a user
-        kept = {name: one for name, one in message.items() if name != "tool_calls"}
+        kept = {name: field for name, field in message.items() if name != "tool_calls"}
         found.append({**kept, "role": role, "content": text})
     if tools.described:
         functions = "\n".join(map(to_json, map(completed, tools.described)))
@@ -226,7 +226,7 @@ def grammar_of(
 
     def literal(text: str) -> str:
         parts = re.split(f"({'|'.join(map(re.escape, special))})", text) if special else [text]
-        found = [f"<[{special[one]}]>" if one in special else to_json(one) for one in parts if one]
+        found = [f"<[{special[part]}]>" if part in special else to_json(part) for part in parts if part]
         return " ".join(found)
 
     mark, blank = form.mark, '" "? ' * has_blank

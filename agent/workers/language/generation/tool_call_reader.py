@@ -28,7 +28,7 @@ class ToolCallReader:
         ``is_text_free``: whether other text may come first; if not, calls are all that the model writes.
         """
         self._tags = form.tags
-        self._texts = {one.name: texts_of(one) for one in functions}
+        self._texts = {function.name: texts_of(function) for function in functions}
         self.is_calling = False
         """Whether the text is over and calls come."""
         self.count = 0

@@ -53,13 +53,13 @@ def vocabulary_of(tokenizer: Tokenizer) -> Vocabulary:
     if others := kinds - _BY_TOKEN:
         raise ValueError(f"its decoder is {min(others)}")
     added = tokenizer.get_added_tokens_decoder()
-    special = {token: one.content for token, one in added.items() if one.special}
+    special = {token: added_token.content for token, added_token in added.items() if added_token.special}
     names = {token: name for name, token in tokenizer.get_vocab().items()}
     decode = _decoding(decoder, kinds)
     tokens = [decode(names.get(token, "")) for token in range(max(names) + 1)]
-    for token, one in added.items():
-        if one.special or "ByteLevel" in kinds:
-            tokens[token] = one.content.encode()
+    for token, added_token in added.items():
+        if added_token.special or "ByteLevel" in kinds:
+            tokens[token] = added_token.content.encode()
     word = "a" if "WordPiece" in kinds else "▁a"
     return Vocabulary(tokens, special, decode(word) == b" a" and decoder.decode([word]) == "a")
 
@@ -67,7 +67,7 @@ def vocabulary_of(tokenizer: Tokenizer) -> Vocabulary:
 def _kinds(decoder: Mapping[str, Any]) -> set[str]:
     if decoder["type"] != "Sequence":
         return {decoder["type"]}
-    return {kind for one in decoder["decoders"] for kind in _kinds(one)}
+    return {kind for step in decoder["decoders"] for kind in _kinds(step)}
 
 
 def _decoding(decoder: Any, kinds: set[str]) -> Callable[[str], bytes]:

@@ -59,11 +59,11 @@ def round_converted(source: Path, target: Path, *, is_unsigned: bool = False) ->
     """Write the files of ``convert`` into another folder, with weights of 8 bits."""
     notes = dict(read_notes(model := (source / GRAPH).read_bytes()))
     stored = [model, b64decode(notes[DECODER])] if DECODER in notes else [model]
-    graphs = [onnx_ir.from_proto(onnx.load_model_from_string(one)) for one in stored]
-    for one in graphs:
-        one.metadata_props.clear()
-        onnx_ir.external_data.set_base_dir(one.graph, source)
-        round_graph(one, is_unsigned=is_unsigned)
+    graphs = [onnx_ir.from_proto(onnx.load_model_from_string(data)) for data in stored]
+    for graph in graphs:
+        graph.metadata_props.clear()
+        onnx_ir.external_data.set_base_dir(graph.graph, source)
+        round_graph(graph, is_unsigned=is_unsigned)
     write_graphs(graphs, notes, target)
 
 
@@ -71,15 +71,15 @@ def write_graphs(graphs: list[Any], notes: dict[str, str], target: Path) -> None
     """Write ``GRAPH`` and ``WEIGHTS``; a second graph becomes a note."""
     values: list[Any] = [
         value
-        for one in graphs
-        for value in one.graph.initializers.values()
+        for graph in graphs
+        for value in graph.graph.initializers.values()
         if value.const_value.nbytes > INLINE_BYTES_MAX
     ]
     tensors = [value.const_value for value in values]
     stored = onnx_ir.external_data.convert_tensors_to_external(tensors, target, WEIGHTS)
     for value, tensor in zip(values, stored, strict=True):
         value.const_value = tensor
-    first, *others = (onnx_ir.to_proto(one).SerializeToString() for one in graphs)
+    first, *others = (onnx_ir.to_proto(graph).SerializeToString() for graph in graphs)
     if others:
         notes[DECODER] = b64encode(others[0]).decode()
     (target / GRAPH).write_bytes(first + encoded_notes(notes))

@@ -139,7 +139,7 @@ class _Rewriter:
             node.replace_input_with(at, self._add(node, "Mul", floats, scales))
 
     def _add(self, before: Any, operator: str, *inputs: Any, domain: str = "", **attributes: int) -> Any:
-        values = [one if isinstance(one, onnx_ir.Value) else self._constant(one) for one in inputs]
+        values = [operand if isinstance(operand, onnx_ir.Value) else self._constant(operand) for operand in inputs]
         node = onnx_ir.node(operator, values, attributes, domain=domain)
         self._graph.insert_before(before, node)
         return node.outputs[0]

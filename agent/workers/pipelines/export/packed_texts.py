@@ -149,11 +149,11 @@ def _only_first_tokens(_layer: Any, given: tuple[Any, ...], named: dict[str, Any
 def _attend(module: Any, query: Tensor, key: Tensor, value: Tensor, _mask: None, **named: Any) -> tuple[Tensor, None]:
     """Stand for ``_ATTENTION`` in the trace. Tensors have the dimensions row, head, token and feature."""
     rows, heads, tokens, width = query.shape
-    query, key, value = (one.transpose(1, 2).reshape(1, -1, heads * width) for one in (query, key, value))
+    query, key, value = (tensor.transpose(1, 2).reshape(1, -1, heads * width) for tensor in (query, key, value))
     query_lengths = lengths = named["text_lengths"]
     if (states := named.get("all_states")) is not None:
         parts = (module.key, module.value) if hasattr(module, "key") else (module.k_lin, module.v_lin)
-        key, value = (one(states) for one in parts)
+        key, value = (layer(states) for layer in parts)
         query_lengths = torch.ones_like(lengths)
     mixed = torch.onnx.ops.symbolic(
         f"{_DOMAIN}::AttendEach",

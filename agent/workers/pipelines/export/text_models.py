@@ -75,7 +75,7 @@ class TextModel(Original):
         if padding is not None:  # RoBERTa counts from the one after it
             positions -= padding + 1
         # Tokenizers without a limit have 10**30.
-        limits = [one for one in (positions, self._tokenizer.model_max_length) if 0 < one < 1 << 32]
+        limits = [limit for limit in (positions, self._tokenizer.model_max_length) if 0 < limit < 1 << 32]
         if not limits:
             raise Unsupported("its tokenizer_config.json has no model_max_length")
         return int(min(limits))
@@ -93,7 +93,12 @@ class TextModel(Original):
         """Compare a word, a pair with a special token, sentences and a text as long as the model takes, as a list."""
         length = min(pipeline.context, TRIED_TOKENS_MAX)
         special = self._tokenizer.unk_token or ""
-        tried = [("Yes",), (f"Who {special}?", _TEXT), *((one,) for one in _SENTENCES), (_TEXT * (length // 10),)]
+        tried = [
+            ("Yes",),
+            (f"Who {special}?", _TEXT),
+            *((sentence,) for sentence in _SENTENCES),
+            (_TEXT * (length // 10),),
+        ]
         inputs = [pipeline.feeds(pipeline.truncated(pipeline.tokens(*texts), length)) for texts in tried]
         for texts, feeds, outputs in zip(tried, inputs, pipeline.run_texts(inputs), strict=True):
             given = self._tokenizer(*texts, truncation=True, max_length=length, return_tensors="pt")

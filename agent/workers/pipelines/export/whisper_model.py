@@ -178,7 +178,9 @@ class _Writing(torch.nn.Module):
         state, kept = decoder.embed_tokens(tokens) + decoder.embed_positions.weight[position], []
         for layer in decoder.layers:
             own, normal = layer.self_attn, layer.self_attn_layer_norm(state)
-            query, key, value = (_heads(own, one(normal))[:, :, None] for one in (own.q_proj, own.k_proj, own.v_proj))
+            query, key, value = (
+                _heads(own, projection(normal))[:, :, None] for projection in (own.q_proj, own.k_proj, own.v_proj)
+            )
             keys, values = torch.cat([next(written), key], 2), torch.cat([next(written), value], 2)
             kept += [keys, values]
             mixed = (query * own.scaling @ keys.transpose(2, 3)).softmax(-1) @ values

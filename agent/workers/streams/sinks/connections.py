@@ -216,7 +216,7 @@ def connect(part: SinkPart, proxy: Proxy | None, site: str = "", former_name: st
 
 def allowed_addresses(addresses: Sequence[str], *, is_public: bool) -> list[str]:
     """Return those of a sink's IP addresses that may be dialled, or raise ``Refused`` if there are none."""
-    if allowed := [one for one in addresses if is_public or is_near(one)]:
+    if allowed := [address for address in addresses if is_public or is_near(address)]:
         return allowed
     raise Refused(
         "its address is neither of this machine nor a private one",
@@ -229,7 +229,7 @@ def _dial(part: SinkPart, proxy: Proxy | None, host: str, port: int) -> socket.s
         connection = proxy.connect(host, port, TIMEOUT_S)
         connection.settimeout(TIMEOUT_S)
         return connection
-    found = [str(one[4][0]) for one in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+    found = [str(info[4][0]) for info in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
     *others, last = allowed_addresses(found, is_public=part.public)
     for address in others:
         with suppress(OSError):

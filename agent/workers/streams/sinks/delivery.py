@@ -117,7 +117,9 @@ class Delivery:
 
     def configure(self, sinks: Mapping[str, SinkPart], proxy: Proxy | None, *, has_streams: bool = True) -> None:
         """Deliver to these sinks from now on. Events wait for a name, so they follow a changed address."""
-        same = {name: one for name, one in self._senders.items() if (one.part, one.proxy) == (sinks.get(name), proxy)}
+        same = {
+            name: kept for name, kept in self._senders.items() if (kept.part, kept.proxy) == (sinks.get(name), proxy)
+        }
         self._senders = {
             name: same.get(name) or _Sender(part, proxy, self._folder / f"sink-{name}.site")
             for name, part in sinks.items()
@@ -159,8 +161,8 @@ class Delivery:
 
     async def add(self, stream: str, sink: str, events: Sequence[Mapping[str, Any]], label: Sequence[str] = ()) -> None:
         """Store events with ``id``, ``site`` and ``stream``. Those that cannot be stored are counted and reported."""
-        bodies = [orjson.dumps({"site": self._site, "stream": stream, **one}) for one in events]
-        fitting = [one for one in bodies if len(one) <= EVENT_BYTES_MAX]
+        bodies = [orjson.dumps({"site": self._site, "stream": stream, **event}) for event in events]
+        fitting = [body for body in bodies if len(body) <= EVENT_BYTES_MAX]
         if len(fitting) < len(bodies):
             self._unstored += len(bodies) - len(fitting)
             evidence = f"events of the stream {stream} were dropped: they have more than {EVENT_BYTES_MAX >> 10} KiB"
@@ -226,10 +228,16 @@ class Delivery:
             "has_status": any(not (sender.is_withdrawn or sender.problem) for sender in self._senders.values()),
             "dropped": outbox.dropped + self._unstored,
             "sinks": {
-                name: {"waiting": outbox.waiting[name], "delivered": one.delivered, "problem": str(one.problem or "")}
-                for name, one in self._senders.items()
+                name: {
+                    "waiting": outbox.waiting[name],
+                    "delivered": sender.delivered,
+                    "problem": str(sender.problem or ""),
+                }
+                for name, sender in self._senders.items()
             },
-            "problems": [dict(zip(("code", "evidence", "remedy"), one, strict=True)) for one in self._problems()],
+            "problems": [
+                dict(zip(("code", "evidence", "remedy"), problem, strict=True)) for problem in self._problems()
+            ],
         }
 
     def _problems(self) -> Iterator[tuple[str, str, str]]:
@@ -324,7 +332,7 @@ class Delivery:
         if events and sender.part.public:
             await self._write_audit(name, sender, connection.host, events)
         try:
-            await run(sender.thread, connection.send, [one.body for one in events])
+            await run(sender.thread, connection.send, [event.body for event in events])
         except AtollError:
             if isinstance(connection, MqttSink):  # a broker that limits the rate may never take a whole batch
                 await self._note_sent(name, sender, connection, events[: connection.sent])
@@ -362,11 +370,11 @@ class Delivery:
     async def _write_audit(self, name: str, sender: _Sender, host: str, events: list[Event]) -> None:
         """Write one entry for each stream and label, except for events that have one from a failed attempt."""
         groups: defaultdict[tuple[str, tuple[str, ...]], list[Event]] = defaultdict(list)
-        for one in events:
-            if one.id > sender.audited.get((host, one.stream, one.label), 0):
-                groups[one.stream, one.label].append(one)
+        for event in events:
+            if event.id > sender.audited.get((host, event.stream, event.label), 0):
+                groups[event.stream, event.label].append(event)
         for (stream, label), some in groups.items():
-            ids, size = [one.id for one in some], sum(len(one.body) for one in some)
+            ids, size = [event.id for event in some], sum(len(event.body) for event in some)
             await self._audit(sink_batches.batch(name, host, sender.part.jurisdiction or "", stream, label, ids, size))
             sender.audited[host, stream, label] = ids[-1]
 

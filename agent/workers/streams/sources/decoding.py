@@ -49,7 +49,7 @@ class IntactFrames:
             except av.FFmpegError:
                 frames = None
         said = "".join(text for _, _, text in log)
-        if frames is None or any(one.is_corrupt for one in frames) or any(sign in said for sign in signs):
+        if frames is None or any(frame.is_corrupt for frame in frames) or any(sign in said for sign in signs):
             self.lose()
             return None
         return frames

@@ -138,17 +138,17 @@ class _Finished:
         """Return the folder's unfinished files, oldest first, and why there may be more."""
         (files, fault), now = _listing(folder), monotonic_s()
         fault = fault or self._silence(files, spec)
-        self.seen_at.update((one, now) for one in files if one in self.seen_at)
+        self.seen_at.update((file, now) for file in files if file in self.seen_at)
         missing = {file.mark for file, at in self.seen_at.items() if at < now}
         if moved := [file for file in files if file not in self.seen_at and file.mark in missing]:
             self.add(*moved)
         keep_s = FORGET_AFTER_S if len(self.seen_at) <= FILES_MAX else 0.0
-        if gone := [one for one, at in self.seen_at.items() if now - at > keep_s]:
+        if gone := [file for file, at in self.seen_at.items() if now - at > keep_s]:
             self._execute("DELETE FROM finished WHERE changed_ns = ? AND name = ? AND size = ?", [*gone])
             names = {file.name for file in gone} - {file.name for file in files}
             self._execute("DELETE FROM progress WHERE name = ?", [(name,) for name in names])
-            for one in gone:
-                del self.seen_at[one]
+            for file in gone:
+                del self.seen_at[file]
         # Uploads end in any order, and tracks go on only from one recording to the next.
         others = (file for file in files if file not in self.seen_at)
         return sorted(others, key=lambda file: (file.stated_at(spec) or file.changed_ns / 1e9, file)), fault
@@ -190,7 +190,7 @@ async def read_folder(source: Source, folder: Path) -> None:
             while True:
                 began_at = monotonic_s()
                 (files, fault), now = await asyncio.to_thread(finished.others_in, folder, source.spec), monotonic_s()
-                found_at = {one: found_at.get(one, now) for one in files}
+                found_at = {listed: found_at.get(listed, now) for listed in files}
                 for file, at in found_at.items():
                     if now - at > (VIDEO_SETTLE_S if _suffix(file.name) in VIDEOS else 0):
                         fault = await _read(source, decoder, finished, folder, file) or fault
@@ -325,7 +325,7 @@ def _listing(folder: Path) -> tuple[list[_File], Fault | None]:
     os.scandir(top).close()  # raises if the folder itself cannot be read
     errors: list[OSError] = []
     for place, folders, names in os.walk(top, onerror=errors.append):
-        folders[:] = [one for one in folders if not one.startswith(b".") and one != b"lost+found"]
+        folders[:] = [child for child in folders if not child.startswith(b".") and child != b"lost+found"]
         for name in names:
             if not name.startswith(b".") and ((suffix := _suffix(name)) in PICTURES or suffix in VIDEOS):
                 with contextlib.suppress(FileNotFoundError):
@@ -335,5 +335,7 @@ def _listing(folder: Path) -> tuple[list[_File], Fault | None]:
             if len(files) > FILES_MAX:
                 evidence = f"the directory has more than {FILES_MAX:,} images and videos"
                 raise SourceError(Fault("unreadable", evidence, "move or delete old ones"))
-    unread = (faults.cannot_open("a subdirectory", one) for one in errors if not isinstance(one, FileNotFoundError))
+    unread = (
+        faults.cannot_open("a subdirectory", error) for error in errors if not isinstance(error, FileNotFoundError)
+    )
     return files, next(unread, None)

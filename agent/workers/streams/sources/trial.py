@@ -67,7 +67,7 @@ async def _first(source: Source, limit_s: float) -> Frame | Reading | Fault:
 
 def _cpu_s() -> float:
     own = psutil.Process()
-    return sum(sum(one.cpu_times()[:4]) for one in (own, *own.children()))
+    return sum(sum(process.cpu_times()[:4]) for process in (own, *own.children()))
 
 
 def with_shapes(frame: Frame, lines: Shapes, zones: Shapes, masks: Sequence[Any] = ()) -> Frame:

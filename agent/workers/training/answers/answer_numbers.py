@@ -44,8 +44,8 @@ def shortened(numbers: Any) -> Numbers:
 
 def outputs_by_row(outputs: Iterable[Any], count: int) -> Numbers:
     """Return a row of numbers for each of the ``count`` rows in a model's outputs; a loss is not among them."""
-    arrays = [np.asarray(one, np.float64) for one in outputs if one.shape[:1] == (count,)]
-    rows = (np.where(np.isinf(one), 0, one).reshape(count, -1) for one in arrays)
+    arrays = [np.asarray(output, np.float64) for output in outputs if output.shape[:1] == (count,)]
+    rows = (np.where(np.isinf(array), 0, array).reshape(count, -1) for array in arrays)
     return shortened(np.concatenate([np.zeros((count, 0)), *map(shortened, rows)], 1))
 
 
@@ -65,8 +65,8 @@ def flattened(answer: Any) -> tuple[bytes, Numbers]:
         else:
             children = value if isinstance(value, list) else []
             words.append(len(value) if isinstance(value, list) else value)
-        for one in children:
-            add(one)
+        for child in children:
+            add(child)
 
     add(answer)
     return sha256(repr(words).encode()).digest()[:FORM_BYTES], shortened(np.concatenate(parts))
@@ -93,7 +93,7 @@ def unpacked(content: memoryview) -> tuple[list[int], list[list[Served]]]:
     """Read what ``packed`` has written."""
 
     def served(form: bytes, numbers: bytes | None, outputs: bytes | None, *rest: Any) -> Served:
-        first, second = (None if one is None else np.frombuffer(one) for one in (numbers, outputs))
+        first, second = (None if data is None else np.frombuffer(data) for data in (numbers, outputs))
         return Served(form, first, second, *rest)
 
     shape, tables = msgpack.unpackb(content)

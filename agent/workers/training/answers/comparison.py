@@ -95,10 +95,10 @@ class _Rounding:
         self.watching = calling(model, self._watch)
 
     def _watch(self, _inputs: Inputs, output: object, tensors: list[Tensor]) -> list[Tensor]:
-        for at, (_, one) in enumerate(named_tensors(output)):
-            if one.is_floating_point() and one.numel():
-                share = HALF_ERROR_MAX if one.dtype in HALF else ERROR_MAX
-                error = share * float(one.nan_to_num(0, 0, 0).abs().max())
+        for at, (_, tensor) in enumerate(named_tensors(output)):
+            if tensor.is_floating_point() and tensor.numel():
+                share = HALF_ERROR_MAX if tensor.dtype in HALF else ERROR_MAX
+                error = share * float(tensor.nan_to_num(0, 0, 0).abs().max())
                 self._errors[at] = max(self._errors.get(at, ERROR_LEAST), error)
         return tensors
 
@@ -131,9 +131,9 @@ def _flat(
 def _is_among(answer: Flat, others: Sequence[Flat]) -> bool:
     """Whether the answer has the form of other answers, and is no further from them than they are from each other."""
     if answer is None:
-        return any(one is None for one in others)
+        return any(other is None for other in others)
     form, numbers = answer
-    alike = np.array([one[1] for one in others if one is not None and one[0] == form])
+    alike = np.array([other[1] for other in others if other is not None and other[0] == form])
     if not len(alike):
         return False
     room = np.ptp(alike, 0) + ROUNDING * np.abs(numbers) + ERROR_LEAST
@@ -142,9 +142,9 @@ def _is_among(answer: Flat, others: Sequence[Flat]) -> bool:
 
 def _lacks_cell(names: ModelNames, table: ColumnTable, row: int) -> bool:
     """Whether a request with this row is refused, and told which cell it lacks."""
-    needed = {one.name for one in names.columns if not one.may_be_missing}
+    needed = {column.name for column in names.columns if not column.may_be_missing}
     cells = (table[name][row] for name in needed & {*table.names_in_memory()})
-    return any(isinstance(one, Tensor) and not one.isfinite().all() for one in cells)
+    return any(isinstance(cell, Tensor) and not cell.isfinite().all() for cell in cells)
 
 
 # --- without predict -----------------------------------------------------------------------------
@@ -162,8 +162,8 @@ class Evaluated:
         def watched(*args: Any, **kwargs: Any) -> Any:
             count = len(named_tensors((args, kwargs))[0][1])
             output = forward(*args, **kwargs)
-            tensors = [one.detach() for _, one in named_tensors(output)]
-            self._is_half |= any(one.dtype in HALF for one in tensors)
+            tensors = [tensor.detach() for _, tensor in named_tensors(output)]
+            self._is_half |= any(tensor.dtype in HALF for tensor in tensors)
             self._outputs += _by_row(tensors, count)
             return output
 
@@ -175,7 +175,7 @@ class Evaluated:
 
     def has_outputs(self, served: Sequence[Served]) -> bool | None:
         """Whether the model gives requests the outputs that it gave the evaluation; None if that had no rows."""
-        found = _finite([one.outputs for one in served if one.outputs is not None])
+        found = _finite([answer.outputs for answer in served if answer.outputs is not None])
         wanted = _finite([row for some in self._outputs for row in some])
         if not len(wanted):
             return None
@@ -197,11 +197,11 @@ class Evaluated:
             return None
         wanted = numbers[is_kept]
         room = self._room(wanted, np.abs(wanted).max(0), 1 if prediction.classes else 0)
-        rows = [(one.numbers, one.target) for one in served if one.numbers is not None]
+        rows = [(answer.numbers, answer.target) for answer in served if answer.numbers is not None]
         if not has_targets:
-            found = _finite([one for one, _ in rows])
+            found = _finite([row for row, _ in rows])
         else:
-            found = _finite([np.concatenate([target, one]) for one, target in rows])
+            found = _finite([np.concatenate([target, row]) for row, target in rows])
             wanted = np.concatenate([targets[is_kept], wanted], 1)
             exact = ROUNDING * np.abs(targets[is_kept]).max(0) + ERROR_LEAST
             room = np.concatenate([exact, room])
@@ -209,11 +209,11 @@ class Evaluated:
 
     def _answers(self, prediction: Prediction) -> tuple[Numbers, Numbers]:
         """Return the numbers of each row's answer and its targets, as ``Served`` has them."""
-        (kind,) = (one for one in OUTPUTS if one in self._returned)
+        (kind,) = (output for output in OUTPUTS if output in self._returned)
         scores, targets = (torch.as_tensor(self._returned[key]).detach().cpu().double() for key in (kind, "targets"))
         if not prediction.classes:
-            scale, offset = np.array([(one.scale, one.offset) for one in prediction.units]).T
-            numbers, raw = (one.reshape(-1, len(scale)).numpy() * scale + offset for one in (scores, targets))
+            scale, offset = np.array([(term.scale, term.offset) for term in prediction.units]).T
+            numbers, raw = (tensor.reshape(-1, len(scale)).numpy() * scale + offset for tensor in (scores, targets))
             return shortened(numbers), raw
         if self._is_default and not prediction.is_logits and are_probabilities(scores):
             kind = "probabilities"  # the model ends in a softmax
@@ -230,10 +230,10 @@ class Evaluated:
 
 def _by_row(tensors: Sequence[Tensor], count: int) -> Iterator[Numbers]:
     """As ``outputs_by_row``, for so few rows at a time that their copies in float64 take little memory."""
-    rows = [one for one in tensors if one.shape[:1] == (count,)]
-    step = max(1, count * ELEMENTS_AT_ONCE // max(1, sum(one.numel() for one in rows)))
+    rows = [tensor for tensor in tensors if tensor.shape[:1] == (count,)]
+    step = max(1, count * ELEMENTS_AT_ONCE // max(1, sum(row.numel() for row in rows)))
     for at in range(0, count, step):
-        some = (one[at : at + step].cpu().double().numpy() for one in rows)
+        some = (row[at : at + step].cpu().double().numpy() for row in rows)
         yield outputs_by_row(some, min(step, count - at))
 
 
@@ -250,7 +250,7 @@ def _of_blocks(blocks: Iterator[tuple[Tensor, Tensor]]) -> Mapping[str, Tensor]:
 
 
 def _finite(rows: Sequence[Numbers]) -> Numbers:
-    kept = [one for one in rows if one.shape == rows[0].shape and np.isfinite(one).all()]
+    kept = [row for row in rows if row.shape == rows[0].shape and np.isfinite(row).all()]
     return np.array(kept) if kept else np.zeros((0, 0))
 
 
@@ -260,7 +260,7 @@ def _is_part(some: Numbers, others: Numbers, room: Numbers) -> bool:
         return True
     # The code has sorted or shuffled the rows. Equal rows have nearly equal keys, and so are found in a short window.
     weights = np.random.default_rng(1).uniform(0.5, 1, len(room)) / room
-    some, others = (one[np.argsort(one @ weights)] for one in (some, others))
+    some, others = (table[np.argsort(table @ weights)] for table in (some, others))
     keys, reach = others @ weights, room @ weights
     is_free, first = np.ones(len(others), bool), 0
     for row in some:
@@ -281,7 +281,7 @@ def _follow(some: Numbers, others: Numbers, room: Numbers) -> bool:
     if some.shape == others.shape:
         return _is_near(some, others, room)
     rest = iter(others)
-    return all(any(_is_near(row, one, room) for one in rest) for row in some)
+    return all(any(_is_near(row, other, room) for other in rest) for row in some)
 
 
 def _is_near(one: Numbers, other: Numbers, room: Numbers) -> bool:

@@ -29,7 +29,7 @@ class ModelCall(nn.Module):
     def forward(self, *args: object, **kwargs: object) -> object:
         """Return the model's outputs."""
         given = dict(zip(self._names, args, strict=False)) | kwargs
-        inputs = {name: one for name, one in given.items() if isinstance(one, Tensor) and one.dim()}
+        inputs = {name: tensor for name, tensor in given.items() if isinstance(tensor, Tensor) and tensor.dim()}
         if not inputs or len(inputs) < len(args) + len(kwargs):
             raise TypeError("predict may give the model only tensors with a row for each input")
         return self._run(inputs)
@@ -51,10 +51,10 @@ def calling(model: nn.Module, seen: Callable[[Inputs, object, list[Tensor]], lis
 
     def run(inputs: Inputs) -> object:
         ordered = {name: inputs[name] for name in names if name in inputs} | dict(inputs)
-        on_device = {name: one.to(device_of(model)) for name, one in ordered.items()}
+        on_device = {name: tensor.to(device_of(model)) for name, tensor in ordered.items()}
         is_in_order = [*ordered] == names[: len(ordered)]
         output = model(*on_device.values()) if is_in_order else model(**on_device)
-        tensors = [as_float32(one).cpu() for _, one in named_tensors(output)]
+        tensors = [as_float32(tensor).cpu() for _, tensor in named_tensors(output)]
         return nested(layout_of(output), seen(ordered, output, tensors) if seen else tensors)
 
     return ModelCall(names, run)
@@ -66,9 +66,9 @@ def layout_of(output: object, numbers: Iterator[int] | None = None) -> Any:
     if isinstance(output, Tensor):
         return next(numbers)
     if (parts := named_parts(output)) is not None:
-        fields = {str(name): layout_of(one, numbers) for name, one in parts.items()}
+        fields = {str(name): layout_of(part, numbers) for name, part in parts.items()}
         return {"tuple" if isinstance(output, tuple) else "dict": fields}
-    return [layout_of(one, numbers) for one in output] if isinstance(output, tuple | list) else None
+    return [layout_of(child, numbers) for child in output] if isinstance(output, tuple | list) else None
 
 
 def nested(layout: Any, tensors: Sequence[Tensor]) -> Any:
@@ -77,9 +77,9 @@ def nested(layout: Any, tensors: Sequence[Tensor]) -> Any:
         return tensors[layout]
     if isinstance(layout, Mapping):
         ((kind, fields),) = layout.items()
-        parts = {name: nested(one, tensors) for name, one in fields.items()}
+        parts = {name: nested(field, tensors) for name, field in fields.items()}
         return _named_tuple(tuple(parts))(**parts) if kind == "tuple" else _Outputs(parts)
-    return None if layout is None else tuple(nested(one, tensors) for one in layout)
+    return None if layout is None else tuple(nested(child, tensors) for child in layout)
 
 
 @lru_cache(16)

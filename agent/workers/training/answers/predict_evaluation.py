@@ -66,7 +66,7 @@ class Predictor:
     def batches(self, table: ColumnTable, batch: int) -> list[range]:
         """Divide the rows; ``batch``: of images and texts, which may be large."""
         in_memory = table.names_in_memory()
-        is_small = all(one in in_memory and isinstance(table[one], Tensor) for one in self.reads)
+        is_small = all(name in in_memory and isinstance(table[name], Tensor) for name in self.reads)
         size = EVALUATION_BATCH if is_small else batch
         return [range(at, min(at + size, table.count)) for at in range(0, table.count, size)]
 
@@ -91,7 +91,7 @@ class Predictor:
             inner: Any = answers
             for name in entry.path[:-1]:
                 inner = inner.setdefault(name, {})
-            inner[entry.path[-1]] = _joined([one[entry.path] for one in parts])
+            inner[entry.path[-1]] = _joined([part[entry.path] for part in parts])
         if not blocks:
             return None
         return count_values(blocks) if blocks[0][0].dim() == 1 else count_classes(blocks)
@@ -109,9 +109,9 @@ class Predictor:
         for name in {*self.reads} & {*some.names_in_memory()}:
             if isinstance(cells := some[name], Tensor) and cells.dim() == 1:
                 is_incomplete |= cells.isnan()
-        pairs = (_block(one, returned[one.path], some, is_incomplete) for one in entries)
-        blocks = [one for one in pairs if one is not None]
-        return [one for one in blocks if one[0].shape[1:] == blocks[0][0].shape[1:]]
+        pairs = (_block(entry, returned[entry.path], some, is_incomplete) for entry in entries)
+        blocks = [block for block in pairs if block is not None]
+        return [block for block in blocks if block[0].shape[1:] == blocks[0][0].shape[1:]]
 
 
 def evaluate_with_predict(
@@ -134,7 +134,7 @@ def evaluate_with_predict(
     metrics, counts = results(own(model.cpu(), data, **more))
     if counted is None:
         return metrics, counts
-    others = (one for one in metrics if one[0] not in (*NAMES, "chance"))
+    others = (metric for metric in metrics if metric[0] not in (*NAMES, "chance"))
     return (*counted[0], *others), counted[1]
 
 
@@ -149,10 +149,10 @@ def _withheld(targets: Sequence[str]) -> Iterator[None]:
 
 
 def _joined(parts: list[Tensor | list[Any]]) -> Tensor | list[Any]:
-    tensors = [one for one in parts if isinstance(one, Tensor)]
-    if len(tensors) == len(parts) and len({one.shape[1:] for one in tensors}) == 1:
+    tensors = [part for part in parts if isinstance(part, Tensor)]
+    if len(tensors) == len(parts) and len({tensor.shape[1:] for tensor in tensors}) == 1:
         return torch.cat(tensors)
-    return [row for one in parts for row in one]
+    return [row for part in parts for row in part]
 
 
 def _block(entry: Entry, values: Tensor | list[Any], table: ColumnTable, is_incomplete: Tensor) -> Block | None:
@@ -162,10 +162,10 @@ def _block(entry: Entry, values: Tensor | list[Any], table: ColumnTable, is_inco
     if not isinstance(targets := table[name], Tensor) or targets.dim() != 1:
         return None
     if isinstance(values, list):
-        if not entry.classes or not all(one in entry.classes for one in values):
+        if not entry.classes or not all(label in entry.classes for label in values):
             raise refused(f"predict returns {name!r} with values that this column cannot have")
-        values = torch.tensor([entry.classes.index(one) for one in values])
-    has_classes = any(one.name == name and one.kind == column_kinds.CLASSES for one in table.infos)
+        values = torch.tensor([entry.classes.index(label) for label in values])
+    has_classes = any(info.name == name and info.kind == column_kinds.CLASSES for info in table.infos)
     if not entry.is_probabilities and (values.dim() > 1 or (has_classes and not entry.classes)):
         raise refused(
             f"predict returns {name!r} with the shape {list(values.shape)}, which does not fit that column",

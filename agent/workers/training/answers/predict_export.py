@@ -54,7 +54,7 @@ def describe_predict(
     if not columns or not calls:
         raise _not_served("it does not call the model" if columns else "it reads no column")
     names = ModelNames(
-        tuple(replace(one, may_be_missing=_may_be_missing(predictor, model, sample, one)) for one in columns),
+        tuple(replace(column, may_be_missing=_may_be_missing(predictor, model, sample, column)) for column in columns),
         code=digest.hex(),
         unused=tuple((Column(name, NUMBER), 0) for name in predictor.targets),
         entries=predictor.entries,
@@ -76,9 +76,9 @@ def export_with_predict(
     Raises:
         AttemptFailed, MemoryError: as ``to_onnx``.
     """
-    terms = tuple(Term(one.name, by_class=tuple(range(len(one.classes)))) for one in names.columns)
+    terms = tuple(Term(column.name, by_class=tuple(range(len(column.classes)))) for column in names.columns)
     inside = replace(names, code="", layout="", terms={INPUT: terms})
-    is_numbers = all(one.type in (NUMBER, DATE, CLASS) and not one.form for one in names.columns)
+    is_numbers = all(column.type in (NUMBER, DATE, CLASS) and not column.form for column in names.columns)
     if is_numbers and fits(inside.written()):
         # The exporter prints pages about a function that it cannot trace, which is no error here.
         with (
@@ -103,12 +103,12 @@ class _Traced(nn.Module):
     def forward(self, table_rows: Tensor) -> dict[str, Tensor]:
         """Return a tensor for each entry."""
         columns = {
-            one.name: table_rows[:, at].long() if one.classes else table_rows[:, at].clone()
-            for at, one in enumerate(self._names.columns)
+            column.name: table_rows[:, at].long() if column.classes else table_rows[:, at].clone()
+            for at, column in enumerate(self._names.columns)
         }
         returned = returned_by(self._predict, self._call, ColumnTable(columns, table_rows.shape[0]))
-        values = {".".join(one.path): returned[one.path] for one in self._names.entries}
-        tensors = {name: one for name, one in values.items() if isinstance(one, Tensor)}
+        values = {".".join(entry.path): returned[entry.path] for entry in self._names.entries}
+        tensors = {name: output for name, output in values.items() if isinstance(output, Tensor)}
         if len(tensors) < len(returned):
             raise TypeError("predict returns a list")
         return tensors
@@ -118,7 +118,7 @@ def _may_be_missing(predictor: Predictor, model: nn.Module, sample: Sample, colu
     """Whether ``predict`` or the model replaces a missing cell. ONNX Runtime may turn a NaN into any answer."""
     if column.type not in (NUMBER, DATE):
         return False
-    row = sample.rows[0] | {one.name: filler(one) for one in _missing(sample)} | {column.name: math.nan}
+    row = sample.rows[0] | {missing.name: filler(missing) for missing in _missing(sample)} | {column.name: math.nan}
     tensors: list[Any] = []
 
     def seen(_inputs: Inputs, _output: object, found: list[Tensor]) -> list[Tensor]:
@@ -127,15 +127,15 @@ def _may_be_missing(predictor: Predictor, model: nn.Module, sample: Sample, colu
 
     with suppress(Exception):  # of the job's code
         returned = predictor.returned(calling(model, seen), table_of(sample.columns, [row]), [0])
-        tensors += [one for one in returned.values() if isinstance(one, Tensor)]
-        return not any(one.isnan().any() for one in tensors)
+        tensors += [output for output in returned.values() if isinstance(output, Tensor)]
+        return not any(tensor.isnan().any() for tensor in tensors)
     return False
 
 
 def _missing(sample: Sample) -> Sequence[Column]:
     """The columns without a cell in the first row."""
     row = sample.rows[0]
-    return [one for one in sample.columns if one.type in (NUMBER, DATE) and math.isnan(row[one.name])]
+    return [column for column in sample.columns if column.type in (NUMBER, DATE) and math.isnan(row[column.name])]
 
 
 def _not_served(why: str) -> AttemptFailed:

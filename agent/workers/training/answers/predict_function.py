@@ -46,9 +46,9 @@ def rows_of(returned: Returned, entries: Sequence[Entry]) -> Iterator[Sequence[A
     Raises:
         AttemptFailed: the names are not those of ``entries``, or a value has no form in JSON.
     """
-    if returned.keys() != {one.path for one in entries}:
+    if returned.keys() != {entry.path for entry in entries}:
         raise refused("predict returns other names for some rows than for others")
-    return zip(*(_plain(returned[one.path]) for one in entries), strict=True)
+    return zip(*(_plain(returned[entry.path]) for entry in entries), strict=True)
 
 
 def entries_of(returned: Returned, bundle: CodeBundle) -> tuple[Entry, ...]:
@@ -57,7 +57,7 @@ def entries_of(returned: Returned, bundle: CodeBundle) -> tuple[Entry, ...]:
     Raises:
         AttemptFailed: such an answer has floats, and not one for each class.
     """
-    declared = {column_name(one.column): one.names for one in bundle.classes}
+    declared = {column_name(class_list.column): class_list.names for class_list in bundle.classes}
     entries = []
     for path, values in returned.items():
         classes = declared.get(column_name(path[0]), ()) if len(path) == 1 else ()
@@ -78,9 +78,9 @@ def targets_in(table: ColumnTable, entries: Sequence[Entry] = ()) -> list[str]:
 
     These are a folder's labels, and the columns that ``predict`` answers.
     """
-    names = [column_name(one.path[0]) for one in entries if len(one.path) == 1]
+    names = [column_name(entry.path[0]) for entry in entries if len(entry.path) == 1]
     names += (LABEL, LABELS, BOXES) if IMAGE in table else ()
-    return [one for one in dict.fromkeys(names) if one in table]
+    return [name for name in dict.fromkeys(names) if name in table]
 
 
 def refused(what: str, mend: str = EXAMPLE) -> AttemptFailed:
@@ -109,7 +109,7 @@ def _column(name: str, value: object, count: int) -> Tensor | list[Any]:
         if value.shape[0] == count:
             return value
     elif isinstance(value, list | tuple) and len(value) == count:
-        is_numbers = all(isinstance(one, int | float | np.number | np.bool_) for one in value)
+        is_numbers = all(isinstance(child, int | float | np.number | np.bool_) for child in value)
         return torch.as_tensor(np.array(value)) if is_numbers else [*value]
     raise refused(f"predict returns {name!r} without a value for each of its {count} rows")
 
@@ -118,9 +118,9 @@ def _plain(value: object) -> Any:
     if isinstance(value, Tensor | np.ndarray | np.generic):
         return value.tolist()
     if isinstance(value, list | tuple):
-        return [_plain(one) for one in value]
+        return [_plain(child) for child in value]
     if isinstance(value, Mapping):
-        return {str(name): _plain(one) for name, one in value.items()}
+        return {str(name): _plain(child) for name, child in value.items()}
     if value is not None and not isinstance(value, str | int | float):
         raise refused(f"predict returns a value of type {type(value).__name__}")
     return value

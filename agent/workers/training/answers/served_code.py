@@ -62,7 +62,7 @@ def reply(
     try:
         names = read_names(task["names"])
         wanted = {name: (DTYPES[kind], list(shape)) for name, kind, shape in task["inputs"]}
-        rows = [dict(one) for one in task["rows"]]
+        rows = [dict(cells) for cells in task["rows"]]
         responses = [*_responses(answered)]
     except (LookupError, TypeError, ValueError, RuntimeError):
         raise UsageError(NOT_A_TASK) from None
@@ -86,16 +86,16 @@ def reply(
     if not calls:
         return COUNT.pack(0) + orjson.dumps(answers if task.get("is_list") else answers[0])
     inputs = [torch.cat(some) for some in zip(*calls, strict=True)]
-    content = b"".join(one.numpy(force=True).tobytes() for one in inputs)
+    content = b"".join(tensor.numpy(force=True).tobytes() for tensor in inputs)
     return COUNT.pack(len(inputs[0])) + content if names.entries else content
 
 
 def _table(names: ModelNames, row: Mapping[str, Any], image: bytes) -> ColumnTable:
     cells = {name: math.nan if cell is None else cell for name, cell in row.items()}
-    cells |= {one.name: decoded(image, one) for one in names.columns if one.type == IMAGE}
+    cells |= {column.name: decoded(image, column) for column in names.columns if column.type == IMAGE}
     unused = () if names.entries else names.unused
-    cells |= {one.name: cell for one, cell in unused}
-    return table_of((*names.columns, *(one for one, _ in unused)), [cells])
+    cells |= {column.name: cell for column, cell in unused}
+    return table_of((*names.columns, *(column for column, _ in unused)), [cells])
 
 
 def _fitted(inputs: Inputs, wanted: Mapping[str, tuple[torch.dtype, list[int]]], where: str) -> list[Tensor]:
@@ -118,7 +118,7 @@ class _Response:
     def take(self, count: int) -> list[Tensor]:
         """Return the next rows."""
         rows, self._taken = slice(self._taken, self._taken + count), self._taken + count
-        return [(one[rows] if one.dim() else one).clone() for one in self._outputs]
+        return [(tensor[rows] if tensor.dim() else tensor).clone() for tensor in self._outputs]
 
 
 def _responses(answered: bytes) -> Iterator[_Response]:
@@ -127,11 +127,11 @@ def _responses(answered: bytes) -> Iterator[_Response]:
         at, end = LENGTHS.unpack_from(rest)
         body, rest = rest[LENGTHS.size :][:end], rest[LENGTHS.size + end :]
         outputs = []
-        for one in orjson.loads(body[:at])["outputs"]:
-            content = bytearray(body[at:][: one["parameters"]["binary_data_size"]])
-            dtype, at = DTYPES[one["datatype"]], at + len(content)
+        for output in orjson.loads(body[:at])["outputs"]:
+            content = bytearray(body[at:][: output["parameters"]["binary_data_size"]])
+            dtype, at = DTYPES[output["datatype"]], at + len(content)
             flat = torch.frombuffer(content, dtype=dtype) if content else torch.zeros(0, dtype=dtype)
-            outputs.append(flat.reshape(one["shape"]))
+            outputs.append(flat.reshape(output["shape"]))
         yield _Response(outputs)
 
 

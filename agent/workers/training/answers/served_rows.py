@@ -66,7 +66,7 @@ def served_rows(
         else:
             model = _Model(file, names, lambda: stack.enter_context(as_served(bundle, source)))
         tables = (ColumnTable({}, 0) if held_out is None else held_out, *generated_tables(names, model.shape))
-        return packed(model.shape, [[*_answers(model.ask, names, one, bundle)] for one in tables])
+        return packed(model.shape, [[*_answers(model.ask, names, table, bundle)] for table in tables])
 
 
 def _answers(
@@ -74,7 +74,7 @@ def _answers(
 ) -> Iterator[Served]:
     for row in range(table.count):
         try:
-            served = ask({one.name: _sent(one, table, row) for one in names.columns})
+            served = ask({column.name: _sent(column, table, row) for column in names.columns})
         except (AtollError, KeyError, OSError, OverflowError) as error:  # it may lack a column
             served = Served(refusal=str(error)[:REFUSAL_CHARS_MAX])
         if names.prediction is not None:
@@ -114,8 +114,8 @@ def _picture(column: Column, table: ColumnTable, row: int) -> bytes:
 
 def _target(prediction: Prediction, table: ColumnTable, row: int, bundle: CodeBundle) -> list[float]:
     if not prediction.classes:
-        return [float(table[one.column][row]) for one in prediction.values]
-    declared = {column_name(one.column): one.names for one in bundle.classes}
+        return [float(table[term.column][row]) for term in prediction.values]
+    declared = {column_name(class_list.column): class_list.names for class_list in bundle.classes}
     number = float(table[prediction.target][row])
     name = declared[prediction.target][int(number)] if prediction.target in declared else f"{number:g}"
     return [prediction.classes.index(name) if name in prediction.classes else -1]
@@ -155,30 +155,30 @@ class _Model:
         if prediction is None:
             return Served(*flattened(answer))
         if prediction.classes:
-            numbers = [answer["probabilities"][one] for one in prediction.classes]
+            numbers = [answer["probabilities"][label] for label in prediction.classes]
         else:
-            numbers = [answer[one.column] for one in prediction.values]
+            numbers = [answer[term.column] for term in prediction.values]
         return Served(b"", shortened(numbers), self._outputs)
 
     def _ask_code(self, fields: list[FormField]) -> bytes:
         if (code := self._code) is None:
             raise AtollError(self._import_error)
-        given = {one.name: one.content for one in fields}
+        given = {field.name: field.content for field in fields}
         task = orjson.loads(given.pop("task"))
         return served_code.reply(code.function, partial(_reported, code), task, **given)
 
     def _ask_model(self, message: Message) -> Message:
         request = parse_request(*message, self._session.signature)
-        feeds = {one.spec.name: array_of(one, memoryview(message.body)) for one in request.inputs}
-        names = [one.name for one in self._session.signature.outputs]
+        feeds = {tensor.spec.name: array_of(tensor, memoryview(message.body)) for tensor in request.inputs}
+        names = [output.name for output in self._session.signature.outputs]
         found = dict(zip(names, self._session.run_named(names, feeds, run_options()), strict=True))
         if not self._names.entries:
             self._outputs = outputs_by_row(found.values(), 1)[0]
             if self._names.prediction is None:
                 raise _OnlyOutputs
-        outputs = [found[one.spec.name] for one in request.outputs]
+        outputs = [found[output.spec.name] for output in request.outputs]
         sizes = zip(request.outputs, outputs, strict=True)
-        room = sum(one.nbytes if wanted.is_binary else one.size * JSON_BYTES_A_NUMBER for wanted, one in sizes)
+        room = sum(array.nbytes if wanted.is_binary else array.size * JSON_BYTES_A_NUMBER for wanted, array in sizes)
         slot = memoryview(bytearray(HEAD_BYTES + room))
         length = write_answer(slot, request, outputs, model="new", version="1", served_by="")
         return Message(bytes(slot[: length.body_bytes]), length.json_bytes)
@@ -191,7 +191,7 @@ def _reported(code: JobCode, step: Callable[[], Any]) -> Any:
 
 def _body(cells: dict[str, Any]) -> tuple[bytes, str]:
     """Return the body with a row, and its type. In a list, a row is never taken for tensors."""
-    row = {name: b64encode(one).decode() if isinstance(one, bytes) else one for name, one in cells.items()}
+    row = {name: b64encode(cell).decode() if isinstance(cell, bytes) else cell for name, cell in cells.items()}
     only = next(iter(cells.values()))
     return (only, "") if len(cells) == 1 and isinstance(only, bytes) else (orjson.dumps([row]), JSON)
 
@@ -204,7 +204,7 @@ class _Classifier:
     def __init__(self, file: mmap.mmap) -> None:
         graph = bytes(split(file)[0])
         self._pipeline = open_pipeline(
-            graph, read_notes(graph), lambda one: ModelSession(one, "new", "1", (), weights=file)
+            graph, read_notes(graph), lambda serialized: ModelSession(serialized, "new", "1", (), weights=file)
         )
 
     def ask(self, cells: dict[str, Any]) -> Served:
@@ -213,6 +213,6 @@ class _Classifier:
         answer = self._pipeline.answer(
             text, text_pair=next(iter(pair), None), top_k=None, function_to_apply="none", truncation=True
         )
-        scores = {one["label"]: one["score"] for one in answer}
-        logits = np.array([scores[one] for one in self._pipeline.settings["labels"]])
+        scores = {entry["label"]: entry["score"] for entry in answer}
+        logits = np.array([scores[label] for label in self._pipeline.settings["labels"]])
         return Served(b"", shortened(softmax(logits)), shortened(logits))

@@ -41,10 +41,10 @@ def generated_tables(names: ModelNames, shape: Sequence[int]) -> list[ColumnTabl
     They stand in for held-out rows where there are none, and otherwise reach values that these may lack.
     """
     unused = () if names.entries else names.unused
-    predicted = {one.column for one in names.prediction.values} if names.prediction else set()
-    varied = (*names.columns, *(one for one, _ in unused if one.name in predicted))
-    columns = (*names.columns, *(one for one, _ in unused))
-    fillers = {one.name: cell for one, cell in unused}
+    predicted = {term.column for term in names.prediction.values} if names.prediction else set()
+    varied = (*names.columns, *(column for column, _ in unused if column.name in predicted))
+    columns = (*names.columns, *(column for column, _ in unused))
+    fillers = {column.name: cell for column, cell in unused}
     return [table_of(columns, [fillers | row for row in made_up_rows(varied, shape, largest)]) for largest in LARGEST]
 
 
@@ -96,7 +96,7 @@ class Judge:
         if table is not None and table.count:
             found[HELD_OUT] = difference(table, self._held_out, may_refuse=False)
         for rows, served in self._generated:
-            is_any_answered = self._rows != GENERATED or any(one.numbers is not None for one in served)
+            is_any_answered = self._rows != GENERATED or any(answer.numbers is not None for answer in served)
             with quietly():
                 found[GENERATED] = found.get(GENERATED) or difference(rows, served, may_refuse=is_any_answered)
         for kind, text in found.items():
@@ -123,12 +123,12 @@ class Judge:
         if prediction is not None:
             is_named = bool(prediction.target or prediction.units)
             answers = [
-                one.has_answers(prediction, served, has_targets=is_named and served is self._held_out)
-                for one, served in pairs
+                evaluated.has_answers(prediction, served, has_targets=is_named and served is self._held_out)
+                for evaluated, served in pairs
             ]
             if True in answers and False not in answers:
                 return CheckReply(agrees=True, rows=self._rows)
-        outputs = [one.has_outputs(served) for one, served in pairs]
+        outputs = [evaluated.has_outputs(served) for evaluated, served in pairs]
         if True not in outputs or False in outputs:
             return CheckReply(agrees=False, fallback=TENSORS, rows=self._rows)
         if prediction is not None:

@@ -48,7 +48,7 @@ class ClassifierUse:
             self.texts if len(self.texts) <= TEXTS_MAX else (),
             Prediction(0, labels, is_logits=True, target=target) if labels else None,
             code="tokenizer",
-            unused=tuple((one, filler(one)) for one in self.others),
+            unused=tuple((column, filler(column)) for column in self.others),
         )
 
 
@@ -69,15 +69,15 @@ def classifier_use(model: nn.Module, count: int, code: JobCode, sample: Sample) 
         data = steps.load(whole)
         with suppress(Exception):  # its metrics may need more rows
             (steps.evaluate or default_loop.evaluate)(model.eval(), data)
-        by_name = {one.name: one for one in sample.read(whole.reads)}
+        by_name = {column.name: column for column in sample.read(whole.reads)}
         read = [by_name[name] for name in whole.reads]
-        texts = tuple(one for one in read if one.type == TEXT)
-        row = next((one for one in sample.rows if targets_of(one) is not None), sample.rows[0])
+        texts = tuple(column for column in read if column.type == TEXT)
+        row = next((candidate for candidate in sample.rows if targets_of(candidate) is not None), sample.rows[0])
         orders = ((column, class_order(column, count, row, targets_of)) for column in read if column.type == CLASS)
         target, classes = next((pair for pair in orders if pair[1]), (None, ()))
-        others = tuple(one for one in read if one not in texts)
+        others = tuple(column for column in read if column not in texts)
         found = ClassifierUse(texts, others, target, classes)
-        long = table_of(sample.columns, [row | {one.name: LONG_TEXT for one in texts}])
+        long = table_of(sample.columns, [row | {column.name: LONG_TEXT for column in texts}])
         given: Any = steps.first_call(model, steps.load(long))
         if (tokens := given["input_ids"].shape[1]) < len(LONG_TEXT) // 2:
             mask = given.get("attention_mask")

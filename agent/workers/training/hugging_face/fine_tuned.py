@@ -59,7 +59,7 @@ class FineTuned:
         self.model, self.inner = model, transformers_model(model)
         self._bundle, self._base, self._variables = bundle, source / FOLDER, [*variables]
         self.is_detector = bundle.is_detector
-        is_half = any(one.dtype in (torch.float16, torch.bfloat16) for one in model.parameters())
+        is_half = any(parameter.dtype in (torch.float16, torch.bfloat16) for parameter in model.parameters())
         self.classes: tuple[str, ...] = ()
         """The job's, in the order of a classifier's outputs; empty: not known."""
         self.is_unnamed = False
@@ -95,7 +95,7 @@ class FineTuned:
     def _obstacle(self) -> str:
         """Return why the adapter cannot be merged; empty if it can."""
         if self.model is self.inner:
-            is_injected = any(hasattr(one, "base_layer") for one in self.model.modules())
+            is_injected = any(hasattr(module, "base_layer") for module in self.model.modules())
             return "its adapter was added without get_peft_model" if is_injected else ""
         config: Any = self.model.active_peft_config
         if config.is_prompt_learning or getattr(config, "alora_invocation_tokens", None):
@@ -110,7 +110,7 @@ class FineTuned:
         """
         from transformers import AutoTokenizer, PreTrainedTokenizerBase  # noqa: PLC0415 - the job brings it
 
-        own = {id(one): one for one in self._variables if isinstance(one, PreTrainedTokenizerBase)}
+        own = {id(variable): variable for variable in self._variables if isinstance(variable, PreTrainedTokenizerBase)}
         if len(own) > 1:
             raise AttemptFailed(
                 "it is not clear which tokenizer belongs to the model",
@@ -137,7 +137,7 @@ class FineTuned:
         head, words = self.inner.get_output_embeddings(), None
         if head is not None and getattr(self.inner.config, "tie_word_embeddings", False):
             words = self.inner.get_input_embeddings()
-        if words is not None and any(hasattr(one, "base_layer") for one in (head, words)):
+        if words is not None and any(hasattr(module, "base_layer") for module in (head, words)):
             # peft would add the adapter of one of them to the matrix that both use.
             layer = getattr(head, "base_layer", head)
             layer.weight = nn.Parameter(layer.weight.detach().clone())
@@ -180,7 +180,7 @@ class FineTuned:
         """Write the folder, with the adapter in a subfolder, as a tar file; raises as ``save``."""
         with tempfile.TemporaryDirectory(dir=file.parent) as made, tarfile.open(file, "w") as out:
             self.save(Path(made), with_adapter=True)
-            for path in sorted(one for one in Path(made).rglob("*") if one.is_file()):
+            for path in sorted(member for member in Path(made).rglob("*") if member.is_file()):
                 entry = tarfile.TarInfo(path.relative_to(made).as_posix())  # without time and owner
                 entry.size = path.stat().st_size
                 with path.open("rb") as content:
@@ -211,7 +211,7 @@ class FineTuned:
         is_inherited = {str(at): name for at, name in enumerate(names)} == of_base or names == numbers
         if self.is_unnamed:
             return numbers
-        has_classes = any(len(one.names) >= len(names) for one in self._bundle.classes)
+        has_classes = any(len(class_list.names) >= len(names) for class_list in self._bundle.classes)
         return (self.classes or numbers) if is_inherited and has_classes else names
 
     def _outputs(self, model: nn.Module) -> list[Tensor]:
@@ -219,8 +219,8 @@ class FineTuned:
         if self.inner.main_input_name != "input_ids":
             return []
         with torch.no_grad():
-            given = {name: one[:1] for name, one in self.inner.dummy_inputs.items()}
-            return [one for _, one in named_tensors(model(**given))[:1]]
+            given = {name: tensor[:1] for name, tensor in self.inner.dummy_inputs.items()}
+            return [tensor for _, tensor in named_tensors(model(**given))[:1]]
 
 
 def difference(found: Tensor, wanted: Tensor) -> float:

@@ -113,7 +113,7 @@ def _check_detector(model: FineTuned, pipeline: Pipeline, evaluate: Evaluate) ->
 
 def _check_classifier(model: FineTuned, session: Pipeline, evaluate: Evaluate) -> CheckReply:
     """Let the file answer each call of the model, one text at a time and without padding, as a site serves it."""
-    names = [one.name for one in session.sessions[0].signature.inputs]
+    names = [spec.name for spec in session.sessions[0].signature.inputs]
     tokenizer, errors = model.tokenizer(), list[float]()
     positional = [*inspect.signature(model.model.forward).parameters]
 
@@ -123,10 +123,10 @@ def _check_classifier(model: FineTuned, session: Pipeline, evaluate: Evaluate) -
             mask = tokens != (-1 if tokenizer.pad_token_id is None else tokenizer.pad_token_id)
         inputs = {name: torch.zeros_like(tokens) if given.get(name) is None else given[name].cpu() for name in names}
         feeds = (
-            {name: one[row, kept][None].long().numpy() for name, one in inputs.items()}
+            {name: tensor[row, kept][None].long().numpy() for name, tensor in inputs.items()}
             for row, kept in enumerate(mask.cpu().bool())
         )
-        return torch.from_numpy(np.concatenate([session.run(one)[0] for one in feeds]))
+        return torch.from_numpy(np.concatenate([session.run(feed)[0] for feed in feeds]))
 
     def answer(_model: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any], output: Any) -> None:
         given = dict(zip(positional, args, strict=False)) | kwargs
@@ -142,7 +142,7 @@ def _check_classifier(model: FineTuned, session: Pipeline, evaluate: Evaluate) -
                 model.model.cpu()(
                     **tokenizer(decoder.TEXT, truncation=True, max_length=16, return_tensors="pt"), return_dict=True
                 )
-    is_equal = all(one <= model.error_max for one in errors)
+    is_equal = all(error <= model.error_max for error in errors)
     if is_equal or not has_answered:
         return CheckReply(is_equal)
     return compared(all_metrics(evaluate(model.model)), of_file)

@@ -51,7 +51,7 @@ def _generator(merged: Path, converted: Path) -> bytes:
     templates = tokenizer.chat_template
     files = TokenizerFiles(
         _json(converted / "tokenizer.json"),
-        {name: one for name, one in tokenizer.special_tokens_map.items() if isinstance(one, str)},
+        {name: token for name, token in tokenizer.special_tokens_map.items() if isinstance(token, str)},
         templates if isinstance(templates, dict) else {"default": templates or ""},
     )
     graph = (converted / "model.onnx").read_bytes()

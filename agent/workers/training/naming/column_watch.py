@@ -72,7 +72,7 @@ class ColumnWatch(TorchFunctionMode):
         super().__init__()
         self._of_classes = of_classes
         # With the tensor itself, so that no other gets its id.
-        self._sources = {id(one): (one, frozenset({name})) for name, one in columns.items()}
+        self._sources = {id(column): (column, frozenset({name})) for name, column in columns.items()}
         self._masks: set[int] = set()
         """Results of ``isnan``."""
         self.not_linear: set[str] = set()
@@ -81,7 +81,7 @@ class ColumnWatch(TorchFunctionMode):
 
     def sources(self, value: object) -> frozenset[str]:
         """Return the columns that the tensors in a value were computed from."""
-        return frozenset().union(*(self._sources[id(one)][1] for one in self._watched(value)))
+        return frozenset().union(*(self._sources[id(tensor)][1] for tensor in self._watched(value)))
 
     def __torch_function__(
         self, func: Callable[..., Any], types: Any, args: Sequence[Any] = (), kwargs: Any = None
@@ -98,38 +98,38 @@ class ColumnWatch(TorchFunctionMode):
             if name not in DESCRIBING:
                 self.escaped |= sources
             return
-        operands = {id(one) for one in _tensors(given)}
-        if any(id(one) in operands and self.sources(one) != sources for one in made):
+        operands = {id(tensor) for tensor in _tensors(given)}
+        if any(id(tensor) in operands and self.sources(tensor) != sources for tensor in made):
             self.escaped |= sources  # written in place, and so into all views of that tensor
         is_one_class = len(sources) == 1 and sources <= self._of_classes
         if name == "isnan":
             self._masks.add(id(result))
         elif not (is_one_class or self._is_linear(name, given, watched, made)):
             self.not_linear |= sources
-        self._sources |= {id(one): (one, sources) for one in made}
+        self._sources |= {id(tensor): (tensor, sources) for tensor in made}
 
     def _is_linear(self, name: str, given: Any, watched: list[Tensor], made: list[Tensor]) -> bool:
         args, kwargs = given
         if name in CHOICES:
-            conditions = [one for one in watched if one.dtype == torch.bool]
-            return all(id(one) in self._masks for one in conditions)
-        is_rounded = any(not one.is_floating_point() for one in made) and any(
-            one.dtype != made[0].dtype for one in watched
+            conditions = [tensor for tensor in watched if tensor.dtype == torch.bool]
+            return all(id(condition) in self._masks for condition in conditions)
+        is_rounded = any(not tensor.is_floating_point() for tensor in made) and any(
+            tensor.dtype != made[0].dtype for tensor in watched
         )
-        is_coarse = any(one.is_floating_point() and one.element_size() < FLOAT32_BYTES for one in made)
+        is_coarse = any(tensor.is_floating_point() and tensor.element_size() < FLOAT32_BYTES for tensor in made)
         if is_rounded or is_coarse or (kwargs or {}).get("rounding_mode"):
             return False
         if name in PRODUCTS or name in OF_FIRST:
-            return len(watched) == 1 and (name in PRODUCTS or any(watched[0] is one for one in args[:1]))
+            return len(watched) == 1 and (name in PRODUCTS or any(watched[0] is arg for arg in args[:1]))
         return name in LINEAR
 
     def _watched(self, value: object) -> list[Tensor]:
-        return [one for one in _tensors(value) if id(one) in self._sources]
+        return [tensor for tensor in _tensors(value) if id(tensor) in self._sources]
 
 
 def _tensors(value: object) -> Iterator[Tensor]:
     if isinstance(value, Tensor):
         yield value
     elif isinstance(value, list | tuple | dict):
-        for one in value.values() if isinstance(value, dict) else value:
-            yield from _tensors(one)
+        for child in value.values() if isinstance(value, dict) else value:
+            yield from _tensors(child)

@@ -26,13 +26,13 @@ def fit_terms(columns: Sequence[Column], base: Row, values: Values) -> list[Term
     """Change one cell of ``base`` at a time; None if an element changes with two of them, or cannot be computed."""
     if (start := values(base)) is None or not start.isfinite().all():
         return None
-    terms = [Term(offset=_rounded(one)) for one in start.tolist()]
+    terms = [Term(offset=_rounded(offset)) for offset in start.tolist()]
     for column in columns:
         cells: list[float] = [*range(len(column.classes))] or [base[column.name] + STEP]
         if column.may_be_missing and column.type in (NUMBER, DATE):
             cells.append(math.nan)
         found = [values(base | {column.name: cell}) for cell in cells]
-        changed = [one for one in found if one is not None and one.shape == start.shape]
+        changed = [result for result in found if result is not None and result.shape == start.shape]
         if len(changed) < len(cells):
             return None
         table = torch.stack(changed)
@@ -48,7 +48,7 @@ def confirms(terms: Sequence[Term], rows: Iterable[Row], values: Values) -> bool
     """Whether the terms give the function's elements for these rows, as far as it has some."""
     for row in rows:
         if (wanted := values(row)) is not None:
-            found = torch.tensor([one.value(row) for one in terms], dtype=torch.float64)
+            found = torch.tensor([term.value(row) for term in terms], dtype=torch.float64)
             if found.shape != wanted.shape or not is_close(found, wanted):
                 return False
     return True

@@ -31,16 +31,16 @@ def made_up_table(outline: DataOutline, bundle: CodeBundle, *, is_other: bool = 
 
     ``is_other``: with other cells and more rows, to find out whether a model depends on them.
     """
-    columns = [column_of(one, bundle, is_folder=outline.is_folder) for one in outline.columns]
+    columns = [column_of(column, bundle, is_folder=outline.is_folder) for column in outline.columns]
     shape = (1, *outline.image_size) if outline.image_size else ()
     some = made_up_rows(columns, shape, LARGEST[is_other])
-    count = max(len(some), *(len(one.classes) for one in columns)) + is_other
+    count = max(len(some), *(len(column.classes) for column in columns)) + is_other
     rows = [
-        some[at % len(some)] | {one.name: at % len(one.classes) for one in columns if one.classes}
+        some[at % len(some)] | {column.name: at % len(column.classes) for column in columns if column.classes}
         for at in range(count)
     ]
     if is_other:
-        rows[-1] |= {one.name: "words that no other row has " * 20 for one in columns if one.type == TEXT}
+        rows[-1] |= {column.name: "words that no other row has " * 20 for column in columns if column.type == TEXT}
     table = table_of(columns, rows)
     table.infos = outline.columns
     return table
@@ -49,7 +49,8 @@ def made_up_table(outline: DataOutline, bundle: CodeBundle, *, is_other: bool = 
 def specs_of(inputs: Mapping[str, Tensor]) -> tuple[InputSpec, ...]:
     """Describe a model's inputs without their values."""
     return tuple(
-        InputSpec(name, str(one.dtype).removeprefix("torch."), tuple(one.shape[1:])) for name, one in inputs.items()
+        InputSpec(name, str(tensor.dtype).removeprefix("torch."), tuple(tensor.shape[1:]))
+        for name, tensor in inputs.items()
     )
 
 
@@ -57,10 +58,10 @@ def made_up_inputs(outline: DataOutline) -> dict[str, Tensor]:
     """Return one row for each input. Whole numbers are 1, which serves as an index and as a mask."""
     generator = torch.Generator().manual_seed(0)
     found = {}
-    for one in outline.inputs:
-        dtype, shape = getattr(torch, one.dtype), (1, *one.shape)
+    for spec in outline.inputs:
+        dtype, shape = getattr(torch, spec.dtype), (1, *spec.shape)
         values = torch.rand(shape, generator=generator) if dtype.is_floating_point else torch.ones(shape)
-        found[one.name] = values.to(dtype)
+        found[spec.name] = values.to(dtype)
     return found
 
 
@@ -71,7 +72,7 @@ def check_same(first: Parameters, second: Parameters) -> None:
         AttemptFailed: they do not.
     """
     for name in sorted({*first.tensors, *second.tensors}):
-        pair = [one.tensors.get(name) for one in (first, second)]
+        pair = [parameters.tensors.get(name) for parameters in (first, second)]
         if pair[0] is None or pair[1] is None or not np.array_equal(pair[0], pair[1]):
             raise AttemptFailed(TAKES_CELLS, why=f"{name} does", summary=TAKES_CELLS)
 
@@ -80,5 +81,5 @@ def image_size(table: ColumnTable) -> tuple[int, ...]:
     """Return the height and width that all images of a site have; nothing if they differ, or there are none."""
     if (files := table.lazy_images) is not None:
         return tuple(getattr(files, "size", None) or ())[::-1]
-    is_idx = any(one.kind == IDX for one in table.infos)
+    is_idx = any(info.kind == IDX for info in table.infos)
     return tuple(torch.as_tensor(table.take([])[IMAGE]).shape[-2:]) if is_idx else ()

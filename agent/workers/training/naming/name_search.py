@@ -198,17 +198,17 @@ class _Search:
 
     def _output(self, row: Row) -> object:
         inputs = self._inputs(row) or {}
-        return call(self._model.cpu(), {name: as_float32(one).cpu() for name, one in inputs.items()})
+        return call(self._model.cpu(), {name: as_float32(tensor).cpu() for name, tensor in inputs.items()})
 
     def _check(self, batch: Inputs) -> None:
         """Check that single rows give what the model has got for the whole table, each time."""
         if not self._known:
             raise Unproven(NOT_ALONE)
-        size = sum(one[0].numel() for one in self._example.values())
-        shapes = (batch[name].shape[1:] == one.shape[1:] for name, one in self._example.items())
+        size = sum(tensor[0].numel() for tensor in self._example.values())
+        shapes = (batch[name].shape[1:] == tensor.shape[1:] for name, tensor in self._example.items())
         if not all(shapes) or any(len(found) != size for _, found in self._known):
             raise Unproven(OTHER_SHAPE)
-        is_found = (any(is_close(found, one) for _, found in self._known) for one in self._batch)
+        is_found = (any(is_close(found, tensor) for _, found in self._known) for tensor in self._batch)
         if not all(is_found) or not all(self._gives(row, found) for row, found in self._known * 2):
             raise Unproven(OTHER_VALUES)
 
@@ -216,10 +216,10 @@ class _Search:
     def _watched(self) -> tuple[ColumnWatch, frozenset[str]]:
         """Watch one row; also return the columns that may have reached the model."""
         table = self._table(self._row)
-        numbers = [one.name for one in self._columns if one.type not in (TEXT, IMAGE)]
+        numbers = [column.name for column in self._columns if column.type not in (TEXT, IMAGE)]
         watch = ColumnWatch(
             {name: one for name in numbers if isinstance(one := table[name], Tensor)},
-            frozenset(one.name for one in self._columns if one.type == CLASS),
+            frozenset(column.name for column in self._columns if column.type == CLASS),
         )
         with watch:
             inputs = self._code.of_row(table)
@@ -234,14 +234,16 @@ class _Search:
             return False
         cells = [self._known[-1][0][column.name], *(() if column.type == TEXT else (filler(column), 0))]
         found = ((self._values(row | {column.name: cell}), wanted) for row, wanted in self._known for cell in cells)
-        return all(one is None or (one.shape == wanted.shape and _is_same(one, wanted)) for one, wanted in found)
+        return all(
+            result is None or (result.shape == wanted.shape and _is_same(result, wanted)) for result, wanted in found
+        )
 
     def _is_target(self, column: Column) -> bool:
         cells = [row[column.name] for row, _ in self._known]
         cells += [] if column.type == TEXT else range(len(column.classes) or 3)[:TRIALS]
         first = self._targets.of(self._row)
         others = (self._targets.of(self._row | {column.name: cell}) for cell in cells)
-        is_target = first is not None and any(one is not None and not _is_same(one, first) for one in others)
+        is_target = first is not None and any(result is not None and not _is_same(result, first) for result in others)
         if is_target and self._values(self._row | {column.name: filler(column)}) is None:
             raise Unproven(TEXT_TARGET if column.type == TEXT else NOT_ALONE)
         return is_target
@@ -262,7 +264,7 @@ class _Search:
         if found.isfinite().all():
             return True
         with suppress(Exception):
-            return all(one.isfinite().all() for _, one in named_tensors(self._output(row)))
+            return all(tensor.isfinite().all() for _, tensor in named_tensors(self._output(row)))
         return False
 
     def _terms(self, columns: Sequence[Column], base: Row) -> dict[str, tuple[Term, ...]]:
@@ -274,14 +276,14 @@ class _Search:
             return {}
         random = Random(1)  # noqa: S311 - not a secret
         rows = [base | made_up_numbers(columns, random) for _ in range(TRIALS)]
-        rows += [rows[0] | {one.name: math.nan} for one in columns if one.may_be_missing]
+        rows += [rows[0] | {column.name: math.nan} for column in columns if column.may_be_missing]
         # Where a term is 0, the rounding of a large offset shows.
-        zeros = {one.column: round(-one.offset / one.scale) for one in terms if one.offset and one.scale}
-        rows.append(base | {one.name: zeros.get(one.name, 0) for one in columns})
+        zeros = {term.column: round(-term.offset / term.scale) for term in terms if term.offset and term.scale}
+        rows.append(base | {column.name: zeros.get(column.name, 0) for column in columns})
         if not confirms(terms, [*rows, *(row for row, _ in self._known)], self._values):
             return {}
         rest = iter(terms)
-        return {name: tuple(next(rest) for _ in range(one[0].numel())) for name, one in self._example.items()}
+        return {name: tuple(next(rest) for _ in range(tensor[0].numel())) for name, tensor in self._example.items()}
 
 
 def _may_be_linear(columns: Sequence[Column], watch: ColumnWatch) -> bool:

@@ -41,12 +41,12 @@ class Targets:
         self._scores = torch.zeros(1, 0)
         with suppress(AttemptFailed):
             self._scores = prediction(output).clone()
-            tensors = [one for _, one in named_tensors(output)]
-            self._place = [one is prediction(output) for one in tensors].index(True)
-        for _, one in named_tensors(output):  # nothing of that row may reach the note
-            one.data = torch.zeros_like(one)
+            tensors = [tensor for _, tensor in named_tensors(output)]
+            self._place = [tensor is prediction(output) for tensor in tensors].index(True)
+        for _, tensor in named_tensors(output):  # nothing of that row may reach the note
+            tensor.data = torch.zeros_like(tensor)
         found = self._evaluated(row, self._scores)
-        self._kind = next((one for one in OUTPUTS if one in found and "targets" in found), "")
+        self._kind = next((name for name in OUTPUTS if name in found and "targets" in found), "")
         """What the code's own ``evaluate`` returns for the built-in metrics; empty: nothing."""
 
     def of(self, row: Row) -> Tensor | None:
@@ -81,13 +81,13 @@ class Targets:
         return True
 
     def _values(self, targets: Sequence[Column]) -> Prediction | None:
-        if any(one.type not in (NUMBER, INTEGER) for one in targets):
+        if any(target.type not in (NUMBER, INTEGER) for target in targets):
             return None
         terms, random = fit_terms(targets, self._row, self.of), Random(1)  # noqa: S311 - not a secret
         trials = [self._row | made_up_numbers(targets, random) for _ in range(TRIALS)]
         if terms is None or not confirms(terms, trials, self.of):
             return None
-        names = {one.column for one in terms if one.column and one.scale}
+        names = {term.column for term in terms if term.column and term.scale}
         if not len(names) == len(terms) == self._scores.numel():
             return None
         zeros = torch.zeros_like(self._scores)
@@ -95,7 +95,7 @@ class Targets:
         if start is None or far is None or len(start) != len(terms) or not (far - start).isfinite().all():
             return None
         values = map(inverted, terms, ((far - start) / STEP).tolist(), start.tolist())
-        units = (inverted(one, 1, 0) for one in terms)
+        units = (inverted(term, 1, 0) for term in terms)
         return Prediction(self._place, values=tuple(values), units=tuple(units))
 
     def _returned(self, scores: Tensor) -> Tensor | None:
@@ -142,7 +142,7 @@ def class_order(column: Column, count: int, row: Row, targets_of: Callable[[Row]
         target = targets_of(row | {column.name: cell})
         if target is not None and target.numel() == 1 and float(target) in range(count):
             found[int(target)].append(name)
-    return tuple(one[0] for one in found) if all(len(one) == 1 for one in found) else ()
+    return tuple(columns[0] for columns in found) if all(len(columns) == 1 for columns in found) else ()
 
 
 def are_probabilities(scores: Tensor) -> bool:

@@ -21,7 +21,7 @@ class Preprocessing:
 
     def __init__(self, function: Callable[[str], Any], inputs: Sequence[str]) -> None:
         """``function`` returns what the code defines under a name. ``inputs``: the names of the exported model's."""
-        load, evaluate = (one if callable(one) else None for one in map(function, ("load", "evaluate")))
+        load, evaluate = (hook if callable(hook) else None for hook in map(function, ("load", "evaluate")))
         self.load: Callable[[ColumnTable], Any] = load or (lambda table: table)
         self.evaluate: Callable[[nn.Module, Any], Any] | None = evaluate
         self._inputs = inputs
@@ -46,13 +46,13 @@ class Preprocessing:
         with torch.no_grad():
             given = self.first_call(model, self.load(table)) or {}
         found = {name: given.get(name) for name in self._inputs}
-        batch = {name: one for name, one in found.items() if isinstance(one, Tensor) and one.dim()}
+        batch = {name: tensor for name, tensor in found.items() if isinstance(tensor, Tensor) and tensor.dim()}
         return batch if len(batch) == len(found) and all(map(len, batch.values())) else None
 
     def of_row(self, table: ColumnTable) -> dict[str, Tensor] | None:
         """As ``of_table`` for a table of one row, and without the model, which a serving site does not build."""
         found = self.of_table(table, self._stand_in)
-        return found if found and all(len(one) == 1 for one in found.values()) else None
+        return found if found and all(len(tensor) == 1 for tensor in found.values()) else None
 
 
 @contextmanager

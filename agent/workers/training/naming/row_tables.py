@@ -65,14 +65,14 @@ class Sample:
         Raises:
             Unproven: one cannot be sent, or named.
         """
-        if reason := next((self.unfit[one] for one in names if one in self.unfit), ""):
+        if reason := next((self.unfit[name] for name in names if name in self.unfit), ""):
             raise Unproven(reason)
-        return [one for one in self.columns if one.name in names]
+        return [column for column in self.columns if column.name in names]
 
 
 def kept_rows(table: ColumnTable) -> ColumnTable | None:
     """Return a few rows from all over a table, whose classes may be sorted; None if it is too wide to be named."""
-    is_of_images = any(_TYPES.get(one.kind) == IMAGE for one in table.infos)
+    is_of_images = any(_TYPES.get(info.kind) == IMAGE for info in table.infos)
     count = min(table.count, IMAGE_ROWS if is_of_images else ROWS)
     rows = [at * table.count // count for at in range(count)]
     return table.take(rows) if rows and len(table) <= COLUMNS_KEPT_MAX else None
@@ -94,8 +94,10 @@ def real_sample(table: ColumnTable, bundle: CodeBundle, *, is_folder: bool) -> S
         is_plain = isinstance(values, Tensor) and column.type != IMAGE
         cells[info.name] = values.tolist() if is_plain else values  # type: ignore[union-attr]
     source = words(bundle).casefold()
-    told = PLAIN.told_names(table.infos, {one.name for one in columns if source.has_string(one.name)})
-    unfit |= {one.name: MAY_BE_CELLS for one in columns if one.name not in told or _is_hidden(one)}
+    told = PLAIN.told_names(table.infos, {candidate.name for candidate in columns if source.has_string(candidate.name)})
+    unfit |= {
+        candidate.name: MAY_BE_CELLS for candidate in columns if candidate.name not in told or _is_hidden(candidate)
+    }
     rows = [{name: some[at] for name, some in cells.items()} for at in range(table.count)]
     return Sample(columns, rows, unfit)
 
@@ -106,16 +108,16 @@ def made_up_sample(infos: Sequence[ColumnInfo], bundle: CodeBundle, shape: Seque
     Raises:
         Unproven: the report lacks some, or parts of their names.
     """
-    if not 0 < len(infos) <= COLUMNS_MAX or any(len(one.name) >= NAME_CHARS_MAX for one in infos):
+    if not 0 < len(infos) <= COLUMNS_MAX or any(len(info.name) >= NAME_CHARS_MAX for info in infos):
         raise Unproven(NO_COLUMNS)
     if bundle.has_predict:  # it never gets them
-        infos = [one for one in infos if one.kind not in (BOXES, BOX_CLASSES)]
-    if any(one.kind not in _TYPES or one.name == "path" for one in infos):
+        infos = [info for info in infos if info.kind not in (BOXES, BOX_CLASSES)]
+    if any(info.kind not in _TYPES or info.name == "path" for info in infos):
         raise Unproven(NOT_SENT)
-    columns = [column_of(one, bundle, is_folder=False) for one in infos]
-    is_unnamed = all(one.type == TEXT for one in columns)
-    unfit = {one.name: MAY_BE_CELLS for one in infos if is_unnamed and not one.is_named}
-    unfit |= {one.name: MAY_BE_CELLS for one in columns if _is_hidden(one)}
+    columns = [column_of(info, bundle, is_folder=False) for info in infos]
+    is_unnamed = all(column.type == TEXT for column in columns)
+    unfit = {info.name: MAY_BE_CELLS for info in infos if is_unnamed and not info.is_named}
+    unfit |= {column.name: MAY_BE_CELLS for column in columns if _is_hidden(column)}
     return Sample(columns, made_up_rows(columns, shape, 2)[:ROWS], unfit)
 
 
@@ -144,8 +146,8 @@ def made_up_rows(columns: Sequence[Column], shape: Sequence[int], largest: int) 
             return number if number < len(column.classes) else random.randrange(len(column.classes))
         return random.randrange(largest) + random.random() * (column.type != INTEGER)
 
-    count = IMAGE_ROWS if any(one.type == IMAGE for one in columns) else MADE_UP_ROWS
-    return [{one.name: cell(one, number) for one in columns} for number in range(count)]
+    count = IMAGE_ROWS if any(column.type == IMAGE for column in columns) else MADE_UP_ROWS
+    return [{column.name: cell(column, number) for column in columns} for number in range(count)]
 
 
 def _image_size(shape: Sequence[int], channels: Sequence[int]) -> Sequence[int]:
@@ -159,23 +161,25 @@ def _image_size(shape: Sequence[int], channels: Sequence[int]) -> Sequence[int]:
 def made_up_numbers(columns: Sequence[Column], random: Random) -> Row:
     """Return cells of all sizes for columns without texts or images; float32 holds them exactly."""
     row: Row = {}
-    for one in columns:
+    for column in columns:
         number = random.randint(-64, 64) * random.choice((1, 64, 4096))
-        whole = random.randrange(len(one.classes)) if one.classes else number
-        row[one.name] = number / 64 if one.type in (NUMBER, DATE) else whole
+        whole = random.randrange(len(column.classes)) if column.classes else number
+        row[column.name] = number / 64 if column.type in (NUMBER, DATE) else whole
     return row
 
 
 def filler(column: Column) -> Cell:
     """Return the cell for a column that requests do not have. Code may leave out rows with 0, or without a class."""
     if column.classes:
-        return next((at for at, one in enumerate(column.classes) if one not in ("", OTHERS)), 0)
+        return next((at for at, label in enumerate(column.classes) if label not in ("", OTHERS)), 0)
     return "" if column.type == TEXT else 1
 
 
 def table_of(columns: Sequence[Column], rows: Sequence[Row]) -> ColumnTable:
     """Return the rows as the code gets those that are held out."""
-    return ColumnTable({one.name: _values(one, [row[one.name] for row in rows]) for one in columns}, len(rows))
+    return ColumnTable(
+        {column.name: _values(column, [row[column.name] for row in rows]) for column in columns}, len(rows)
+    )
 
 
 def decoded(content: bytes, column: Column) -> Tensor:
@@ -200,8 +204,8 @@ def decoded(content: bytes, column: Column) -> Tensor:
 def column_of(info: ColumnInfo, bundle: CodeBundle, *, is_folder: bool) -> Column:
     """Return a column of the data as a request has it."""
     name, kind = info.name, _TYPES.get(info.kind, TEXT)
-    wanted = {column_name(key): one for key, one in bundle.types}.get(name, "")
-    declared = next((one.names for one in bundle.classes if column_name(one.column) == name), ())
+    wanted = {column_name(key): dtype for key, dtype in bundle.types}.get(name, "")
+    declared = next((class_list.names for class_list in bundle.classes if column_name(class_list.column) == name), ())
     if kind == CLASS and declared:
         return Column(name, CLASS, classes=declared)
     if kind == CLASS or wanted == "int64":  # the labels of IDX files are numbers
@@ -218,8 +222,8 @@ def _values(column: Column, cells: list[Any]) -> Any:
     if column.type == TEXT:
         return cells
     if column.type == IMAGE:
-        is_alike = len({one.shape for one in cells}) == 1
-        return torch.stack(cells) if is_alike else [one.clone() for one in cells]
+        is_alike = len({cell.shape for cell in cells}) == 1
+        return torch.stack(cells) if is_alike else [cell.clone() for cell in cells]
     if column.type in (CLASS, INTEGER):
-        return torch.tensor([int(one) for one in cells], dtype=torch.int64)
+        return torch.tensor([int(cell) for cell in cells], dtype=torch.int64)
     return torch.tensor(cells, dtype=torch.float64 if column.form else torch.float32)

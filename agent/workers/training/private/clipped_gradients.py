@@ -48,11 +48,13 @@ class ClippedGradients:
         self._model, self._clip, self._losses = model, clip, losses
         self._is_strict, self._has_told = is_strict, False
         self._module = _LossModule(model, losses)
-        self._named = {name: one for name, one in self._module.named_parameters() if one.requires_grad}
+        self._named = {
+            name: parameter for name, parameter in self._module.named_parameters() if parameter.requires_grad
+        }
         self.trained = [*self._named.values()]
         is_on_gpu = any(parameter.device.type == "cuda" for parameter in self.trained)
         values = GPU_VALUES_AT_ONCE if is_on_gpu else VALUES_AT_ONCE
-        self._at_once = values // max(1, sum(one.numel() for one in self.trained))
+        self._at_once = values // max(1, sum(parameter.numel() for parameter in self.trained))
         if trial is not None:
             state = SavedState(model, losses)
             with unchanged(model), suppress(*ROW_ERRORS):
@@ -65,7 +67,7 @@ class ClippedGradients:
         ``weights``: a factor from 0 to 1 for each row, which applies after clipping.
         """
         state = SavedState(self._model, self._losses)
-        totals = [torch.zeros_like(one, dtype=torch.float32) for one in self.trained]
+        totals = [torch.zeros_like(parameter, dtype=torch.float32) for parameter in self.trained]
         weights = (torch.ones(len(inputs)) if weights is None else weights).to(inputs.device)
         for rows in torch.split(torch.arange(len(inputs)), max(1, self._at_once)):
             for some, gradients in self._gradients(inputs, targets, rows, state):
@@ -100,7 +102,7 @@ class ClippedGradients:
             finally:
                 state.restore()
             if found:
-                yield row, [one.to_dense()[None] for one in found]
+                yield row, [gradient.to_dense()[None] for gradient in found]
         if why:
             self._at_once = 1
             print(f"{ONE_BY_ONE}: {why}")  # noqa: T201 - into the job's log
@@ -110,7 +112,7 @@ class ClippedGradients:
             found: Tensor = functional_call(self._module, values, row)
             return found.sum()
 
-        values = {name: one.detach() for name, one in self._named.items()}
+        values = {name: parameter.detach() for name, parameter in self._named.items()}
         each = torch.vmap(grad_and_value(loss), (None, 0, 0), randomness="different")
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "There is a performance drop")
@@ -120,14 +122,14 @@ class ClippedGradients:
         return [*gradients.values()]
 
     def _add(self, totals: list[Tensor], gradients: Sequence[Tensor], weights: Tensor) -> None:
-        flat = [one.reshape(len(weights), -1).float() for one in gradients]
-        norms = torch.stack([one.norm(dim=1) for one in flat]).norm(dim=0)
+        flat = [gradient.reshape(len(weights), -1).float() for gradient in gradients]
+        norms = torch.stack([gradient.norm(dim=1) for gradient in flat]).norm(dim=0)
         factors = weights * (self._clip / (norms + NORM_MIN)).clamp(max=1.0)
         if not (self._is_strict or (is_finite := norms.isfinite()).all()):
             self._tell("its gradient is not finite")
-            factors, flat = factors[is_finite], [one[is_finite] for one in flat]
-        for total, one in zip(totals, flat, strict=True):
-            total.add_((factors @ one).view(total.shape))
+            factors, flat = factors[is_finite], [gradient[is_finite] for gradient in flat]
+        for total, gradient in zip(totals, flat, strict=True):
+            total.add_((factors @ gradient).view(total.shape))
 
     def _tell(self, why: str) -> None:
         if not self._has_told:
@@ -154,9 +156,9 @@ def unchanged(model: nn.Module) -> Iterator[None]:
     """
 
     def tensors() -> list[Tensor]:
-        return [one.detach() for one in (*model.parameters(), *model.buffers())]
+        return [tensor.detach() for tensor in (*model.parameters(), *model.buffers())]
 
-    before = [one.clone() for one in tensors()]
+    before = [tensor.clone() for tensor in tensors()]
     yield
     after = tensors()
     if len(after) != len(before) or not all(map(_is_same, before, after)):

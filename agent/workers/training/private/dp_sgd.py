@@ -72,10 +72,10 @@ class PrivateData:
         if self._is_used:
             raise AttemptFailed(STEPS_SPENT, summary=STEPS_SPENT)
         self._is_used = True
-        weights = [] if class_weights is None else [float(one) for one in class_weights]
-        if class_weights is not None and not (any(weights) and all(0 <= one < math.inf for one in weights)):
+        weights = [] if class_weights is None else [float(weight) for weight in class_weights]
+        if class_weights is not None and not (any(weights) and all(0 <= weight < math.inf for weight in weights)):
             raise AttemptFailed(NOT_WEIGHTS, summary=NOT_WEIGHTS)
-        shares = {number: one / max(weights) for number, one in enumerate(weights)}
+        shares = {number: weight / max(weights) for number, weight in enumerate(weights)}
         return self._steps(partial(loss_of_row, self._model, loss), shares)
 
     def _steps(self, losses: Callable[[Tensor, Tensor], Tensor], shares: dict[int, float]) -> Iterator[int]:
@@ -85,13 +85,13 @@ class PrivateData:
             raise AttemptFailed(NOT_WEIGHTS, summary=NOT_WEIGHTS)
         clipped = ClippedGradients(self._model, job.privacy.clip, trial, losses, is_strict=self._is_strict)
         trained = clipped.trained
-        starts = [one.detach().clone() for one in trained] if job.proximal else []
+        starts = [tensor.detach().clone() for tensor in trained] if job.proximal else []
         for step in range(plan.steps):
-            totals = [torch.zeros(one.shape) for one in trained]
+            totals = [torch.zeros(tensor.shape) for tensor in trained]
             for (inputs, targets), parts in self._batches(poisson_sample(samples.count, plan.rate).tolist()):
                 weights = parts * self._weights(targets, shares) if shares else parts
-                for total, one in zip(totals, clipped.of(inputs, targets, weights), strict=True):
-                    total.add_(one.cpu())
+                for total, gradient in zip(totals, clipped.of(inputs, targets, weights), strict=True):
+                    total.add_(gradient.cpu())
             for parameter, total in zip(trained, totals, strict=True):
                 add_noise(total.view(-1).numpy(), plan.deviation)
                 parameter.grad = total.div_(self._expected_rows).to(parameter)
@@ -132,10 +132,10 @@ class PrivateData:
     def _weights(self, targets: Tensor, shares: dict[int, float]) -> Tensor:
         """Return each row's share of the largest weight; 0 if its target is not one of the classes."""
         rows = targets.reshape(len(targets), -1).tolist()
-        found = [shares.get(one[0]) if len(one) == 1 else None for one in rows]
+        found = [shares.get(row[0]) if len(row) == 1 else None for row in rows]
         if self._is_strict and None in found:
             raise AttemptFailed(NOT_WEIGHTS, summary=NOT_WEIGHTS)
-        return torch.tensor([one or 0.0 for one in found])
+        return torch.tensor([share or 0.0 for share in found])
 
     def _refuse(self, *_: object) -> NoReturn:
         raise AttemptFailed(NO_ROWS, summary=NO_ROWS)
@@ -145,11 +145,11 @@ class PrivateData:
 
 def train_privately(model: nn.Module, data: PrivateData, learning_rate: float) -> None:
     """The default training: plain SGD."""
-    trained = [one for one in model.parameters() if one.requires_grad]
+    trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
     for _ in data.gradients():
         with torch.no_grad():
-            for one in trained:
-                one.add_(one.grad, alpha=-learning_rate)  # type: ignore[arg-type]
+            for parameter in trained:
+                parameter.add_(parameter.grad, alpha=-learning_rate)  # type: ignore[arg-type]
 
 
 def loss_of_row(model: nn.Module, loss: Loss | None, inputs: Tensor, targets: Tensor) -> Tensor:

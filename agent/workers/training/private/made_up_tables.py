@@ -32,16 +32,17 @@ def made_up_tables(table: ColumnTable, bundle: CodeBundle) -> list[ColumnTable]:
     Cells are also taken from the constants in the source, so that some rows pass its filters and look-ups.
     """
     constants = _constants(bundle)
-    texts = [one for one in constants if isinstance(one, str) and len(one) <= TEXT_CHARS_MAX]
-    numbers = [one for one in constants if isinstance(one, int | float) and one < 2**31]
-    classes = {column_name(one.column): len(one.names) for one in bundle.classes}
+    texts = [constant for constant in constants if isinstance(constant, str) and len(constant) <= TEXT_CHARS_MAX]
+    numbers = [constant for constant in constants if isinstance(constant, int | float) and constant < 2**31]
+    classes = {column_name(class_list.column): len(class_list.names) for class_list in bundle.classes}
     has_images = any(
-        isinstance(one, LazyImages) or (isinstance(one, Tensor) and one.dim() > 1) for one in table.stored.values()
+        isinstance(column, LazyImages) or (isinstance(column, Tensor) and column.dim() > 1)
+        for column in table.stored.values()
     )
     count, tables = IMAGE_ROWS if has_images else ROWS, []
     for is_varied in (True, False):
         cells = _Cells(count, texts, numbers, is_varied, Random(0))  # noqa: S311 - not a secret
-        columns = {name: cells.column(one, classes.get(name, 0)) for name, one in table.stored.items()}
+        columns = {name: cells.column(column, classes.get(name, 0)) for name, column in table.stored.items()}
         tables.append(ColumnTable(columns, count, table.infos))
         tables[-1].is_training = table.is_training
         tables[-1].reads, tables[-1].texts_used = table.reads, table.texts_used
@@ -53,7 +54,7 @@ def _constants(bundle: CodeBundle) -> list[object]:
     for file in bundle.files:
         with suppress(SyntaxError, ValueError, RecursionError):
             nodes = ast.walk(ast.parse(file.content)) if file.path.endswith(".py") else ()
-            found += (one.value for one in nodes if isinstance(one, ast.Constant))
+            found += (node.value for node in nodes if isinstance(node, ast.Constant))
     return [*dict.fromkeys(found)]
 
 
@@ -81,7 +82,7 @@ class _Cells:
             return like
         if isinstance(like, LazyImages):
             size, first = getattr(like, "size", None), _any_image(like)
-            sides = [min(one, SIDE_MAX) for one in (size or (SIDE, SIDE))[::-1]]
+            sides = [min(side, SIDE_MAX) for side in (size or (SIDE, SIDE))[::-1]]
             images = self._pixels((*first.shape[:-2], *sides), first.dtype)
             return images if size else [*images]
         if isinstance(like, Tensor):

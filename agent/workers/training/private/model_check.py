@@ -21,17 +21,19 @@ def check_model(model: nn.Module, share: Sequence[str], privacy: Privacy) -> Non
     """
     frozen = frozen_statistics(model, share)
     counting = [
-        layer_named(name, one)
-        for name, one in model.named_modules()
-        if isinstance(one, _NormBase)
-        and (one.running_mean is not None or (privacy.is_dp_sgd and isinstance(one, _BatchNorm)))
-        and one not in frozen
+        layer_named(name, module)
+        for name, module in model.named_modules()
+        if isinstance(module, _NormBase)
+        and (module.running_mean is not None or (privacy.is_dp_sgd and isinstance(module, _BatchNorm)))
+        and module not in frozen
     ]
     _refuse(counting, KEEPS_STATISTICS)
-    trained = {name: one for name, one in model.named_parameters(remove_duplicate=False) if one.requires_grad}
+    trained = {
+        name: parameter for name, parameter in model.named_parameters(remove_duplicate=False) if parameter.requires_grad
+    }
     # They would carry over what a round has learnt that never left, and that no ledger has counted.
-    shared = {id(one) for name, one in trained.items() if is_shared(name, share)}
-    unshared = [name for name, one in trained.items() if id(one) not in shared]
+    shared = {id(parameter) for name, parameter in trained.items() if is_shared(name, share)}
+    unshared = [name for name, parameter in trained.items() if id(parameter) not in shared]
     _refuse([tensor_named(model, name) for name in unshared], TRAINED_NOT_SHARED)
     if privacy.is_enforced:  # the gate cannot tell them from the others
         fixed = [name for name in model.state_dict() if name not in trained and is_shared(name, share)]

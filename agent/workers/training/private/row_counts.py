@@ -49,7 +49,7 @@ def count_rows(
             kind = "values" if targets.is_floating_point() else "logits"
             return prediction(model(scaled(inputs.to(device_of(model))))).cpu(), kind, targets
         found = own(model, TensorDataset(inputs, targets) if samples.is_dataset else (inputs, targets))
-        kind = next(one for one in ("logits", "probabilities", "values") if one in found)
+        kind = next(name for name in ("logits", "probabilities", "values") if name in found)
         return torch.as_tensor(found[kind]).cpu(), kind, torch.as_tensor(found["targets"]).cpu()
 
     state, classes = SavedState(model, own), 0
@@ -72,7 +72,7 @@ def count_predicted_rows(
 
     ``predictor`` has been tried on ``made_up``.
     """
-    entry = next((one for one in predictor.entries if one.classes), None)
+    entry = next((candidate for candidate in predictor.entries if candidate.classes), None)
     if entry is None or not table.count:
         return None
 
@@ -102,4 +102,4 @@ def _count_answers(answers: Iterable[Callable[[], Answer]], classes: int, state:
     if not rows:
         zeros = (0,) * (classes if classes <= CLASSES_MAX else 1)
         return MetricCounts(0, 0.0, 0.0, zeros, zeros, zeros)
-    return count_classes([(torch.cat([one for one, _ in rows]), torch.cat([one for _, one in rows]))])[1]
+    return count_classes([(torch.cat([tensor for tensor, _ in rows]), torch.cat([tensor for _, tensor in rows]))])[1]

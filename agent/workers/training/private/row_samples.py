@@ -50,8 +50,8 @@ class RowSamples:
         """The sample of a made-up row, if any has one."""
         self.is_dataset = False
         """Whether ``load`` returns a ``Dataset``."""
-        for one in made_up:
-            self._try(one)
+        for sample_table in made_up:
+            self._try(sample_table)
         if SavedState(load).has_iterator:
             raise AttemptFailed(KEEPS_ITERATOR, summary=KEEPS_ITERATOR)
 

@@ -109,9 +109,9 @@ class SavedState:
         def refill() -> None:
             for name in names.keys() - saved.keys():
                 type.__delattr__(kind, name)
-            for name, one in saved.items():
-                if names.get(name, _UNSET) is not one:
-                    type.__setattr__(kind, name, one)
+            for name, original in saved.items():
+                if names.get(name, _UNSET) is not original:
+                    type.__setattr__(kind, name, original)
 
         self._views += names.keys(), names.values()
         self._refills.append(refill)
@@ -130,7 +130,7 @@ class SavedState:
         self._resets.append(reset)
         # Its own dict must stay in step with a list that only it can reach.
         parts = gc.get_referents(function)
-        return [*chain.from_iterable(one.values() if type(one) is dict else [one] for one in parts)]
+        return [*chain.from_iterable(part.values() if type(part) is dict else [part] for part in parts)]
 
     def _save_numbers(self, one: Any) -> None:
         if isinstance(one, np.ndarray):
@@ -166,9 +166,9 @@ def _own_modules(_count: int, main: ModuleType | None) -> dict[str, ModuleType]:
         return {}
     folder = f"{dirname(str(main.__file__))}/"  # noqa: PTH120 - compared as text
     return {
-        name: one
-        for name, one in [*sys.modules.items()]
-        if str(getattr(one, "__dict__", {}).get("__file__")).startswith(folder)
+        name: module
+        for name, module in [*sys.modules.items()]
+        if str(getattr(module, "__dict__", {}).get("__file__")).startswith(folder)
     }
 
 

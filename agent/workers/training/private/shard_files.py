@@ -21,7 +21,7 @@ ANY_TEXT = "surrogatepass"
 def rows_of_shard(count: int, shards: int, number: int, key: bytes) -> list[int]:
     """Return the rows of shard ``number``. Each row's shard is drawn independently, so no other row can change it."""
     draws = np.frombuffer(shake_256(key).digest(8 * count), np.uint64)
-    return [int(one) for one in np.flatnonzero(draws % shards == number)]
+    return [int(row) for row in np.flatnonzero(draws % shards == number)]
 
 
 def write_shard(table: ColumnTable, path: Path) -> None:
@@ -40,9 +40,9 @@ def read_shard(path: Path) -> tuple[ColumnTable, ColumnTable]:
     count, columns = msgpack.unpackb(path.read_bytes(), unicode_errors=ANY_TEXT)
     stored: dict[str, Stored] = {
         name: ColumnUnclear(f"the column {name!r} is unclear", mend="see atoll job try without epsilon")
-        if one is None
-        else _unpacked(one)
-        for name, one in columns.items()
+        if column is None
+        else _unpacked(column)
+        for name, column in columns.items()
     }
     table = ColumnTable(stored, count)
     table.is_training = True
@@ -53,11 +53,11 @@ def _packed(value: object) -> object:
     if isinstance(value, Tensor):
         array = value.numpy()
         return {"type": array.dtype.str, "shape": array.shape, "bytes": array.tobytes()}
-    return [_packed(one) for one in value] if isinstance(value, list) else value
+    return [_packed(child) for child in value] if isinstance(value, list) else value
 
 
 def _unpacked(value: Any) -> Any:
     if isinstance(value, dict):
         array = np.frombuffer(value["bytes"], value["type"]).reshape(value["shape"])
         return torch.from_numpy(array.copy())
-    return [_unpacked(one) for one in value] if isinstance(value, list) else value
+    return [_unpacked(child) for child in value] if isinstance(value, list) else value

@@ -16,12 +16,12 @@ pytestmark = pytest.mark.process
 
 def locked(needs, folder=None):
     with locked_wheels(needs, folder) as found:
-        files = [one.file.partition("-py3")[0] for one in found.lock]
+        files = [wheel.file.partition("-py3")[0] for wheel in found.lock]
         joined = found.path.read_bytes()
         assert found.size == len(joined)
-        for one in found.lock:
-            assert hashlib.sha256(joined[: one.size]).digest() == one.sha256
-            joined = joined[one.size :]
+        for wheel in found.lock:
+            assert hashlib.sha256(joined[: wheel.size]).digest() == wheel.sha256
+            joined = joined[wheel.size :]
         return files
 
 
@@ -94,7 +94,7 @@ def test_pip_fetches_wheels_and_builds_nothing(tmp_path, monkeypatch):
     make_wheel(tmp_path, requires="helper")
     make_wheel(tmp_path, "helper")
     assert locked(["brought==1.0"]) == ["brought-1.0", "helper-1.0"]
-    cached = sorted(one.name for one in (tmp_path / "cache/atoll/wheels").iterdir())
+    cached = sorted(path.name for path in (tmp_path / "cache/atoll/wheels").iterdir())
     assert cached == ["brought-1.0-py3-none-any.whl", "helper-1.0-py3-none-any.whl"]
     with tarfile.open(tmp_path / "source-1.0.tar.gz", "w"):
         pass

@@ -49,7 +49,7 @@ def test_following_goes_on_after_the_last_mark_and_over_a_broken_link(site, atol
     done = atoll("logs", "--follow", "--json")
     assert [json.loads(line) for line in done.out.splitlines()] == [RECORD, RECORD]
     assert done.err.count("paris does not respond; trying again") == 1
-    assert [one[1].get("after") for one in site.asked[1:]] == [None, "m1", "m1", "m1", "m2"]
+    assert [request[1].get("after") for request in site.asked[1:]] == [None, "m1", "m1", "m1", "m2"]
 
 
 def test_the_log_of_a_stopped_agent_is_read_from_its_file(tmp_path, bare):

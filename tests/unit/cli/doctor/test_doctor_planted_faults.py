@@ -170,7 +170,7 @@ def closed_for_udp(bench: Bench) -> None:
 def served_certificate(bench: Bench, key: str) -> None:
     """Shown to applications; ``key`` is beside it."""
     names = {"http_certificate": "chain.pem", "http_key": key}
-    bench.listen |= {one: str(bench.identity / name) for one, name in names.items()}
+    bench.listen |= {setting: str(bench.identity / name) for setting, name in names.items()}
 
 
 def ended_served_certificate(bench: Bench) -> None:
@@ -254,8 +254,8 @@ def read_only(bench: Bench) -> None:
 def refused_model(bench: Bench) -> None:
     world = World()
     node = bench.start(world)
-    for one in world.nodes:
-        one.refuses = {"1"}
+    for server in world.nodes:
+        server.refuses = {"1"}
     digest = model().manifest
     node.site.held.add(digest)
     world.submit(node, model(), deployment())
@@ -372,7 +372,7 @@ def examined(bench: Bench, atoll: "Atoll", bare: "Atoll") -> list[dict[str, Any]
     config = bench.write()
     words = ("doctor", "--json", "--config", config)
     found = atoll(*words) if bench.node else bare(*words, "--socket", bench.folder / "none.sock")
-    return [one for one in json.loads(found.out)["checks"] if not one["ok"] or one["mend"]]
+    return [check for check in json.loads(found.out)["checks"] if not check["ok"] or check["mend"]]
 
 
 @pytest.mark.parametrize("name", FAULTS)
@@ -380,15 +380,15 @@ def test_a_fault_is_named_with_what_helps(name: str, bench: Bench, atoll: "Atoll
     plant, cause, fix = FAULTS[name]
     plant(bench)
     found = examined(bench, atoll, bare)
-    told = [f"{one['evidence']} {one['mend']}" for one in found]
+    told = [f"{check['evidence']} {check['mend']}" for check in found]
     assert any(cause in text and fix in text for text in told), told
 
 
 def test_nothing_is_found_on_a_healthy_site(bench: Bench, atoll: "Atoll", bare: "Atoll") -> None:
     stopped = examined(bench, atoll, bare)
-    assert {one["check"] for one in stopped} - OF_THE_MACHINE == {"agent"}, "it does not run"
+    assert {check["check"] for check in stopped} - OF_THE_MACHINE == {"agent"}, "it does not run"
     bench.start()
-    assert {one["check"] for one in examined(bench, atoll, bare)} <= OF_THE_MACHINE
+    assert {check["check"] for check in examined(bench, atoll, bare)} <= OF_THE_MACHINE
 
 
 def test_there_are_thirty() -> None:

@@ -17,7 +17,7 @@ from agent.drivers.system.short_process import Outcome
 
 
 def findings(*, has_data: bool = False) -> dict[str, Finding]:
-    return {one.check: one for one in machine.machine_findings(has_data=has_data)}
+    return {finding.check: finding for finding in machine.machine_findings(has_data=has_data)}
 
 
 def test_this_machine_is_good_enough() -> None:

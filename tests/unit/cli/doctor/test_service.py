@@ -33,7 +33,7 @@ def settings(tmp_path: Path) -> SiteSettings:
 
 
 def findings(settings: SiteSettings, *, is_running: bool = False) -> dict[str, Finding]:
-    return {one.check: one for one in service_findings(settings, is_running=is_running)}
+    return {finding.check: finding for finding in service_findings(settings, is_running=is_running)}
 
 
 def test_systemds_words_are_read() -> None:

@@ -41,15 +41,15 @@ def site(tmp_path, monkeypatch):
     log = tmp_path / "state/recent.log"
     log.parent.mkdir()
     record = {"at": 1.7e9, "process": "control", "level": "info", "name": "x"}
-    log.write_bytes(b"".join(orjson.dumps(record | {"text": one}) + b"\n" for one in SECRETS.values()))
+    log.write_bytes(b"".join(orjson.dumps(record | {"text": secret}) + b"\n" for secret in SECRETS.values()))
     return config
 
 
 def content(path):
     with tarfile.open(path) as archive:
         return {
-            one.name.removeprefix("atoll-support/"): archive.extractfile(one).read().decode()
-            for one in archive.getmembers()
+            member.name.removeprefix("atoll-support/"): archive.extractfile(member).read().decode()
+            for member in archive.getmembers()
         }
 
 
@@ -106,6 +106,6 @@ def test_the_kept_log_has_no_texts_of_requests(tmp_path):
     except ValueError:
         logging.getLogger("gateway").exception("request failed")
     end()
-    first, second = (one["text"] for one in read_recent(tmp_path / "recent.log", 9)[0])
+    first, second = (record["text"] for record in read_recent(tmp_path / "recent.log", 9)[0])
     assert first == "request r1 for m:1: 500 after 100 ms: [hidden]"
     assert "ValueError: [hidden]" in second

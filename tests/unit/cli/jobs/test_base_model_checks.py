@@ -62,7 +62,7 @@ def test_a_folder_is_the_same_base_however_it_is_sharded(tmp_path):
     model_folder(tmp_path / "sharded", "c", "ba")
     bundle, content = prepared(tmp_path, base="whole")
     assert prepared(tmp_path, base="sharded") == (bundle, content)
-    assert [one.path for one in bundle.files] == ["a.py", "base/chat_template.jinja", "base/config.json"]
+    assert [file.path for file in bundle.files] == ["a.py", "base/chat_template.jinja", "base/config.json"]
     found = load(content)
     assert found.pop("atoll.file/vocab.txt").tobytes() == b'{"a": 1}'
     np.testing.assert_equal(found, TENSORS)

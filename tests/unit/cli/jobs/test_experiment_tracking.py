@@ -32,7 +32,7 @@ def test_tensorboard_reads_each_round(tmp_path: Path):
     (tmp_path / "events.out.tfevents.0.atoll").write_bytes(b"".join(event_file(steps)))
     read = EventAccumulator(str(tmp_path)).Reload()
     assert read.Tags()["scalars"] == ["loss", "größe (%)_mean_over_sites"]
-    assert [(one.step, one.wall_time, one.value) for one in read.Scalars("loss")] == [
+    assert [(scalar.step, scalar.wall_time, scalar.value) for scalar in read.Scalars("loss")] == [
         (n, 1.7e9 + n, pytest.approx(1 / n)) for n in ROUNDS
     ]
 
@@ -48,7 +48,7 @@ def test_mlflow_reads_each_round_and_gets_a_job_once(tmp_path: Path):
     assert (run.data.params["dataset"], run.data.tags["atoll.best_round"]) == (JOB.dataset, "7")
     assert run.data.metrics["größe ____mean_over_sites"] == 600
     history = client.get_metric_history(run.info.run_id, "loss")
-    assert sorted((one.step, one.value) for one in history) == [(n, 1 / n) for n in ROUNDS]
+    assert sorted((metric.step, metric.value) for metric in history) == [(n, 1 / n) for n in ROUNDS]
     (tmp_path / "other.db").write_text("no database" * 100)
     with pytest.raises(UsageError, match="MLflow has not taken the run"):
         log_to_mlflow(str(tmp_path / "other.db"), ANSWER, JOB)

@@ -21,7 +21,13 @@ def archive(folder, *names, kind=tarfile.REGTYPE):
 def test_an_earlier_result_is_replaced_completely(tmp_path) -> None:
     unpack_folder(archive(tmp_path, "chat_template.jinja"), tmp_path / "out")
     unpack_folder(archive(tmp_path, "config.json", "adapter/a.safetensors"), tmp_path / "out")
-    assert sorted(one.name for one in tmp_path.rglob("*")) == ["a.safetensors", "adapter", "config.json", "out", "tar"]
+    assert sorted(path.name for path in tmp_path.rglob("*")) == [
+        "a.safetensors",
+        "adapter",
+        "config.json",
+        "out",
+        "tar",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -36,7 +42,7 @@ def test_an_earlier_result_is_replaced_completely(tmp_path) -> None:
 def test_other_files_are_refused(tmp_path, name, kind) -> None:
     with pytest.raises(Malformed, match="into its result"):
         unpack_folder(archive(tmp_path, name, kind=kind), tmp_path / "out")
-    assert [one.name for one in tmp_path.iterdir()] == ["tar"]
+    assert [path.name for path in tmp_path.iterdir()] == ["tar"]
 
 
 def test_a_header_of_an_impossible_size_is_refused(tmp_path) -> None:

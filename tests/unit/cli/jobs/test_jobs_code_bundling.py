@@ -43,7 +43,7 @@ def refused(folder, code=".", **more):
 
 def test_a_file_is_a_bundle_of_its_own(folder):
     bundle = made(folder, "main.py", best="auc")
-    assert (bundle.main, [one.path for one in bundle.files]) == ("main.py", ["main.py"])
+    assert (bundle.main, [file.path for file in bundle.files]) == ("main.py", ["main.py"])
     assert parse_bundle(bundle.packed()) == bundle
 
 
@@ -58,7 +58,7 @@ def test_only_names_and_content_of_the_files_count(folder, tmp_path_factory):
     (other / "net" / "layers.py").write_text("WIDTH = 3\n")
     (other / "main.py").write_text(SOURCE)
     os.utime(other / "main.py", (0, 0))
-    assert [one.path for one in made(folder).files] == ["main.py", "net/layers.py"]
+    assert [file.path for file in made(folder).files] == ["main.py", "net/layers.py"]
     assert made(folder).packed() == made(other).packed()
 
 

@@ -317,7 +317,7 @@ def test_a_best_metric_that_no_site_reports_is_told_with_the_first_metrics(
 def test_a_job_is_listed_and_shown_with_its_own_metrics(
     canned: "CannedSite", atoll: "Atoll", monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    counted = [{"name": one["name"], "samples": one["samples"], **one["metrics"]} for one in SITES]
+    counted = [{"name": site["name"], "samples": site["samples"], **site["metrics"]} for site in SITES]
     row = {**change("running", 1, metrics=OWN, left_s=600.0), "recipe": "code", "dataset": "d"}
     rounds = [{**ROUND, "round": 1, "accuracy": None, "metrics": OWN, "counted": counted}]
 

@@ -178,7 +178,7 @@ def test_every_metric_is_a_column_and_a_chart(atoll: "Atoll", tmp_path: Path) ->
     rows = list(csv.DictReader((folder / "metrics.csv").read_text().splitlines()))
     assert [(row["accuracy"], row["mae"], row["f1 macro"]) for row in rows] == [("", "4.0", "0.5"), ("", "2.0", "0.75")]
     sites = list(csv.DictReader((folder / "sites.csv").read_text().splitlines()))
-    assert [(one["round"], one["site"], one["samples"], one["mae_before"]) for one in sites] == [
+    assert [(site["round"], site["site"], site["samples"], site["mae_before"]) for site in sites] == [
         ("1", "berlin", "7", "8.0"),
         ("2", "berlin", "7", "8.0"),
         ("3", "berlin", "", "1.0"),

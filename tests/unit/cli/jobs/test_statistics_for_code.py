@@ -28,7 +28,7 @@ def files(folder: Path, **keys: object) -> dict[str, bytes]:
     caller = SimpleNamespace(client=SimpleNamespace(get=lambda _: {"cluster": "c"}))
     bundle = statistics_for_code.with_statistics_of_sites(bundle, spec, job_file, caller)
     statistics_for_code.note_job(spec, job_file, f"{spec.name}-00000001")
-    return {one.path: one.content for one in bundle.files}
+    return {file.path: file.content for file in bundle.files}
 
 
 @pytest.mark.parametrize("code", ["main.py", "."])

@@ -18,7 +18,7 @@ class Unexportable:
 async def test_a_missing_onnx_model_is_a_problem_only_if_it_is_published(publish, capsys) -> None:
     told = _Results()
     await _export(Unexportable(), told, publish=publish, as_json=False)
-    assert [("an operator is missing" in one) for one in told.problems] == [True] * bool(publish)
+    assert [("an operator is missing" in problem) for problem in told.problems] == [True] * bool(publish)
     assert ("no model.onnx: an operator is missing" in capsys.readouterr().err) == (not publish)
 
 

@@ -105,7 +105,7 @@ def test_a_conversation_is_remembered_until_it_begins_again(
     found = atoll("chat", "smol", "--system", "S")
     assert (found.code, found.err) == (0, "")
     assert found.out.count("[served by paris]") == 3
-    said = [[one["content"] for one in content["messages"]] for content, _ in gateway.seen]
+    said = [[message["content"] for message in content["messages"]] for content, _ in gateway.seen]
     assert said == [["S", "One?"], ["S", "One?", "Bonjour\x1b !", "Two?"], ["S", "Three?"]]
     assert atoll("chat", "smol", "--json").code == 1
 
@@ -143,7 +143,7 @@ def test_ctrl_c_ends_the_answer_and_not_the_program(
     found = atoll("chat", "smol")
     assert found.code == 0
     assert " [stopped]\n" in found.out
-    assert [one["content"] for one in gateway.seen[1][0]["messages"]] == ["One?", "Bonjour\x1b !", "Two?"]
+    assert [message["content"] for message in gateway.seen[1][0]["messages"]] == ["One?", "Bonjour\x1b !", "Two?"]
 
 
 def test_thoughts_are_dim_in_a_conversation_and_no_part_of_it(

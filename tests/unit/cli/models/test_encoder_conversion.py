@@ -68,9 +68,9 @@ def test_a_cross_encoder_rates_documents(tmp_path: Path) -> None:
     documents = ["the truck", "invoice paid", "parcels"]
     asked = {"task": "rerank", "query": "invoice", "documents": documents}
     results = answer(model, **asked)["results"]
-    scores = [one["relevance_score"] for one in results]
+    scores = [result["relevance_score"] for result in results]
     assert scores == sorted(scores, reverse=True)
-    assert sorted(one["index"] for one in results) == [0, 1, 2]
+    assert sorted(result["index"] for result in results) == [0, 1, 2]
     (best,) = answer(model, **asked, top_n=1, return_documents=True)["results"]
     assert best == {**results[0], "document": {"text": documents[results[0]["index"]]}}
 

@@ -25,7 +25,7 @@ def folder(tmp_path: Path) -> Path:
 
 def names(path: Path, given: Path | None = None) -> list[str]:
     with ExitStack() as stack:
-        return [Path(one.name).name for one in open_gguf(path, given, stack)]
+        return [Path(file.name).name for file in open_gguf(path, given, stack)]
 
 
 def test_any_part_stands_for_all_and_a_folder_also_for_its_projector(folder: Path) -> None:

@@ -25,9 +25,9 @@ def test_a_folder_is_a_bundle_with_the_packages_that_it_needs(folder):
     (folder / "requirements.txt").write_text("# for arrays\nnumpy>=2  # new\n\npillow==12.0.0\n")
     found = bundled(folder)
     assert (found.main, found.needs) == ("serve.py", ("numpy>=2", "pillow==12.0.0"))
-    assert [one.path for one in found.files] == ["requirements.txt", "serve.py", "tools.py"]
+    assert [file.path for file in found.files] == ["requirements.txt", "serve.py", "tools.py"]
     alone = bundled(folder / "serve.py")
-    assert [one.path for one in alone.files] == ["serve.py"]
+    assert [file.path for file in alone.files] == ["serve.py"]
 
 
 def test_what_does_not_belong_there_is_refused_with_advice(folder):

@@ -205,18 +205,18 @@ def test_scripts_get_json_whether_or_not_something_changes(run: Run, canned: "Ca
 
 @pytest.mark.parametrize("change", [{}, {"is_paused": True}, {"attempt": 99}])
 def test_a_rollback_of_settings_skips_pauses_and_succeeds_without_earlier_values(run: Run, canned, change) -> None:
-    first, second = (settings(f"training.code.processes = {one}", "all") for one in (1, 2))
+    first, second = (settings(f"training.code.processes = {count}", "all") for count in (1, 2))
     canned.known = [replace(second, rollout=replace(second.rollout, **change)), second]
     done = run("rollback", "settings", "all", "--json")
     assert (done.code, json.loads(done.out), canned.bodies) == (0, {"changed": []}, [])
     assert "is_active = false" in done.err
     canned.known.append(first)
     assert run("rollback", "settings", "all").err == ""
-    assert [one.values for one in canned.bodies] == [first.values]
+    assert [body.values for body in canned.bodies] == [first.values]
 
 
 def test_a_rollback_to_paused_settings_says_that_no_site_begins(run: Run, canned: "CannedSite") -> None:
-    first, second = (settings(f"serving.slots = {one}", "all") for one in (1, 2))
+    first, second = (settings(f"serving.slots = {count}", "all") for count in (1, 2))
     canned.known = [second, replace(first, rollout=replace(first.rollout, is_paused=True))]
     assert "atoll settings resume all" in run("rollback", "settings", "all").err
 

@@ -408,7 +408,7 @@ def test_the_comparison_with_the_original_is_shown_beside_json_and_can_be_left_o
     folder = encoder_folder(tmp_path / "small")
     found = atoll("model", "push", folder, "--name", "small", "--config", founded, *flags)
     assert (found.code, len(canned.bodies)) == (0, 2)
-    shown = ["not compared with its original" in one for one in (found.out, found.err)]
+    shown = ["not compared with its original" in text for text in (found.out, found.err)]
     assert shown == [not flags, flags == ("--json",)]
     assert flags != ("--json",) or json.loads(found.out)["ready"]
 

@@ -30,7 +30,7 @@ def test_for_a_text_the_lengths_and_who_knows_its_beginning_are_shown(
 ) -> None:
     told = canned.explain("smol", [], "local")
     told |= {"prompt_tokens": 1000, "answer_tokens": 20}
-    told["candidates"] = [one | {"known_tokens": 0} for one in told["candidates"]]
+    told["candidates"] = [candidate | {"known_tokens": 0} for candidate in told["candidates"]]
     told["candidates"][0] |= {"known_tokens": 900}
     monkeypatch.setattr(canned, "explain", lambda *_: told)
     expected = "for a response of 20 tokens to a prompt of 1000; berlin has read 900 of them before"

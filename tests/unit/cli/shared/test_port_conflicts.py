@@ -43,6 +43,6 @@ def test_an_address_that_this_machine_lacks_is_a_trouble() -> None:
 
 def test_a_site_without_inbound_connections_needs_no_mesh_port():
     hidden = replace(settings(), network=NetworkPart(inbound=False))
-    assert [one.purpose for one in port_conflicts.listened(hidden) if "mesh" in one.purpose] == []
+    assert [listener.purpose for listener in port_conflicts.listened(hidden) if "mesh" in listener.purpose] == []
     with socket.create_server(("127.0.62.1", hidden.listen.mesh_port)):
         assert port_conflicts.troubles(hidden) == []

@@ -39,7 +39,7 @@ def test_every_round_is_a_point_between_round_numbers() -> None:
 def test_no_point_lies_outside(points: list[tuple[float, float]]) -> None:
     root = drawn(Chart("a < b & c", "round", "loss", points))
     (line,) = root.iter(f"{SVG}polyline")
-    places = [tuple(map(float, one.split(","))) for one in line.attrib["points"].split()]
+    places = [tuple(map(float, point.split(","))) for point in line.attrib["points"].split()]
     assert len(places) == len(points)
     assert all(0 < x < WIDTH and 0 < y < HEIGHT for x, y in places)
     assert words(root)[0] == "a < b & c"

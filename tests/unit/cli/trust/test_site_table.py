@@ -42,7 +42,7 @@ def test_the_same_sites_come_from_every_form(tmp_path: Path, data: bytes) -> Non
 def test_options_stand_in_for_missing_columns_and_cells(tmp_path: Path) -> None:
     defaults = {"region": "south", "tier": "edge", "jurisdiction": "campus", "roles": "till"}
     found = read_sites(saved(tmp_path, b"name,country\na,NA\nb,\n"), defaults, ("Campus",))
-    assert [(one["jurisdiction"], one["roles"]) for one in found] == [("NA", ["till"]), ("Campus", ["till"])]
+    assert [(row["jurisdiction"], row["roles"]) for row in found] == [("NA", ["till"]), ("Campus", ["till"])]
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ def test_it_has_the_files_of_the_version_alone(tmp_path: Path, kind: str) -> Non
     path = package(tmp_path / "atoll.deb", "1.2.0", "arm64", kind)
     with path.open("rb") as file:
         found = DebianPackage(path, file)
-        files = {one.path: (one, content and content.read()) for one, content in found.files()}
+        files = {packed.path: (packed, content and content.read()) for packed, content in found.files()}
     assert (found.version, found.machine) == ("1.2.0", "aarch64")
     assert files.keys() == {"bin/atoll", "bin/python"}
     assert files["bin/atoll"][1] == b"#!1.2.0"

@@ -98,12 +98,12 @@ def submitted(canned: "CannedSite") -> Release:
 
 
 def test_packages_for_two_types_of_machines_become_one_release(run: Run, canned: "CannedSite", tmp_path: Path) -> None:
-    files = [package(tmp_path / one, "1.2.0", one) for one in ("amd64", "arm64")]
+    files = [package(tmp_path / machine, "1.2.0", machine) for machine in ("amd64", "arm64")]
     found = run("upgrade", *files, "--all", "--waves", "10,50", "--observe", "30s")
     assert found.code == 0, found.err
     release = submitted(canned)
     assert (release.version, release.sites, release.is_withdrawn) == ("1.2.0", (), False)
-    assert [one.machine for one in release.builds] == ["x86_64", "aarch64"]
+    assert [build.machine for build in release.builds] == ["x86_64", "aarch64"]
     assert (release.rollout.waves, release.rollout.observe_s) == ((10.0, 50.0), 30.0)
     assert "is signed for all sites" in found.out
 
@@ -133,7 +133,7 @@ def test_without_sites_it_is_for_this_one(run: Run, canned: "CannedSite", tmp_pa
 
 
 def test_packages_of_two_versions_do_not_belong_together(run: Run, tmp_path: Path) -> None:
-    files = [package(tmp_path / one, one, "amd64") for one in ("1.2.0", "1.3.0")]
+    files = [package(tmp_path / version, version, "amd64") for version in ("1.2.0", "1.3.0")]
     assert "do not belong together" in run("upgrade", *files).err
 
 

@@ -71,7 +71,7 @@ async def test_after_an_admin_has_accepted_a_restored_log_nobody_objects() -> No
 
 
 async def test_the_receipts_of_all_witnesses_share_one_commit() -> None:
-    witnesses = {one: Witness(one, Notary(one), []) for one in (WITNESS, SiteId(b"\3" * 32))}
+    witnesses = {site_id: Witness(site_id, Notary(site_id), []) for site_id in (WITNESS, SiteId(b"\3" * 32))}
 
     async def call(site: SiteId, _: Any, message: Any, __: float) -> Any:
         return site, mesh_calls.Witnessed(witnesses[site].take(RESTORED, message.testimony, 1)[0])
@@ -81,7 +81,7 @@ async def test_the_receipts_of_all_witnesses_share_one_commit() -> None:
     members = dict.fromkeys(witnesses, site._site.swim.members()[WITNESS])
     site._site.swim.members = lambda: members
     await site.tell_now()
-    assert {one.row["witness"] for one in site._store.last} == {*witnesses}
+    assert {write.row["witness"] for write in site._store.last} == {*witnesses}
 
 
 async def test_a_witness_whose_disk_is_full_does_not_object(monkeypatch) -> None:

@@ -43,7 +43,7 @@ async def test_a_new_finding_reaches_every_reader_and_follows_the_released_ones(
 def test_a_finding_reaches_only_its_readers() -> None:
     found = Finding("restart", "advice", "settings wait", "restart", readers=~Reader.ALERTS)
     findings = findings_of(Feature(checks=[no_data(lambda: [found])]))
-    assert [findings(one) for one in (Reader.DOCTOR, Reader.STATUS, Reader.ALERTS)] == [[found], [found], []]
+    assert [findings(reader) for reader in (Reader.DOCTOR, Reader.STATUS, Reader.ALERTS)] == [[found], [found], []]
 
 
 def test_the_status_does_not_run_slow_checks() -> None:

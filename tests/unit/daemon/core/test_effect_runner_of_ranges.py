@@ -37,9 +37,9 @@ async def test_an_update_whose_file_is_gone_ends_the_attempt_all_the_same(rig: R
         rig.events.clear()
         rig.effect_runner.perform(job.Train(replace(the_job, dataset="d"), 1, base))
         await asyncio.gather(*rig.tasks, return_exceptions=True)
-        assert [type(one.event) for one in rig.events if isinstance(one, JobEventReceived)] == [job.AttemptEnded], (
-            the_job.ranges
-        )
+        assert [type(event.event) for event in rig.events if isinstance(event, JobEventReceived)] == [
+            job.AttemptEnded
+        ], the_job.ranges
         rig.tasks.clear()
 
 
@@ -64,7 +64,7 @@ async def test_parts_of_an_update_that_could_not_be_stored_whole_go(rig: Rig, tm
     rig.blobs.put_file = put_file  # type: ignore[method-assign,assignment]
     rig.effect_runner.perform(job.Train(replace(CUT, dataset="d"), 1, base))
     await rig.settled()
-    assert [type(one.event) for one in rig.events if isinstance(one, JobEventReceived)] == [job.AttemptEnded]
+    assert [type(event.event) for event in rig.events if isinstance(event, JobEventReceived)] == [job.AttemptEnded]
     assert set(rig.blobs.list()) == {base}
 
 
@@ -80,7 +80,7 @@ async def test_a_mean_that_is_stored_leaves_no_file_behind(rig: Rig, tmp_path: P
     base, part = await base_of(rig), await rig.blobs.put_bytes(b"a")
     rig.effect_runner.perform(job.AggregateRange(1, CUT, 1, base, (Summand(part, SiteId(bytes(32)), 1, None),), (0, 2)))
     await rig.settled()
-    (done,) = [one.event for one in rig.events if isinstance(one, JobEventReceived)]
+    (done,) = [event.event for event in rig.events if isinstance(event, JobEventReceived)]
     assert isinstance(done, job.WorkDone)
     assert rig.blobs.path(done.digest).read_bytes() == b"mean"
     assert not (tmp_path / "mean-1-7.range").exists()

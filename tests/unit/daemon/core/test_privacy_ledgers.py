@@ -177,16 +177,16 @@ async def test_a_held_out_row_that_is_not_counted_shows_in_nothing_exact(counted
         assert ledgers.ledger("d").accounts[name].evaluations == 1
         told.add(dict(found.metrics).get("holdout", 0))
     assert len(told) > 2
-    assert all(abs(one - counted) < 60 for one in told)
+    assert all(abs(moment - counted) < 60 for moment in told)
 
 
 async def test_jobs_that_ask_at_once_cannot_reserve_the_same_budget(store: Store) -> None:
     jobs = [job(name, 4.0) for name in "abc"]
     ledgers = await started(store, *jobs)
-    asked = (attempt(ledgers, one) for one in jobs)
+    asked = (attempt(ledgers, spec) for spec in jobs)
     answers = await asyncio.gather(*asked, return_exceptions=True)
-    assert sorted(isinstance(one, OverBudget) for one in answers) == [False, True, True]
-    first = [isinstance(one, OverBudget) for one in answers].index(False)
+    assert sorted(isinstance(answer, OverBudget) for answer in answers) == [False, True, True]
+    first = [isinstance(answer, OverBudget) for answer in answers].index(False)
     holder, waiting = jobs[first], jobs[first - 1]
     with pytest.raises(OverBudget, match="its budget is 5"):
         await attempt((await started(store, holder, waiting)), waiting)

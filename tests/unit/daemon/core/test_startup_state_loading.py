@@ -190,9 +190,9 @@ async def test_of_a_job_that_is_over_the_last_rounds_are_read(
     await store.commit([Put("jobs", {"job": job, "value": pack(value), "note": ""})])
     await blobs.remove(made[3])
     rounds = (await restore(store, blobs, ME)).jobs[job].rounds
-    assert [one.contributions for one in rounds] == [*made[1:3], *made[4:]]
-    assert [one.previous for one in rounds] == [None, made[1], *made[3:-1]]
-    assert {one.round for one in rounds if isinstance(one, CommittedRound)} == read
+    assert [restored.contributions for restored in rounds] == [*made[1:3], *made[4:]]
+    assert [restored.previous for restored in rounds] == [None, made[1], *made[3:-1]]
+    assert {restored.round for restored in rounds if isinstance(restored, CommittedRound)} == read
     await store.close()
 
 

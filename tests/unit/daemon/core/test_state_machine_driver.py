@@ -287,4 +287,4 @@ async def test_a_lack_of_cpu_is_told_although_no_timer_is_late(rig, monkeypatch,
     monkeypatch.setattr(rig.driver._cpu_wait, "take_s", lambda: waited_s)
     rig.driver._cpu_checked_at -= 2.0
     rig.driver._wake()
-    assert [one.lag_s for one in rig.machine.heard if isinstance(one, LoopLagged)] == told
+    assert [event.lag_s for event in rig.machine.heard if isinstance(event, LoopLagged)] == told

@@ -28,7 +28,7 @@ def test_the_swap_goes_on_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monk
     copied_state.take_new_identity(settings)
     assert (settings.identity_dir / FILE_NAME).read_text() == "kept"
     (settings.identity_dir / FILE_NAME).unlink()
-    files = {str(one.relative_to(tmp_path)): one.read_text() for one in tmp_path.rglob("*") if one.is_file()}
+    files = {str(path.relative_to(tmp_path)): path.read_text() for path in tmp_path.rglob("*") if path.is_file()}
     assert {name: text for name, text in files.items() if "replaced" not in name} == dict.fromkeys(NEW, "new")
     kept = {name.partition("/")[2] for name in files if "replaced" in name}
     assert kept == set(OLD) - {"identity/site.key"}

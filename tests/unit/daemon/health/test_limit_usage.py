@@ -40,11 +40,11 @@ def test_every_limit_is_read_from_the_site() -> None:
         site_blobs=SimpleNamespace(overrides=()),
     )
     audit = SimpleNamespace(head=SimpleNamespace(sequence=10**9))
-    found = {one.what: one for one in uses(cast("Any", site), cast("Any", audit), 4)}
+    found = {usage.what: usage for usage in uses(cast("Any", site), cast("Any", audit), 4)}
     assert found["sites"].used == 5
     assert found["tokens for the fleet"].used == 2
     assert found["audit log entries"].used == found["audit log entries"].most
-    assert [one.what for one in found.values() if one.used >= one.most] == [
+    assert [usage.what for usage in found.values() if usage.used >= usage.most] == [
         "catalog documents in use",
         "audit log entries",
     ]

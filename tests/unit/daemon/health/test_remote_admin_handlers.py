@@ -24,10 +24,10 @@ def site(tmp_path):
 async def test_the_log_is_cut_to_what_is_wanted(site):
     log = site.answers["log"]
     found = await log({}, "x")
-    assert [one["text"] for one in found["records"]] == ["a", "b"]
+    assert [record["text"] for record in found["records"]] == ["a", "b"]
     assert (await log({"after": found["after"]}, "x"))["records"] == []
-    assert [one["text"] for one in (await log({"lines": 1}, "x"))["records"]] == ["b"]
-    assert [one["text"] for one in (await log({"since": 5.5}, "x"))["records"]] == ["b"]
+    assert [record["text"] for record in (await log({"lines": 1}, "x"))["records"]] == ["b"]
+    assert [record["text"] for record in (await log({"since": 5.5}, "x"))["records"]] == ["b"]
 
 
 @pytest.mark.parametrize(

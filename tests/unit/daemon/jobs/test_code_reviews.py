@@ -10,7 +10,7 @@ from agent.foundation.ids import Digest
 from agent.logic.identity.reviews import review
 from tests.unit.logic.site.sites_of_one_cluster import NOW, World, a_job
 
-OLD, UNREAD, NEW, OTHER = (Digest(bytes([one]) * 32) for one in range(1, 5))
+OLD, UNREAD, NEW, OTHER = (Digest(bytes([number]) * 32) for number in range(1, 5))
 
 
 def made(answers: dict | None = None, reviewers: dict | None = None):
@@ -60,7 +60,7 @@ async def test_sites_wait_only_for_jobs_that_they_could_run() -> None:
     submit("c-00000003", OTHER, dataset="elsewhere")
     submit("d-00000004", UNREAD, residency=("FR",))
     found = await reviews.overview()
-    assert [(one["digest"], one["waiting"]) for one in found["code"]] == [
+    assert [(row["digest"], row["waiting"]) for row in found["code"]] == [
         (NEW.hex(), 1),
         (UNREAD.hex(), 0),
         (OTHER.hex(), 0),

@@ -25,7 +25,7 @@ def test_members_that_do_not_answer_are_named_if_the_rest_is_no_majority() -> No
     found = explained("j-1", [member("a"), silent("b"), silent("c")])
     assert found["why"] == "2 of the committee's 3 members must vote, and b, c do not"
     assert "atoll job recover j-1" in found["mend"]
-    assert [one["state"] for one in found["committee"]] == ["able", "silent", "silent"]
+    assert [row["state"] for row in found["committee"]] == ["able", "silent", "silent"]
     assert explained("j-1", [member("a"), member("b"), silent("c")])["cause"] == "under_way"
 
 

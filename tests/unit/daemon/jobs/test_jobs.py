@@ -45,10 +45,10 @@ async def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypa
         driver.machine.is_over = True
         now["round"] = 2
         driver.changed()
-        return [*told, *[one async for one in changes]]
+        return [*told, *[change async for change in changes]]
 
     told = await run()
-    assert [(one["round"], one["reason"]) for one in told] == [(0, ""), (1, "1 more"), (2, "1 more")]
+    assert [(row["round"], row["reason"]) for row in told] == [(0, ""), (1, "1 more"), (2, "1 more")]
 
 
 @pytest.mark.parametrize(

@@ -83,7 +83,7 @@ def test_a_recall_that_noise_alone_explains_is_called_unreliable(epsilon, held_o
 
 def test_a_late_site_is_left_out_where_metrics_of_one_round_are_compared() -> None:
     told = machine("", counted(ROME, 7, auc=0.5), counted(OSLO, 7, round_=1, auc=0.1))
-    assert [one["name"] for one in by_site(told, name)] == ["rome"]
+    assert [row["name"] for row in by_site(told, name)] == ["rome"]
 
 
 def test_the_result_is_told_with_all_metrics_and_whether_it_was_guessed() -> None:

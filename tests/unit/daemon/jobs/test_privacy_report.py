@@ -30,7 +30,7 @@ class Fleet:
     def __init__(self) -> None:
         self.datasets, self.asked = dict(DATASETS), []
         self.ledgers = played_ledgers(self.datasets)
-        members = {one: SimpleNamespace(site=one, state="alive") for one in NAMES}
+        members = {name: SimpleNamespace(site=name, state="alive") for name in NAMES}
         site = SimpleNamespace(
             me="here",
             identities=SimpleNamespace(is_gone=lambda site: site in (b"revoked", b"clinic")),
@@ -75,7 +75,7 @@ async def test_a_job_shows_the_sites_of_its_last_round_and_asks_them_once(
     shown = await fleet.privacy.of_job(machine, store)
     assert await fleet.privacy.of_job(machine, store) == shown
     assert len(fleet.asked) == ASKED_MAX
-    assert [one["name"] for one in shown["sites"]] == ["clinic", "here", "odd"]
+    assert [site["name"] for site in shown["sites"]] == ["clinic", "here", "odd"]
     print_accounts_of_job(shown)
     text = capsys.readouterr().out
     assert text.count("3.00 of 5 spent") == 2
@@ -127,8 +127,8 @@ async def test_the_proposed_total_covers_lost_jobs_whatever_their_delta(
     lost = [replace(job(name), privacy=Privacy(epsilon=3.0, delta=delta, unit=unit)) for name in "ab"]
     datasets = {"d": DatasetPart(DATASETS["d"].path)}
     true, restored = played_ledgers(datasets), played_ledgers(datasets, open_jobs=lost)
-    for one in lost:
-        await run(true, one)
+    for lost_job in lost:
+        await run(true, lost_job)
     restored._jobs.barred_because = "restored"
     (shown,) = AdminPrivacy(None, restored, None, None).ledgers()
     assert spent(true) <= shown["spent_max"] < 4 * spent(true)

@@ -57,8 +57,8 @@ async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None, 
 
     me, *others = map(identity, range(count))
     member = SimpleNamespace(state="alive", record=SimpleNamespace(endpoint=None, level=level, features=0))
-    members = {one.site: member for one in others}
-    identities = SimpleNamespace(get={one.site: one for one in others}.get, groups=())
+    members = {other.site: member for other in others}
+    identities = SimpleNamespace(get={other.site: other for other in others}.get, groups=())
     site = SimpleNamespace(
         me=me.site,
         identity=me,
@@ -72,7 +72,7 @@ async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None, 
     collecting = AdminStatistics(site, mesh, contribution, lambda: [identity(count)])
     async with asyncio.timeout(120):
         found = await collecting.statistics(StatisticsWanted("", bytes(32), bytes(64)))
-    return found | {"left_out": {one["site"]: one["why"] for one in found["left_out"]}}
+    return found | {"left_out": {row["site"]: row["why"] for row in found["left_out"]}}
 
 
 async def test_a_few_sites_are_asked_at_a_time_and_those_that_fail_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,7 +92,7 @@ async def test_a_few_sites_are_asked_at_a_time_and_those_that_fail_are_named(mon
     found = await collected(SITES, {at: own_sums(at, sites_min=3) for at in range(SITES)}, first)
     counted = [0, *range(7, SITES)]
     assert 1 < most <= SITES_AT_ONCE_MAX
-    assert found["sites"] == sorted(f"site-{one}" for one in counted)
+    assert found["sites"] == sorted(f"site-{number}" for number in counted)
     assert found["columns"]["x"]["mean"] == sum(counted) / len(counted)
     assert found["left_out"] == {
         "site-1": "it does not respond; no response in time",

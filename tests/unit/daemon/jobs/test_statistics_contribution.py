@@ -89,13 +89,13 @@ async def test_a_caller_that_asks_again_gets_the_sums_of_one_reading(
     *waiting, last = (wanted(columns=[f"c{n}"]) for n in range(REQUESTS_AT_ONCE_MAX + 1))
     with monkeypatch.context() as patch:
         patch.setattr(statistics_contribution, "WAIT_S", 0.001)
-        for one in waiting * 2:
-            assert await site.answer(ME, one) == NoSumsYet(has_data=True)
+        for request in waiting * 2:
+            assert await site.answer(ME, request) == NoSumsYet(has_data=True)
         assert "busy" in (await site.answer(ME, last)).reason
     assert (site.reads, site.entries) == (1, [])
     site.has_read.set()
-    for one in waiting:
-        offer = await site.answer(ME, one)
+    for request in waiting:
+        offer = await site.answer(ME, request)
         assert (offer.rows, offer.label) == (20, ("EU",))
     assert site.reads == len(site.entries) == REQUESTS_AT_ONCE_MAX
 
@@ -150,8 +150,8 @@ async def test_a_budget_allows_only_statistics_with_noise_and_only_until_it_is_s
     site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(epsilon_total=1.5))
     assert "ask with atoll dataset describe --epsilon" in (await site.answer(ME, wanted())).reason
     signed = [wanted(columns=[name], epsilon=1.0) for name in "abc"]
-    answers = [await site.answer(ME, one) for one in signed]
-    assert [type(one) for one in answers] == [StatisticsOffer, StatisticsOffer, Declined]
+    answers = [await site.answer(ME, request) for request in signed]
+    assert [type(answer) for answer in answers] == [StatisticsOffer, StatisticsOffer, Declined]
     assert "its budget is 1.5" in answers[2].reason
     assert len(site.entries) == 2
     assert await site.answer(ME, signed[0]) == answers[0], "a repeated call does not pay again"

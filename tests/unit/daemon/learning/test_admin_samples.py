@@ -50,7 +50,7 @@ async def test_trainers_restart_if_forgetting_may_have_failed_halfway(answers, r
     client, core = served(tmp_path, answers)
     async with client:
         assert not (await client.post("/1/samples/door/forget", json={"all": True})).ok
-    assert [one.args[0] for one in core.trainers.erase_rows.await_args_list] == restarted
+    assert [call.args[0] for call in core.trainers.erase_rows.await_args_list] == restarted
 
 
 async def test_a_full_disk_prevents_viewing_but_not_forgetting(tmp_path):

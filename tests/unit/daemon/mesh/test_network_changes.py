@@ -53,10 +53,10 @@ class Machine:
 
     # --- Mdns ---
     async def start(self, choice: Choice, *what: object) -> None:
-        self.said.append(("start", [one.name for one in choice.used], *what))
+        self.said.append(("start", [interface.name for interface in choice.used], *what))
 
     async def update(self, choice: Choice, *what: object) -> None:
-        self.said.append(("follow", [one.name for one in choice.used], *what))
+        self.said.append(("follow", [interface.name for interface in choice.used], *what))
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> None:
         with pytest.raises(StopIteration):
@@ -123,7 +123,9 @@ def test_an_address_that_changes_is_told_to_everybody(monkeypatch: pytest.Monkey
     machine.since()
     machine.found = (LO, interface("eth0", "192.0.2.99"))
     links.check()
-    assert [one for one in machine.since() if isinstance(one, NetworkChanged)] == [NetworkChanged(at("192.0.2.99"), ())]
+    assert [said for said in machine.since() if isinstance(said, NetworkChanged)] == [
+        NetworkChanged(at("192.0.2.99"), ())
+    ]
 
 
 def test_container_bridges_are_left_alone_whenever_they_appear(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,7 +135,7 @@ def test_container_bridges_are_left_alone_whenever_they_appear(monkeypatch: pyte
     machine.found = (*machine.found, interface("docker0", "172.17.0.1"))
     links.check()
     told = machine.since()
-    assert all("172.17.0.1" not in str(one) for one in told)
+    assert all("172.17.0.1" not in str(said) for said in told)
     assert ("docker0", "denied by 'docker*'") in links.choice.left_out
 
 
@@ -143,7 +145,7 @@ def test_a_named_address_stays_and_loopback_is_used_only_for_a_site_on_it(monkey
     assert machine.since() == [("start", ["lo"], at("127.0.0.9"), ("127.0.0.9",), 7)]
     machine.found = (LO, interface("eth0", "192.0.2.99"))
     links.check()
-    assert not [one for one in machine.since() if "moved" in str(one)]
+    assert not [said for said in machine.since() if "moved" in str(said)]
     assert machine.endpoint == at("127.0.0.9")
 
 
@@ -184,5 +186,5 @@ async def test_the_endpoint_follows_an_announced_name(monkeypatch):
         await asyncio.sleep(0)
     for task in tasks:
         task.cancel()
-    moves = [one[1] for one in machine.said if isinstance(one, tuple) and one[0] == "moved"]
+    moves = [said[1] for said in machine.said if isinstance(said, tuple) and said[0] == "moved"]
     assert moves == ["10.0.0.4", "203.0.113.7", "203.0.113.9"]

@@ -57,15 +57,15 @@ class View:
             return SimpleNamespace(name=name, jurisdiction=hub_place if "hub" in name else "FR")
 
         self.members = {
-            one.site: Member(one.site, "alive", one, Signed(b"", bytes(64)), 0.01, 0.0, is_relayed=False)
-            for one in others
+            other.site: Member(other.site, "alive", other, Signed(b"", bytes(64)), 0.01, 0.0, is_relayed=False)
+            for other in others
         }
         self.planner = ConnectionPlanner(lambda: own, self.members, claims)
         self.paths, self.heard = GossipPaths(lambda: own, self.members), {}
         self.paths.versions = frozenset(() if own.closed & Closed.BY_CHOICE else (4,))
         self.homes = HomeConnections(self.paths.links, 3)
         self.homes.homes.update(dict.fromkeys(own.homes))
-        self.homes.guests.update({one.site: None for one in others if own.site in one.homes})
+        self.homes.guests.update({other.site: None for other in others if own.site in other.homes})
         self.paths.links.update(self.homes.homes, self.homes.guests)
         self.site = SimpleNamespace(
             me=own.site,
@@ -92,10 +92,10 @@ class View:
 
     def finding(self, check):
         """As doctor prints it; None if there is none."""
-        for one in self.findings():
-            if one.name == check:
-                word = "PROBLEM" if one.severity == "problem" else one.severity
-                return f"{word}: {one.evidence} | {'' if word == 'ok' else one.remedy}"
+        for finding in self.findings():
+            if finding.name == check:
+                word = "PROBLEM" if finding.severity == "problem" else finding.severity
+                return f"{word}: {finding.evidence} | {'' if word == 'ok' else finding.remedy}"
         return None
 
 
@@ -160,7 +160,7 @@ def test_an_announced_name_is_the_address():
 def test_the_time_of_the_last_packet_is_unix_time():
     view = at_hub()
     view.heard[key("lyon")] = 990.0
-    times = [view.admin.connection(key(one), NOW, 1.7e9)["last_heard_at"] for one in ("lyon", "paris")]
+    times = [view.admin.connection(key(site), NOW, 1.7e9)["last_heard_at"] for site in ("lyon", "paris")]
     assert times == [1.7e9 + 990, None]
 
 
@@ -172,17 +172,19 @@ def test_status_names_homes_and_counts_guests():
 # --- doctor --------------------------------------------------------------------------------------
 def test_being_behind_a_router_is_no_problem():
     view = at_shop("hub", "hub-2")
-    assert all(one.severity != "problem" for one in view.findings())
-    assert not [one for one in view.findings() if one.severity == "advice" and Reader.ALERTS in one.readers]
+    assert all(finding.severity != "problem" for finding in view.findings())
+    assert not [
+        finding for finding in view.findings() if finding.severity == "advice" and Reader.ALERTS in finding.readers
+    ]
     assert view.finding("inbound calls").startswith("advice: none arrives at TCP port 7411")
     assert view.finding("homes") == "ok: hub and hub-2 | "
     assert view.finding("gossip") == "ok: UDP comes back from every member | "
-    assert [view.finding(one) for one in ("relay", "proxy in use", "older sites")] == [None] * 3
+    assert [view.finding(check) for check in ("relay", "proxy in use", "older sites")] == [None] * 3
 
 
 def test_a_site_that_does_not_listen_by_choice_is_not_told_to_open_ports():
     view = at_shop("hub", "hub-2", closed=int(NOT_LISTENING))
-    assert all(one.severity == "ok" for one in view.findings())
+    assert all(finding.severity == "ok" for finding in view.findings())
     assert "inbound = false" in view.finding("inbound calls")
     alone = View(record("lyon", closed=int(NOT_LISTENING)))
     assert alone.finding("inbound calls").startswith("PROBLEM")

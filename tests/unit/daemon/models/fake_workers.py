@@ -102,5 +102,5 @@ class Supervised:
 
     def note_running(self, child, key):
         """Have the process run a request for this model."""
-        (worker,) = (one for one in self.workers._all() if one.child is child)
+        (worker,) = (process for process in self.workers._all() if process.child is child)
         next(iter(worker.links._memories.values()))[0].note_running(0, key)

@@ -152,7 +152,7 @@ async def test_a_process_that_starts_again_while_the_file_is_checked_gets_the_mo
     first.callbacks.gone("killed by SIGKILL")
     first.says(UP)
     await rig.settled()
-    loads = [one for one in first.sent if isinstance(one, worker_messages.LoadModel)]
+    loads = [message for message in first.sent if isinstance(message, worker_messages.LoadModel)]
     assert len(loads) == 1
     await rig.workers.stop()
 
@@ -221,7 +221,7 @@ async def test_a_language_model_says_how_much_it_answers_at_once_and_how_much_me
     await rig.settled()
     assert len(rig.to_gateway) == 1
     rig.children[0].says(replace(LOADED, requests=3), worker_messages.Pong(5 << 20))
-    assert [type(one) for one in rig.to_gateway] == [local.AttachWorker] * 3 + [local.WorkerHolds] * 3
+    assert [type(message) for message in rig.to_gateway] == [local.AttachWorker] * 3 + [local.WorkerHolds] * 3
     row = rig.workers.dedicated_rows()[0]
     assert (row["text_bytes"], row["text_bytes_max"]) == (5 << 20, 1 << 30)
     assert 'atoll_text_memory_bytes{model="reader",version="1"} 5242880' in rig.workers.render()
@@ -238,7 +238,7 @@ async def test_a_language_model_uses_the_gpu_until_its_process_ends_there(tmp_pa
     await rig.settled()
     assert child.sent[-1].providers == ("CUDA", "CPU")
     child.callbacks.gone("exit status 139")
-    assert not [one for one in rig.events if isinstance(one, ModelFailed)]
+    assert not [event for event in rig.events if isinstance(event, ModelFailed)]
     child.says(UP)
     await rig.settled()
     assert child.sent[-1].providers == ()

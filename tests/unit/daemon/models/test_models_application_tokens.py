@@ -47,14 +47,14 @@ async def test_a_token_works_at_once_and_after_a_restart_until_it_is_revoked(sto
     made = await admin.create("shop", ("infer:m", "read"), 0.0)
     token = made.pop("token")
     assert (made["state"], made["is_in_force"], made["expires_at"]) == ("valid", True, None)
-    for one in (admin, await admin_of(store)):
-        judge = TokenAuthenticator(is_required=True, tokens=one.valid())
+    for tokens in (admin, await admin_of(store)):
+        judge = TokenAuthenticator(is_required=True, tokens=tokens.valid())
         assert judge.authenticate([f"Bearer {token}"], 0.0).scopes == frozenset({"infer:m", "read"})
     gone = await admin.revoke("shop")
     assert gone["state"] == "revoked"
-    for one in (admin, await admin_of(store)):
-        assert one.valid() == ()
-        assert [row["state"] for row in one.tokens()] == ["revoked"]
+    for tokens in (admin, await admin_of(store)):
+        assert tokens.valid() == ()
+        assert [row["state"] for row in tokens.tokens()] == ["revoked"]
 
 
 async def test_the_secret_is_neither_on_disk_nor_in_the_list(store: Store, tmp_path: Path) -> None:

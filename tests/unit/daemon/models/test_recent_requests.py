@@ -30,7 +30,7 @@ def test_the_series_has_an_entry_for_each_sample() -> None:
     recent.note({b"a": answered(7)}, 1000.0 + 2 * SAMPLE_S)
     series = recent.series(b"a", 1000.0 + 3 * SAMPLE_S)
     assert len(series) == SAMPLES
-    assert [one.requests for one in series[-4:]] == [14, 0, 7, 0]
+    assert [sample.requests for sample in series[-4:]] == [14, 0, 7, 0]
 
 
 def test_the_models_asked_longest_ago_are_dropped() -> None:

@@ -246,7 +246,7 @@ async def test_a_change_that_finds_the_channel_full_is_sent_later(rig: Rig) -> N
     await rig.inference.view.flush()
     rig.is_full = False
     await rig.inference.view.flush()
-    assert [one.name for one in rig.to_gateway] == ["view-1", "view-2"]
+    assert [message.name for message in rig.to_gateway] == ["view-1", "view-2"]
 
 
 async def test_a_new_gateway_gets_no_change_that_was_meant_for_the_former(rig: Rig) -> None:
@@ -255,7 +255,7 @@ async def test_a_new_gateway_gets_no_change_that_was_meant_for_the_former(rig: R
     rig.is_full = False
     rig.inference.view.restart()
     await rig.settled()
-    assert [one.name for one in rig.to_gateway] == ["view-2"]
+    assert [message.name for message in rig.to_gateway] == ["view-2"]
 
 
 async def test_tokens_that_the_catalog_has_changed_are_told_before_the_view(rig: Rig) -> None:
@@ -264,7 +264,7 @@ async def test_tokens_that_the_catalog_has_changed_are_told_before_the_view(rig:
     rig.from_gateway(gateway_control_messages.ApplicationsTaken(1))
     assert await telling
     await rig.inference.view.flush()
-    assert [type(one) for one in rig.to_gateway] == [
+    assert [type(message) for message in rig.to_gateway] == [
         gateway_control_messages.Applications,
         gateway_control_messages.ViewChange,
     ]
@@ -366,7 +366,7 @@ async def test_a_change_that_somebody_is_told_of_is_sent_at_once(rig: Rig, monke
     rig.inference.view.changed()
     rig.inference.view.hurry()
     await rig.settled()
-    assert [type(one) for one in rig.to_gateway] == [gateway_control_messages.ViewChange]
+    assert [type(message) for message in rig.to_gateway] == [gateway_control_messages.ViewChange]
 
 
 async def test_a_busy_machine_does_not_delay_a_change_that_somebody_is_told_of(rig, monkeypatch):
@@ -383,5 +383,5 @@ async def test_a_busy_machine_does_not_delay_a_change_that_somebody_is_told_of(r
 async def test_many_tokens_are_sent_in_parts(rig: Rig) -> None:
     rig.tokens = (TOKEN,) * (2 * gateway_control_messages.TOKENS_AT_ONCE)
     rig.inference._post_applications()
-    assert [(one.call, one.has_more) for one in rig.to_gateway] == [(1, True), (1, False)]
-    assert sum(len(one.tokens) for one in rig.to_gateway) == len(rig.tokens)
+    assert [(message.call, message.has_more) for message in rig.to_gateway] == [(1, True), (1, False)]
+    assert sum(len(message.tokens) for message in rig.to_gateway) == len(rig.tokens)

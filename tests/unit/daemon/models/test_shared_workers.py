@@ -34,7 +34,7 @@ KEY = gateway_control_messages.model_key("m", "1")
 class Rig(Supervised):
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, count: int, **plan: Any) -> None:
         super().__init__(folder, monkeypatch, devices=("",) * count, **plan)
-        self.to_worker = [one.sent for one in self.shared]
+        self.to_worker = [child.sent for child in self.shared]
 
     async def load(self, name: str = "m", version: str = "1") -> bytes:
         digest = await self.blobs.put_bytes(b"a model")
@@ -148,7 +148,7 @@ async def test_of_several_loads_only_the_one_at_work_is_blamed(rig: Rig) -> None
         rig.events.clear()
         rig.shared[0].callbacks.gone("killed by SIGSEGV")
         blamed = [event for event in rig.events if isinstance(event, ModelFailed)]
-        assert [(one.key, one.is_crash) for one in blamed] == [(key, True) for key in expected]
+        assert [(event.key, event.is_crash) for event in blamed] == [(key, True) for key in expected]
     await rig.workers.stop()
 
 
@@ -333,7 +333,7 @@ async def test_a_model_that_falls_back_to_another_provider_is_an_alarm_until_it_
 
 async def test_the_doctor_names_the_drop_in_if_the_service_may_make_no_mount_namespace(rig: Rig) -> None:
     def remedies() -> str:
-        return " ".join(one.remedy for one in worker_checks(rig.workers, 0.0))
+        return " ".join(check.remedy for check in worker_checks(rig.workers, 0.0))
 
     assert "without-landlock.conf" not in remedies()
     await rig.says(0, replace(READY, sandbox="seccomp (not: landlock: off; mount namespace: unshare: refused)"))
@@ -353,6 +353,6 @@ async def test_the_site_hears_when_one_of_its_workers_falls_back(pair: Rig) -> N
     key = await pair.load()
     await pair.says(0, replace(loaded(key), providers=("CUDAExecutionProvider",)))
     await pair.says(1, replace(loaded(key), providers=("CPUExecutionProvider",), passed_over=("no memory",)))
-    told = [(one.device.name, one.fallback) for one in pair.events if isinstance(one, ModelReady)]
+    told = [(event.device.name, event.fallback) for event in pair.events if isinstance(event, ModelReady)]
     assert told == [("GPU", ""), ("SPLIT", "no memory")]
     await pair.workers.stop()

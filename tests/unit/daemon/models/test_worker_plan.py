@@ -35,8 +35,8 @@ def test_threads_and_slots_are_shared_among_the_workers() -> None:
 
 def test_few_runs_at_once_may_use_all_cores() -> None:
     found = [plan(cores - 1) for cores in (2, 4, 8, 32, 256)]
-    assert [one.onnx.quiet_threads for one in found] == [2, 4, 8, 32, 64]
-    assert [one.quiet_runs for one in found] == [1, 1, 2, 7, 62]
+    assert [settings.onnx.quiet_threads for settings in found] == [2, 4, 8, 32, 64]
+    assert [settings.quiet_runs for settings in found] == [1, 1, 2, 7, 62]
     assert plan(31, ("0", "1")).quiet_runs == 1
     assert plan(7, worker_memory_bytes=1 << 30).quiet_runs == 0
 
@@ -82,7 +82,7 @@ def test_engines_are_kept_where_tensorrt_is_used() -> None:
 
 def test_the_operators_limits_reach_the_dedicated_workers() -> None:
     found = plan(code=ModelCodePart(processes=2, memory_mib=300), text_memory_bytes=7, gpu_memory_bytes=8)
-    code, language = (found.dedicated(VERSION.as_kind(one)) for one in (CODE, LANGUAGE))
+    code, language = (found.dedicated(VERSION.as_kind(kind)) for kind in (CODE, LANGUAGE))
     assert (found.processes, code.settings.memory_bytes, code.environment) == (2, 300 << 20, {})
     assert (language.settings.cache_bytes, language.settings.gpu_memory_bytes) == (7, 8)
     assert [*language.environment] == ["GLIBC_TUNABLES"]

@@ -46,7 +46,7 @@ async def test_a_model_that_may_end_its_process_is_given_to_processes_of_its_own
     assert rig.events == [ModelReady(KEY, ("CPU",), "{}", 100)]
     rig.workers.model(UnloadModel(KEY, is_at_once=True))
     await rig.settled()
-    assert [one.is_stopped for one in rig.children] == [True] * 3
+    assert [child.is_stopped for child in rig.children] == [True] * 3
 
 
 async def test_other_content_under_the_same_name_leaves_the_group_that_had_it(rig):
@@ -55,7 +55,7 @@ async def test_other_content_under_the_same_name_leaves_the_group_that_had_it(ri
     await load(rig, CODE, b"the code")
     assert rig.shared[0].sent[-1] == worker_messages.UnloadModel(KEY)
     await load(rig, ONNX)
-    assert [one.is_stopped for one in rig.children] == [True]
+    assert [child.is_stopped for child in rig.children] == [True]
     assert isinstance(rig.shared[0].sent[-1], worker_messages.LoadModel)
 
 
@@ -85,7 +85,7 @@ async def test_settings_that_are_sent_again_reach_running_and_later_workers(rig)
     assert (rig.children[0].settings, rig.workers.unloads.after_s) == (big, 3.0)
     await load(rig, UPSTREAM, b"other", "big/qwen")
     await load(rig, LANGUAGE)
-    assert [one.settings for one in rig.children[1:]] == [big, plan.language]
+    assert [child.settings for child in rig.children[1:]] == [big, plan.language]
 
 
 async def test_a_worker_whose_upstream_takes_other_requests_is_replaced_once_it_is_idle(rig):
@@ -102,7 +102,7 @@ async def test_a_worker_whose_upstream_takes_other_requests_is_replaced_once_it_
     new = rig.children[1]
     assert (new.settings, rig.to_gateway) == (big, []), "the old one serves while the new one starts"
     new.says(UP, LOADED)
-    await until(lambda: any(getattr(one, "models", None) == () for one in rig.to_gateway))
+    await until(lambda: any(getattr(message, "models", None) == () for message in rig.to_gateway))
     await asyncio.sleep(0.01)
     assert not old.is_stopped
     (retiring,) = rig.workers._retiring

@@ -32,7 +32,7 @@ def write(folder, *names):
 
 
 def files(folder):
-    return {str(one.relative_to(folder)) for one in folder.rglob("*") if one.is_file()}
+    return {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()}
 
 
 async def test_only_events_whose_label_excludes_the_new_place_are_deleted(tmp_path):
@@ -44,9 +44,9 @@ async def test_only_events_whose_label_excludes_the_new_place_are_deleted(tmp_pa
             outbox.add("door", "erp", label, [b'{"who":"anyone"}'])
         outbox.damaged_path.write_text("secret")
     await start(settings)
-    assert not [one for one in files(tmp_path) if b"secret" in (tmp_path / one).read_bytes()]
+    assert not [file for file in files(tmp_path) if b"secret" in (tmp_path / file).read_bytes()]
     with closing(Outbox(settings.streams_dir)) as outbox:
-        assert [one.label for one in outbox.next_batch("erp")] == [(), ("DE", "FR")]
+        assert [event.label for event in outbox.next_batch("erp")] == [(), ("DE", "FR")]
 
 
 async def test_a_damaged_outbox_is_deleted(tmp_path):

@@ -37,8 +37,8 @@ def test_a_source_of_two_streams_has_one_alert_whatever_its_cause(caplog):
 
 
 def test_a_missing_sink_and_too_many_streams_are_problems():
-    assert [one.code for one in planned("a", sink="shop").findings()] == ["stream-sink"]
-    assert [one.code for one in planned(*map(str, range(RUNS_MAX + 2))).findings()] == ["stream-limit"]
+    assert [finding.code for finding in planned("a", sink="shop").findings()] == ["stream-sink"]
+    assert [finding.code for finding in planned(*map(str, range(RUNS_MAX + 2))).findings()] == ["stream-limit"]
 
 
 def test_the_history_is_bounded_and_counts_events_across_a_restart_of_the_worker():

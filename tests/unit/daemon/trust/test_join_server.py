@@ -57,8 +57,8 @@ async def test_a_token_admits_one_site_once_even_if_two_ask_at_once(issuer: Issu
     token = await issuer.joining.create_token(REQUEST)
     both = [await issuer.request(token), await issuer.request(token)]
     outcomes = await asyncio.gather(*map(issuer.joining.join, both), return_exceptions=True)
-    granted = [one for one in outcomes if isinstance(one, bytes)]
-    refused = [one for one in outcomes if isinstance(one, Refused)]
+    granted = [outcome for outcome in outcomes if isinstance(outcome, bytes)]
+    refused = [outcome for outcome in outcomes if isinstance(outcome, Refused)]
     assert (len(granted), len(refused)) == (1, 1)
     reply = unpack(JoinReply, granted[0])
     assert reply.root == issuer.keys.root
@@ -115,7 +115,10 @@ async def test_an_issuer_that_cannot_be_called_says_where_to_create_tokens(issue
     keys, other = issuer.keys, joined(issuer.keys, issuer.folder / "cloud")
     issuer.identities.admit(other.passport, wall())
     where = Endpoint("192.168.1.10", 7411, 7412)
-    records = {one.site: SiteRecord(one.site, 1, 0, 1, "alive", where, 0.0, 1.0, (), bytes(8)) for one in (keys, other)}
+    records = {
+        site_keys.site: SiteRecord(site_keys.site, 1, 0, 1, "alive", where, 0.0, 1.0, (), bytes(8))
+        for site_keys in (keys, other)
+    }
     joining = JoinServer(keys, issuer.trust, issuer.identities, issuer.store, (), (), lambda: records)
     with pytest.raises(Refused, match=r"inbound = false.*atoll issuer add cloud"):
         await joining.create_token(REQUEST)

@@ -91,7 +91,7 @@ async def test_a_cancelled_caller_leaves_the_others_their_entries(tmp_path: Path
     await asyncio.sleep(0)
     tasks[0].cancel()
     outcomes = await asyncio.gather(*tasks, return_exceptions=True)
-    assert [type(one) for one in outcomes] == [asyncio.CancelledError, Head, Head, Head]
+    assert [type(outcome) for outcome in outcomes] == [asyncio.CancelledError, Head, Head, Head]
     assert await findings(log, log.head) == []
     await store.close()
 
@@ -102,7 +102,7 @@ async def test_the_queue_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     log = await AuditLog.open(store, site=ME, signer=Notary(ME))
     outcomes = await asyncio.gather(*[log.write(decision(n), n) for n in range(5)], return_exceptions=True)
     # The first is being written, two wait.
-    assert [type(one) for one in outcomes] == [Head, Head, Head, Busy, Busy]
+    assert [type(outcome) for outcome in outcomes] == [Head, Head, Head, Busy, Busy]
     await store.close()
 
 
@@ -259,8 +259,8 @@ async def test_after_a_crash_the_chain_gets_what_only_the_journal_has(tmp_path: 
     for _ in range(2):  # the second time, the chain has them
         log = await AuditLog.open(store, site=ME, signer=Notary(ME), journal=journal)
         found = [decoded(row) async for rows in log.pages() for row in rows]
-        assert [one.decision for one in found] == [decision(1), decision(2), decision(3)]
-        assert [one.at_ms for one in found] == [1, 6, 7]
+        assert [entry.decision for entry in found] == [decision(1), decision(2), decision(3)]
+        assert [entry.at_ms for entry in found] == [1, 6, 7]
     await store.close()
 
 

@@ -63,7 +63,7 @@ async def test_an_entry_that_nobody_waits_for_shares_the_next_write_of_a_sector_
     for n in range(1, 21, 2):
         journal.append_later(entry(n))
         await written(journal, entry(n + 1))
-    assert [one for _, one in read_journal(path)] == [entry(n) for n in range(21)]
+    assert [sealed for _, sealed in read_journal(path)] == [entry(n) for n in range(21)]
     assert len(sizes) == 10
     assert set(sizes) == {512, 1024}
     journal.close()

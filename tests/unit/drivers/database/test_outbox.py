@@ -23,7 +23,7 @@ def fill(outbox, numbers, sink="shop", size=1000):
 def drain(outbox, key="n"):
     found = []
     while batch := outbox.next_batch("shop"):
-        found += [json.loads(one.body)[key] for one in batch]
+        found += [json.loads(event.body)[key] for event in batch]
         outbox.acknowledge("shop", batch[-1].id)
     return found
 
@@ -36,7 +36,7 @@ def test_unacknowledged_events_come_again_after_a_restart_and_delivered_ones_sta
     with closing(Outbox(tmp_path)) as outbox:
         assert outbox.next_batch("shop") == batch[2:]
         assert outbox.waiting == {"shop": 3}
-        assert [one.id for one in outbox.after("visitors", batch[0].id)] == [one.id for one in batch[1:]]
+        assert [event.id for event in outbox.after("visitors", batch[0].id)] == [event.id for event in batch[1:]]
         assert outbox.after("other", 0) == outbox.next_batch("other") == []
 
 

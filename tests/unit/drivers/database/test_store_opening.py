@@ -183,9 +183,9 @@ async def test_a_file_of_the_first_version_gets_the_tables_made_since_and_keeps_
     store = await Store.open(path)
     decision: dict[str, Scalar] = {"name": "m", "version": "", "is_served": False, "who": "me", "at_s": 1.0}
     await store.commit([Put("overrides", decision)])
-    kept = await store.read(lambda db: [dict(one) for one in db["models"].rows])
+    kept = await store.read(lambda db: [dict(stored) for stored in db["models"].rows])
     version = await store.read(lambda db: db.execute("PRAGMA user_version").fetchone()[0])
     await store.close()
-    assert [(one["key"], one["crashes"]) for one in kept] == [(b"12345678", 2)]
+    assert [(stored["key"], stored["crashes"]) for stored in kept] == [(b"12345678", 2)]
     assert version == SCHEMA_VERSION
     assert not store.findings

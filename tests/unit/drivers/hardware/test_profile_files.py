@@ -15,7 +15,7 @@ def test_every_shipped_profile_is_valid_and_named_like_its_file() -> None:
 def test_the_operators_profile_replaces_the_shipped_one(tmp_path: Path) -> None:
     (tmp_path / "mine.toml").write_text('schema = 1\nname = "generic"\ntitle = "Mine"\n')
     profiles = load_profiles([shipped_dir(), tmp_path])
-    assert next(one for one in profiles if one.name == "generic").title == "Mine"
+    assert next(profile for profile in profiles if profile.name == "generic").title == "Mine"
 
 
 def test_one_name_twice_in_a_folder_is_refused_with_both_files(tmp_path: Path) -> None:

@@ -22,7 +22,7 @@ def folder(tmp_path):
 def take(folder, bytes_max=100):
     target = folder.path.parent / "taken"
     folder.take("work", target, lambda name: name != "unwanted", bytes_max, 10)
-    return {str(one.relative_to(target)): one.read_text() for one in target.rglob("*") if one.is_file()}
+    return {str(path.relative_to(target)): path.read_text() for path in target.rglob("*") if path.is_file()}
 
 
 def test_wanted_files_and_folders_are_copied_within_the_limit(folder):
@@ -53,4 +53,4 @@ def test_only_this_site_s_earlier_attempts_are_deleted(tmp_path):
     for name in ("site-old-1", "site-new-1", "other-old-1"):
         (tmp_path / name).mkdir()
     delete_earlier_attempts(tmp_path, "site-new-")
-    assert sorted(one.name for one in tmp_path.iterdir()) == ["other-old-1", "site-new-1"]
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["other-old-1", "site-new-1"]

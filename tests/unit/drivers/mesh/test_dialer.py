@@ -184,8 +184,8 @@ async def test_after_a_trial_a_reversed_connection_replaces_the_relay(cluster):
 
 def connection_pair():
     ends = socket.socketpair()
-    for one in ends:
-        one.setblocking(False)
+    for end in ends:
+        end.setblocking(False)
     return list(ends)
 
 

@@ -199,7 +199,7 @@ async def test_a_name_is_looked_up_at_each_attempt_and_all_its_addresses_are_tri
         if host != "seed.test":
             return true_lookup(host, port, *more, **words)
         asked.append(host)
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (one, port)) for one in hosts]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, port)) for address in hosts]
 
     monkeypatch.setattr(socket, "getaddrinfo", lookup)
     verify = tls.verifier(hub, set, lambda: datetime.now(UTC))

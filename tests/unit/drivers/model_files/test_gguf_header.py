@@ -20,8 +20,8 @@ def header_of(path: Path) -> GgufHeader:
 def test_it_has_the_values_and_tensors_of_the_file(tmp_path: Path) -> None:
     for path in (generator(tmp_path / "m.gguf", "qwen3moe"), projector(tmp_path / "p.gguf")):
         found, reference = header_of(path), GGUFReader(path)
-        assert found.tensors == tuple(one.name for one in reference.tensors)
-        assert [*found.values] == [one for one in reference.fields if not one.startswith("GGUF.")]
+        assert found.tensors == tuple(tensor.name for tensor in reference.tensors)
+        assert [*found.values] == [key for key in reference.fields if not key.startswith("GGUF.")]
         for name, value in found.values.items():
             if not name.endswith(("tokens", "merges")):
                 assert reference.fields[name].contents() == ([*value] if isinstance(value, tuple) else value)
@@ -30,7 +30,7 @@ def test_it_has_the_values_and_tensors_of_the_file(tmp_path: Path) -> None:
 
 def test_the_task_follows_from_pooling_and_tensors(tmp_path: Path) -> None:
     paths = (generator(tmp_path / "g"), encoder(tmp_path / "e"), encoder(tmp_path / "r", reranks=True))
-    assert [task_of([header_of(one)]) for one in paths] == ["generate", "embedding", "rerank"]
+    assert [task_of([header_of(path)]) for path in paths] == ["generate", "embedding", "rerank"]
 
 
 def test_a_token_takes_keys_and_values_of_every_layer(tmp_path: Path) -> None:
@@ -41,7 +41,7 @@ def test_a_token_takes_keys_and_values_of_every_layer(tmp_path: Path) -> None:
         "attention.head_count_kv": (0, 2, 0),
         "embedding_length": 80,
     }
-    values = {"general.architecture": "x"} | {f"x.{name}": one for name, one in settings.items()}
+    values = {"general.architecture": "x"} | {f"x.{name}": setting for name, setting in settings.items()}
     assert GgufHeader(values, ()).token_bytes == 3 * 2 * (10 + 10) * 2
 
 

@@ -147,7 +147,11 @@ async def test_a_call_that_is_cancelled_at_any_moment_leaves_no_stale_transport(
             await asyncio.sleep(0)
         call.cancel()
         await asyncio.gather(call, return_exceptions=True)
-        stale = [one for one in loop._transports.values() if not one.is_closing() and one._sock.fileno() < 0]
+        stale = [
+            transport
+            for transport in loop._transports.values()
+            if not transport.is_closing() and transport._sock.fileno() < 0
+        ]
         assert stale == []
         await client.close()
     await asyncio.sleep(0.1)  # the listener ends its side

@@ -37,7 +37,7 @@ def test_files_that_windows_has_saved_are_shown(tmp_path: Path) -> None:
     chain.write_bytes(chain.read_text().replace("\n", "\r\n").encode("utf-16"))
     key.write_bytes(key.read_text().encode("utf-8-sig"))
     shown = ServedCertificate(chain, key)
-    assert tuple(one.replace(b"\r", b"") for one in shown.pair) == plain
+    assert tuple(pem.replace(b"\r", b"") for pem in shown.pair) == plain
 
 
 def test_a_half_renewed_pair_changes_nothing(tmp_path: Path) -> None:

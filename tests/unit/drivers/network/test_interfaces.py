@@ -32,12 +32,12 @@ FOUND = (
 
 
 def used(*allowed: str, denied: tuple[str, ...] = ("docker*",)) -> list[str]:
-    return [one.name for one in choose_interfaces(FOUND, allowed, denied).used]
+    return [interface.name for interface in choose_interfaces(FOUND, allowed, denied).used]
 
 
 def test_all_but_loopback_denied_ones_and_those_that_are_down_are_used() -> None:
     choice = choose_interfaces(FOUND, (), ("docker*",))
-    assert [one.name for one in choice.used] == ["eth0"]
+    assert [interface.name for interface in choice.used] == ["eth0"]
     reasons = dict(choice.left_out)
     assert reasons["lo"].startswith("loopback")
     assert reasons["eth1"] == "its link is down"
@@ -56,7 +56,7 @@ def test_interfaces_are_named_by_name_pattern_or_address_and_denial_wins() -> No
 
 
 def test_the_best_address_comes_first_and_one_that_is_not_proven_unique_not_at_all() -> None:
-    assert [str(one.ip) for one in FOUND[1].usable] == ["192.0.2.1", "2001:db8::1", "fe80::1"]
+    assert [str(address.ip) for address in FOUND[1].usable] == ["192.0.2.1", "2001:db8::1", "fe80::1"]
     lasting, passing = (Address(ip_address("2001:db8::2")), Address(ip_address("2001:db8::3"), "", True))
     tentative = Address(ip_address("2001:db8::4"), "the kernel is still checking")
     both = Interface("eth0", 1, True, (passing, tentative, lasting))
@@ -66,7 +66,7 @@ def test_the_best_address_comes_first_and_one_that_is_not_proven_unique_not_at_a
 
 
 def test_this_machine_has_loopback_and_the_kernels_flags_are_read(tmp_path: Path) -> None:
-    assert any(one.is_loopback and one.is_up for one in read_interfaces())
+    assert any(interface.is_loopback and interface.is_up for interface in read_interfaces())
     (tmp_path / "net").mkdir()
     (tmp_path / "net/if_inet6").write_text(
         "fe800000000000000000000000000001 02 40 20 40   eth0\nnonsense\nzz 1 2 3 4 5\n"
@@ -82,7 +82,7 @@ def test_an_address_that_nobody_can_connect_to_says_why(flags: str, why: str, tm
     (tmp_path / "net").mkdir()
     line = f"{'0' * 31}1 01 80 10 {flags}   lo\n"
     (tmp_path / "net/if_inet6").write_text(line)
-    (lo,) = [one for one in read_interfaces(tmp_path) if one.is_loopback]
+    (lo,) = [interface for interface in read_interfaces(tmp_path) if interface.is_loopback]
     six = [address for address in lo.addresses if address.ip.version == 6]
     for address in six:
         assert why in address.why_not

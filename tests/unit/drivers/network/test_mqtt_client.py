@@ -22,7 +22,7 @@ def test_messages_arrive_in_order_with_tls_a_password_and_a_client_certificate(t
         (from_windows := tmp_path / "utf16.pem").write_text(server.ca_file.read_text(), encoding="utf-16")
         broker = Broker(server.url("a"), "shop", PASSWORD, from_windows, from_windows, server.key_file)
         with closing(MqttSession(broker)) as session:
-            session.publish([("a", b"%d" % one) for one in range(50)])
+            session.publish([("a", b"%d" % number) for number in range(50)])
         assert got.wait(50) == list(range(50))
         for change, kind, text in (
             ({"password": "wrong"}, Refused, "refuses the user or password"),
@@ -53,7 +53,7 @@ def test_a_subscriber_gets_messages_and_notices_that_the_broker_stops(tmp_path):
         server.publish("pumps/1", "a", "b")
         while len(got) < 2:
             session.poll(1)
-        assert [one.payload for one in got] == [b"a", b"b"]
+        assert [message.payload for message in got] == [b"a", b"b"]
         server.stop()
         with pytest.raises(Unreachable, match="has ended"):
             [session.poll(1) for _ in range(10)]

@@ -287,6 +287,6 @@ async def test_every_address_means_both_families_and_names_them_as_they_are(cont
     try:
         with socket.create_connection(("127.0.0.1", made.port)), socket.create_connection(("::1", made.port)):
             made._accept()
-            assert {one.network for one in made._strangers.waiting} == {"127.0.0.1", "::/64"}
+            assert {handshake.network for handshake in made._strangers.waiting} == {"127.0.0.1", "::/64"}
     finally:
         await made.close()

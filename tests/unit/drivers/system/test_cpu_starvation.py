@@ -22,16 +22,16 @@ def starve(monkeypatch: pytest.MonkeyPatch, share: float) -> None:
 def test_the_kernel_tells_how_long_two_processes_wait_for_one_core() -> None:
     spinning = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(2)]
     try:
-        for one in spinning:
-            os.sched_setaffinity(one.pid, {min(os.sched_getaffinity(0))})
+        for process in spinning:
+            os.sched_setaffinity(process.pid, {min(os.sched_getaffinity(0))})
         wait = CpuWait(spinning[0].pid)
         before_s = cpu_wait_s(spinning[0].pid)
         block_until(lambda: cpu_wait_s(spinning[0].pid) > before_s + 0.1)
         assert wait.take_s() > 0.1
     finally:
-        for one in spinning:
-            one.kill()
-            one.wait()
+        for process in spinning:
+            process.kill()
+            process.wait()
     assert wait.take_s() == cpu_wait_s(spinning[0].pid) == 0
 
 

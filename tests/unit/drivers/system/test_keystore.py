@@ -359,7 +359,7 @@ def test_the_agents_user_owns_the_folder_while_root_still_joins(tmp_path: Path) 
     user = os.geteuid() or 65534
     os.chown(tmp_path, user, -1)
     prepare_join(tmp_path / "identity")
-    assert {one.stat().st_uid for one in tmp_path.rglob("*")} == {user}
+    assert {path.stat().st_uid for path in tmp_path.rglob("*")} == {user}
 
 
 def test_an_empty_trust_log_is_called_empty(tmp_path: Path) -> None:

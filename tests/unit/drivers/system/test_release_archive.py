@@ -30,7 +30,7 @@ def pieces(archive: io.BytesIO) -> set[bytes]:
 def test_every_file_comes_out_as_it_went_in() -> None:
     files = {"bin/atoll": b"#!", "empty": b"", "big": NOISE, "zeros": bytes(5 << 20)}
     archive = packed(*files.items(), links={"bin/python": "/usr/bin/python3.11", "l/e": "../empty"})
-    index = {one.path: one for one in read_index(archive)}
+    index = {file.path: file for file in read_index(archive)}
     assert {path: b"".join(contents(archive, index[path])) for path in files} == files
     assert index["l/e"].link == "../empty"
     assert index["big"].mtime_s == 7

@@ -25,14 +25,14 @@ def logged(path, *texts, process="control"):
 
 
 def texts(path, count=100, **options):
-    return [one["text"] for one in read_recent(path, count, **options)[0]]
+    return [record["text"] for record in read_recent(path, count, **options)[0]]
 
 
 def test_records_of_several_processes_are_read_in_order(path):
     logged(path, "one", "password=hunter2")
     logged(path, "two", process="gateway")
     records, _ = read_recent(path, 100)
-    assert [(one["process"], one["level"], one["text"]) for one in records] == [
+    assert [(record["process"], record["level"], record["text"]) for record in records] == [
         ("control", "warning", "one"),
         ("control", "warning", "password=[hidden]"),
         ("gateway", "warning", "two"),
@@ -48,7 +48,7 @@ def test_errors_of_jobs_that_an_earlier_release_has_logged_are_read_without_thei
     for name in ("atoll.site", "atoll.jobs"):
         logging.getLogger(name).warning("job ill-1: Initialise failed: it has %s", name)
     end()
-    assert [one.partition("failed: ")[2] for one in texts(path)] == ["[hidden]", "it has atoll.jobs"]
+    assert [text.partition("failed: ")[2] for text in texts(path)] == ["[hidden]", "it has atoll.jobs"]
 
 
 def test_exceptions_are_kept_with_their_traceback(path):

@@ -54,9 +54,9 @@ async def test_two_lists_of_one_range_do_not_take_each_others_file(trainers: Tra
     whole = [file(tmp_path, f"u{n}", random.standard_normal(200_000)) for n in range(3)]
     chunks = cut(base.stat().st_size, 3)[1]
     parts = []
-    for one in whole:
-        path = tmp_path / f"{one.name}-1"
-        path.write_bytes(one.read_bytes()[chunks.start * CHUNK_BYTES : chunks.stop * CHUNK_BYTES])
+    for source in whole:
+        path = tmp_path / f"{source.name}-1"
+        path.write_bytes(source.read_bytes()[chunks.start * CHUNK_BYTES : chunks.stop * CHUNK_BYTES])
         parts.append(WeightedUpdate(path, 1))
     first = await trainers.aggregation.aggregate_range(job, 1, parts, base, (1, 3))
     content = first.read_bytes()
@@ -82,14 +82,14 @@ async def test_float_means_in_ranges_have_the_same_bits(trainers: Trainers, tmp_
     base = file(tmp_path, "base", random.standard_normal(200_000))
     whole = [file(tmp_path, f"u{n}", random.standard_normal(200_000)) for n in range(5)]
     wanted = await trainers.aggregation.aggregate(
-        job, 1, [WeightedUpdate(one, n + 1) for n, one in enumerate(whole)], base
+        job, 1, [WeightedUpdate(source, n + 1) for n, source in enumerate(whole)], base
     )
     expected = wanted.parameters.read_bytes()
     ranges = []
     for number, chunks in enumerate(cut(base.stat().st_size, 3)):
         parts = []
-        for n, one in enumerate(whole):
-            data = one.read_bytes()[chunks.start * CHUNK_BYTES : chunks.stop * CHUNK_BYTES]
+        for n, source in enumerate(whole):
+            data = source.read_bytes()[chunks.start * CHUNK_BYTES : chunks.stop * CHUNK_BYTES]
             path = tmp_path / sha256(data).hexdigest()  # blobs are named so
             path.write_bytes(data)
             parts.append(WeightedUpdate(path, n + 1))
@@ -133,7 +133,8 @@ async def test_the_mean_of_groups_is_the_weighted_mean_of_all_updates(
     values[3] += start - older
     means = [
         WeightedUpdate(
-            await trainers.aggregation.aggregate_range(job, 1, group, base, (0, 1)), sum(one.weight for one in group)
+            await trainers.aggregation.aggregate_range(job, 1, group, base, (0, 1)),
+            sum(update.weight for update in group),
         )
         for group in (updates[:1], updates[1:4], updates[4:])
     ]

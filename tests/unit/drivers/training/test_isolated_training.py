@@ -129,7 +129,7 @@ async def test_a_whole_site_is_clipped_and_gets_noise_and_its_code_decides_nothi
     assert noisy.std() > 1
     assert await site.trainers.evaluate(site.job, site.data, site.base, site.code) == EvaluateReply(())
     assert await site.trainers.check(site.job, site.data, site.base, site.base, site.code) == ("", "", "")
-    assert [one.name for one in (await site.trainers.report(site.job)).columns] == ["other", "row"]
+    assert [column.name for column in (await site.trainers.report(site.job)).columns] == ["other", "row"]
 
 
 @pytest.mark.parametrize("privacy", [RECORD, SHARDS], ids=["record", "shard"])

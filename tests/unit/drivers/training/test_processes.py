@@ -64,7 +64,7 @@ def values_of(path: Path) -> list[float]:
 
 def workers(trainers: Trainers) -> list[TrainerProcess]:
     """Those that work; the nursery only forks them."""
-    return [one for one in trainers.processes() if one.name != "fork-server"]
+    return [process for process in trainers.processes() if process.name != "fork-server"]
 
 
 @pytest.mark.parametrize("is_float", [False, True])
@@ -239,7 +239,7 @@ async def test_ranges_of_a_mean_join_to_the_same_round(trainers: Trainers, tmp_p
 
     ranges, parts = [], updates
     for number, chunks in enumerate(cut(base.stat().st_size, 3)):
-        parts = [part_of(one, chunks) for one in updates]
+        parts = [part_of(update, chunks) for update in updates]
         ranges.append(await trainers.aggregation.aggregate_range(job, 1, parts, base, (number, 3)))
     joined = await trainers.aggregation.join(job, 1, ranges, base)
     assert joined.carried is not None
@@ -308,7 +308,7 @@ async def test_a_job_keeps_the_rows_of_its_first_update_after_a_restart(tmp_path
     files.code.write_bytes(CodeBundle("a.py", (SourceFile("a.py", ROWS_CODE),)).packed())
 
     async def start_site_with(numbers: range, *, trains: bool = True) -> tuple:
-        (tmp_path / "t.csv").write_text("x,y\n" + "".join(f"{one / 512},{one % 3}\n" for one in numbers))
+        (tmp_path / "t.csv").write_text("x,y\n" + "".join(f"{number / 512},{number % 3}\n" for number in numbers))
         trainers = Trainers(jobs_dir=tmp_path / "jobs")
         try:
             first = await trainers.initialise(job, data, files)

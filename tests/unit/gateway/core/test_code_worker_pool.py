@@ -249,8 +249,8 @@ async def test_another_site_is_asked_instead_of_waiting_for_the_next_process(rig
     connections = [rig.start() for _ in range(3)]
     request = InferenceRequest("r", MODEL, None, b"x", time.monotonic() + 5)
     # They are of the same process, which has ended and had not begun with the request.
-    for one in connections:
-        one.end()
+    for connection in connections:
+        connection.end()
     turn = QueueTurn(0, 1, Priority.NORMAL, 1000)
     for _ in connections:
         with suppress(WorkerChanged, QueueTooLong):
@@ -268,8 +268,8 @@ async def test_one_place_for_texts_is_for_other_applications(rig: Rig) -> None:
     other = rig.ask(b"other", application=1)
     ring = await scripts[2].heard()
     assert scripts[2].body(ring) == b"other"
-    for one in long:
-        one.cancel()
+    for task in long:
+        task.cancel()
     for script, taken in zip(scripts, (*rings, ring), strict=True):
         script.answer(taken)
     await other
@@ -382,14 +382,14 @@ async def test_a_text_for_which_there_is_no_memory_goes_to_another_site_first(ri
     script.slots.runners = 1
     held = [rig.start() for _ in range(2)]
     long = [rig.ask(b"long") for _ in held]
-    rings = [await one.heard() for one in (script, held[0])]
+    rings = [await worker.heard() for worker in (script, held[0])]
     with pytest.raises(Busy, match="for other applications"):
         await anext(rig.pool.stream(run_of(request), None, turn, is_patient=False))
-    for one, ring in zip((script, held[0]), rings, strict=True):
-        one.answer(ring)
+    for worker, ring in zip((script, held[0]), rings, strict=True):
+        worker.answer(ring)
     await asyncio.gather(*long)
-    for one in held:
-        one.end()
+    for worker in held:
+        worker.end()
     await asyncio.sleep(0.01)
     for has_room, is_patient in ((0, True), (1, False)):
         script.slots.runners = has_room

@@ -206,7 +206,7 @@ async def test_a_process_with_code_has_two_connections_and_is_not_counted_among_
     slots = [SharedSlots.create(count, 4096) for count in (1, 8)]
     descriptors = [ends[0][0], slots[0], ends[1][0], slots[1]]
     attach = TO_GATEWAY.pack(AttachWorker(1000, is_dedicated=True, residency=("DE",)))
-    await rig.other.send(attach, [one.fileno() for one in descriptors])
+    await rig.other.send(attach, [descriptor.fileno() for descriptor in descriptors])
     await rig.say(WorkerHolds(1000, (key,)))
     async with asyncio.timeout(5):
         while key not in state.code.pools:  # noqa: ASYNC110 - the channel tells nobody
@@ -219,8 +219,8 @@ async def test_a_process_with_code_has_two_connections_and_is_not_counted_among_
         while state.code.processes:  # noqa: ASYNC110 - as above
             await asyncio.sleep(0)
     assert state.metrics.workers_lost == 0
-    for one in (*slots, *ends[0], *ends[1]):
-        one.close()
+    for sock in (*slots, *ends[0], *ends[1]):
+        sock.close()
     state.code.pools[key]._restart.cancel()
 
 
@@ -235,7 +235,7 @@ async def test_used_models_and_refusals_are_told_now_and_then(rig: Rig, monkeypa
     used, refusal = await rig.asked(), await rig.asked()
     telling.cancel()
     assert isinstance(used, ModelsUsed)
-    assert [(one.key, one.requests) for one in used.counted] == [(bytes(8), 1)]
+    assert [(counts.key, counts.requests) for counts in used.counted] == [(bytes(8), 1)]
     assert isinstance(refusal, AuditRefusal)
     assert (refusal.subject, refusal.who, refusal.count) == ("m:1", "shop", 1)
 

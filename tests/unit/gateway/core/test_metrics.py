@@ -66,7 +66,7 @@ def test_a_run_that_several_shared_is_one_execution_of_all_their_rows() -> None:
         metrics.succeeded(0.001, NOW_S, ran)
     metrics.succeeded(0.001, NOW_S, RunStats(10, 500))
     assert (metrics.count, metrics.inferences, metrics.executions) == (4, 7, 2)
-    sizes = [(one["batch_size"], one["compute_infer"]) for one in metrics.statistics()["batch_stats"]]
+    sizes = [(stats["batch_size"], stats["compute_infer"]) for stats in metrics.statistics()["batch_stats"]]
     assert sizes == [(1, {"count": 1, "ns": 500_000}), (6, {"count": 1, "ns": 600_000})]
 
 
@@ -76,7 +76,7 @@ def test_clients_that_send_batches_of_every_size_fill_no_memory() -> None:
         metrics.succeeded(0.001, NOW_S, RunStats(0, 1, rows=rows, rows_together=rows))
     found = metrics.statistics()["batch_stats"]
     assert len(found) == BATCH_SIZES_MAX
-    assert sum(one["compute_infer"]["count"] for one in found) == metrics.executions
+    assert sum(stats["compute_infer"]["count"] for stats in found) == metrics.executions
 
 
 def test_times_of_each_model_are_histograms_and_runs_are_counted_by_size() -> None:
@@ -100,8 +100,8 @@ def test_label_values_are_bounded() -> None:
     for number in range(MODELS_MAX + 10):
         metrics.of(f"m{number}", "1").failed(Ending.FAILED, 0, NOW_S)
     lines = "".join(metrics.render(())).splitlines()
-    assert len([one for one in lines if one.startswith("nv_inference_count{")]) == MODELS_MAX
-    assert any("m1009" in one for one in lines), "the newest are counted by their names"
+    assert len([line for line in lines if line.startswith("nv_inference_count{")]) == MODELS_MAX
+    assert any("m1009" in line for line in lines), "the newest are counted by their names"
     assert metrics.of("m9", "1").failures["BACKEND"] == 0, "the oldest give way"
 
 

@@ -225,7 +225,7 @@ async def slow_site(keys, peers, monkeypatch, count, **options) -> AsyncIterator
             yield remote
         finally:
             may_end.set()
-            assert [one.status for one in await asyncio.gather(*running)] == [200] * count
+            assert [response.status for response in await asyncio.gather(*running)] == [200] * count
         assert (await slow()).status == 200
 
 
@@ -257,7 +257,7 @@ async def test_a_site_that_completes_no_connection_cannot_be_reached_by_many_req
         remote = replace(REMOTE, data_port=silent.getsockname()[1])
         calls = [call(peers, remote) for _ in range(2 * peer_calls.CONNECTIONS_PER_SITE_MAX)]
         errors = await asyncio.gather(*calls, return_exceptions=True)
-    assert {type(one) for one in errors} == {NotConnected}
+    assert {type(error) for error in errors} == {NotConnected}
 
 
 async def test_long_requests_to_many_sites_do_not_fill_the_common_pool(peers) -> None:
@@ -382,7 +382,7 @@ async def test_connections_that_died_behind_a_load_balancer_are_given_up(keys, p
                 await call(peers, remote, within_s=20, may_repeat=False)
         assert (await call(peers, remote, within_s=20, may_repeat=may_repeat)).body == b"here"
         await peers.close()
-        await asyncio.gather(*(one.wait_closed() for one in ends), return_exceptions=True)
+        await asyncio.gather(*(end.wait_closed() for end in ends), return_exceptions=True)
 
 
 @pytest.mark.usefixtures("quick_heartbeats")

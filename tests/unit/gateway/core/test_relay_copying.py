@@ -22,8 +22,8 @@ def sockets():
 
 def relayed(copying, sockets, caller, site):
     (here, near), (far, there) = socket.socketpair(), socket.socketpair()
-    for one in (here, near, far, there):
-        one.setblocking(False)
+    for sock in (here, near, far, there):
+        sock.setblocking(False)
     copying.start(RelayStarted(7, caller, site), near, far)
     return sockets.enter_context(here), sockets.enter_context(there)
 

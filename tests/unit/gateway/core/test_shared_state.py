@@ -44,7 +44,7 @@ def test_a_shorter_queue_holds_for_the_shared_workers_and_for_present_and_later_
     state.code.hold(1000, frozenset({b"present."}))
     state.set_limits(GatewayLimits(queue_max_s=0.1))
     state.code.hold(1000, frozenset({b"present.", b"later..."}))
-    for admission in (state.admission, *(one.admission for one in state.code.pools.values())):
+    for admission in (state.admission, *(pool.admission for pool in state.code.pools.values())):
         admit(admission)
         with pytest.raises(QueueTooLong):
             admit(admission)

@@ -55,9 +55,9 @@ async def test_who_is_not_answered_in_the_time_left_hears_it_and_the_log_counts(
     shutdown.begin(0.0)
     with caplog.at_level(logging.WARNING):
         await shutdown.run()
-    for one in await asyncio.gather(*requests, return_exceptions=True):
-        assert isinstance(one, Busy)
-        assert "not answered in the time left" in str(one)
+    for outcome in await asyncio.gather(*requests, return_exceptions=True):
+        assert isinstance(outcome, Busy)
+        assert "not answered in the time left" in str(outcome)
     assert "2 requests were not answered within 0 s" in caplog.text
 
 

@@ -217,7 +217,7 @@ async def test_a_worker_that_rings_nonsense_does_not_cost_the_others_their_answe
         script.answer(ring, b"done")
         assert (await asked).body == b"done"  # type: ignore[attr-defined]
         assert script.link.is_up
-    assert len([one for one in caplog.records if "worker 0 " in one.message]) == 3
+    assert len([record for record in caplog.records if "worker 0 " in record.message]) == 3
     assert len(caplog.records) == 3
 
 
@@ -339,7 +339,7 @@ async def test_several_answers_are_given_one_by_one() -> None:
         script.answer(ring, b"two")
         reply = await second
         assert (reply.body, reply.is_last) == (b"two", True)
-        assert [one async for one in replies] == []
+        assert [answer async for answer in replies] == []
         assert script.link.busy == 0
 
 

@@ -97,8 +97,8 @@ async def test_answers_come_one_by_one_from_the_site_that_takes_over(world: Worl
     world.acts = {"s1": gone, "s2": three}
     found: list[InferenceResponse] = []
     await world.ask(found)
-    assert [(one.body, one.is_last) for one in found] == [(b"1", False), (b"2", False), (b"3", True)]
-    assert {one.served_by for one in found} == {"there"}
+    assert [(part.body, part.is_last) for part in found] == [(b"1", False), (b"2", False), (b"3", True)]
+    assert {part.served_by for part in found} == {"there"}
     await asyncio.sleep(0)
     assert [text for _, text in world.outcomes] == ["it is gone", "200"]
 
@@ -106,7 +106,7 @@ async def test_answers_come_one_by_one_from_the_site_that_takes_over(world: Worl
 async def test_one_answer_is_the_last(world: World) -> None:
     found: list[InferenceResponse] = []
     await world.ask(found)
-    assert [(one.body, one.is_last) for one in found] == [(b"s1", True)]
+    assert [(part.body, part.is_last) for part in found] == [(b"s1", True)]
 
 
 @pytest.mark.parametrize("error", [Unreachable("cut"), DeadlineExceeded("late"), ValueError("odd")])
@@ -120,7 +120,7 @@ async def test_after_the_first_answer_nobody_takes_over(world: World, error: Exc
     expected = RequestLost if isinstance(error, Unreachable) else type(error)
     with pytest.raises(expected):
         await world.ask(found)
-    assert [one.body for one in found] == [b"1"]
+    assert [response.body for response in found] == [b"1"]
     assert len(world.audited) == 1
 
 
@@ -132,7 +132,7 @@ async def test_another_site_takes_over_until_the_only_answer_that_the_caller_wan
     world.acts = {"s1": fail, "s2": three}
     found: list[InferenceResponse] = []
     await world.ask(found, wants_last_only=True)
-    assert [(one.body, one.is_last) for one in found] == [(b"3", True)]
+    assert [(response.body, response.is_last) for response in found] == [(b"3", True)]
 
 
 async def test_a_caller_who_leaves_stops_the_site(world: World) -> None:
@@ -161,7 +161,7 @@ async def test_a_site_that_is_late_with_its_first_answer_gets_company(
     world.acts = {"s1": never, "s2": three}
     found: list[InferenceResponse] = []
     await world.ask(found)
-    assert [one.body for one in found] == [b"1", b"2", b"3"]
+    assert [part.body for part in found] == [b"1", b"2", b"3"]
     assert world.cancelled == ["s1"]
 
 

@@ -38,7 +38,7 @@ async def test_only_sites_in_use_are_called_and_their_loads_are_noted(monkeypatc
     running.cancel()
     await asyncio.gather(running, return_exceptions=True)
     assert calls == {("s1", "/v2/health/live"), ("s2", "/v2/models/m/versions/1/ready")}
-    assert {(one.site, one.key, one.amount) for one in state.site_latency.loads_known(monotonic_s())} == {
+    assert {(load.site, load.key, load.amount) for load in state.site_latency.loads_known(monotonic_s())} == {
         (SITES[0].site, b"", 0.5),
         (SITES[1].site, b"", 0.5),
         (SITES[1].site, MODEL.key, 70.0),

@@ -42,7 +42,7 @@ class Site:
     def __init__(self, *remotes: RemoteSite) -> None:
         self.state = SiteState(GatewayLimits())
         self.state.code.pools[KEY] = CodeWorkerPool(KEY, Admission(queue_max_s=1, waiting_max=9), {})
-        sites = tuple(replace(one, site=bytes([number]) * 32) for number, one in enumerate(remotes, 1))
+        sites = tuple(replace(remote, site=bytes([number]) * 32) for number, remote in enumerate(remotes, 1))
         show(self.state, replace(VIEW, sites=sites))
         self.texts = PrefixAwareRouting(self.state)
 

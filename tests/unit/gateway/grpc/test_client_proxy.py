@@ -59,10 +59,10 @@ def test_the_longest_silent_give_way_until_there_is_room(monkeypatch: pytest.Mon
     clients = [Client(print) for _ in range(5)]
     for client, silent_s in zip(clients, (0.9, 9.0, 2.0, 7.0, 5.0), strict=True):
         client.heard_at = -silent_s
-    assert [-one.heard_at for one in closable(clients, 0.0)] == [9.0, 7.0, 5.0]
+    assert [-closed.heard_at for closed in closable(clients, 0.0)] == [9.0, 7.0, 5.0]
     assert closable(clients[:4], 0.0) == []
     clients[1].calls = clients[2].calls = 1
-    assert [-one.heard_at for one in closable(clients, 0.0)] == [7.0, 5.0]
+    assert [-closed.heard_at for closed in closable(clients, 0.0)] == [7.0, 5.0]
 
 
 async def test_a_client_with_a_call_under_way_is_not_closed_to_make_room(

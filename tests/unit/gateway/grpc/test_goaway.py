@@ -29,7 +29,7 @@ def test_it_follows_the_unit_that_is_being_sent(size: int) -> None:
             inserter.is_wanted = is_wanted
             pieces = [part[at : at + size] for at in range(0, len(part), size)]
             passed += b"".join(map(inserter.pass_on, [b"", *pieces]))
-        end = next(one for one in ends if one >= wanted_at)
+        end = next(offset for offset in ends if offset >= wanted_at)
         assert passed == SENT[:end] + GOAWAY + SENT[end:]
 
 

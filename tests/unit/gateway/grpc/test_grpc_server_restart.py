@@ -113,7 +113,7 @@ def test_no_call_is_lost_in_restarts_under_load(tmp_path: Path, host: str, *, ha
             await until(lambda before=before: len(outcomes) >= before + 50, 120)
             if is_last:
                 is_over.set()
-                await asyncio.gather(*(asyncio.to_thread(one.join) for one in clients))
+                await asyncio.gather(*(asyncio.to_thread(client.join) for client in clients))
             await gateway.stop()
 
     with kept, channel(kept, files) as one, channel(kept, files) as other:
@@ -136,9 +136,9 @@ def test_large_calls_wait_for_the_next_gateway(tmp_path: Path, host: str, *, has
         calls = [method(stack.enter_context(channel(kept, files))) for _ in range(4)]
         waiting = [call.future(LARGE, timeout=120.0) for call in calls]
         await until(lambda: select.select([kept], [], [], 0)[0], 120)  # a client has connected
-        assert not any(one.done() for one in waiting)
+        assert not any(future.done() for future in waiting)
         gateway = await Gateway().start(kept, host, files)
-        assert [await asyncio.to_thread(one.result) for one in waiting] == [LIVE] * 4
+        assert [await asyncio.to_thread(future.result) for future in waiting] == [LIVE] * 4
         stack.close()
         await gateway.stop()
 

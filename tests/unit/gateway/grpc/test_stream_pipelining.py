@@ -41,7 +41,7 @@ async def test_each_request_comes_once_and_in_order_until_the_client_ends_the_st
     for name in "abc":
         client.sent.put_nowait(request(name))
     client.sent.put_nowait(None)
-    assert [one.id async for one in received(client.requests(), shutdown, BYTES_MAX)] == [*"abc"]
+    assert [message.id async for message in received(client.requests(), shutdown, BYTES_MAX)] == [*"abc"]
 
 
 async def test_what_has_come_when_the_site_stops_is_answered_before_it_ends(shutdown):

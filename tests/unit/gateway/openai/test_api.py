@@ -116,7 +116,7 @@ async def test_a_model_is_described_if_it_is_listed(monkeypatch: pytest.MonkeyPa
         return json.loads((await Site().api.model(request, CLIENT)).body)["id"]
 
     monkeypatch.setattr(api, "is_transcriber", lambda _: True)
-    assert [await described(one) for one in ("smol", "smol:1", "ears")] == ["smol", "smol", "ears"]
+    assert [await described(name) for name in ("smol", "smol:1", "ears")] == ["smol", "smol", "ears"]
     monkeypatch.setattr(api, "is_transcriber", lambda _: False)
     for model in ("smol:9", "ears", "other"):
         with pytest.raises(NotFound):
@@ -135,7 +135,7 @@ async def test_language_models_and_code_that_transcribes_are_listed() -> None:
         for expected in (["ears", "smol"], ["smol"]):
             response = await Site().api.models(Mock(headers={}), CLIENT)
             listed = json.loads(response.body)
-            assert (listed["object"], [one["id"] for one in listed["data"]]) == ("list", expected)
+            assert (listed["object"], [model["id"] for model in listed["data"]]) == ("list", expected)
 
 
 async def test_an_answer_in_the_client_s_own_api_is_not_translated() -> None:

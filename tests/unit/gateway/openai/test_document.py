@@ -14,7 +14,7 @@ PATHS = openai_document(ROUTES)["paths"]
 
 def test_every_route_is_described() -> None:
     routes = [route for route in ROUTES if route.is_openai]
-    served = {(one.method.lower(), one.path.replace(":.+", "")) for one in routes if one.method != "*"}
+    served = {(route.method.lower(), route.path.replace(":.+", "")) for route in routes if route.method != "*"}
     described = {(method, path) for path, item in PATHS.items() for method in item}
     assert served == described
 

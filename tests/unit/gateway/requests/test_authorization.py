@@ -33,7 +33,9 @@ def test_a_gateway_that_was_told_nothing_demands_a_token() -> None:
 
 
 def test_before_the_tokens_are_known_nobody_is_judged_by_them() -> None:
-    strict, easy = (Authorizer(SiteState(GatewayLimits(is_token_required=one))) for one in (True, False))
+    strict, easy = (
+        Authorizer(SiteState(GatewayLimits(is_token_required=is_required))) for is_required in (True, False)
+    )
     for authorizer, given in ((strict, GIVEN), (easy, GIVEN), (strict, [])):
         with pytest.raises(Busy, match="starting"):
             authorizer.authenticate(given, None)

@@ -146,8 +146,8 @@ async def test_a_door_full_of_requests_at_work_turns_away_with_a_short_answer(
     answer = await asyncio.wait_for(reader.read(), 5)
     assert answer.startswith(b"HTTP/1.1 503 ")
     assert answer.endswith(b'\r\n\r\n{"error":"too many connections"}')
-    for one in (working[1], writer):
-        one.close()
+    for stream in (working[1], writer):
+        stream.close()
 
 
 async def test_an_answer_that_nobody_reads_does_not_keep_its_connection(
@@ -258,6 +258,6 @@ def test_only_a_few_connections_read_ahead_and_closed_ones_pass_that_on() -> Non
     limits, most = connection_limits.ConnectionLimits(), connection_limits.READ_AHEAD_CONNECTIONS_MAX
     large, small = connection_limits.READ_AHEAD_BYTES, connection_limits.UNREAD_BYTES
     first, *others, late, later = [Mock() for _ in range(most + 3)]
-    assert [limits.grant_buffer(one) for one in (first, *others)] == [*[large] * most, small]
+    assert [limits.grant_buffer(connection) for connection in (first, *others)] == [*[large] * most, small]
     limits.remove(first)
-    assert [limits.grant_buffer(one) for one in (late, later)] == [large, small]
+    assert [limits.grant_buffer(connection) for connection in (late, later)] == [large, small]

@@ -134,7 +134,7 @@ async def test_who_asks_meanwhile_waits_for_the_same_run(world: World) -> None:
     with pytest.raises(DeadlineExceeded):
         await world.ask(asked(left_s=0.01))
     world.gate.set()
-    assert [(await one).is_replayed for one in (first, second)] == [False, True]
+    assert [(await task).is_replayed for task in (first, second)] == [False, True]
     assert world.runs == 1
 
 

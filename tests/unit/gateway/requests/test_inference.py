@@ -503,7 +503,7 @@ async def test_a_thousand_requests_wait_for_the_one_process_of_a_model(state: Si
     waiting = asyncio.gather(*(ask(inference, asked) for _ in range(1000)))
     for _ in range(1000):
         script.answer(await script.heard())
-    assert {one.status for one in await waiting} == {200}
+    assert {response.status for response in await waiting} == {200}
     script.close()
 
 

@@ -308,7 +308,9 @@ async def test_a_stopping_site_sends_its_requests_to_a_server_that_is_about_to_r
 async def test_a_restarted_site_waits_for_a_server_unless_a_label_forbids_the_request(world: World) -> None:
     show(world.state, replace(VIEW, local=(), sites=()))
     world.state.rejoins_until = time.monotonic() + 60
-    allowed, forbidden = (asyncio.create_task(world.ask(one)) for one in (IN_DE, RoutingRequest(MODEL, ("FR",))))
+    allowed, forbidden = (
+        asyncio.create_task(world.ask(request)) for request in (IN_DE, RoutingRequest(MODEL, ("FR",)))
+    )
     await asyncio.sleep(0)
     assert (allowed.done(), forbidden.done()) == (False, True)
     show(world.state, replace(VIEW, local=(), sites=(remote(1),)))

@@ -173,7 +173,7 @@ async def test_bytes_that_do_not_inflate_are_the_callers_mistake(
     assert json.loads(body)["error"] == ("the body cannot be read; Can not decode content-encoding: gzip")
     assert (await talk(door, post(b"not gzip at all", "Content-Encoding: gzip")))[0] == 400
     assert (await talk(door, post(b"not Brotli", "Content-Encoding: br")))[0] == 415
-    assert [one.message for one in caplog.records if one.levelno >= logging.WARNING] == []
+    assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
 
 
 @pytest.mark.parametrize("encoding", ["br", "foo", "gzip, gzip", "x-gzip"])

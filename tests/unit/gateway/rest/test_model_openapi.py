@@ -42,7 +42,7 @@ def test_files_are_shown_as_files_and_the_rest_as_json() -> None:
     assert content["application/json"]["schema"]["properties"]["image"]["contentEncoding"] == "base64"
     assert "image/*" in content
     assert ask["responses"]["200"]["content"] == {"text/plain": {"schema": {"type": "string"}}}
-    assert all(one["in"] == "header" for one in ask["parameters"])
+    assert all(parameter["in"] == "header" for parameter in ask["parameters"])
 
 
 def test_several_answers_are_events_and_several_outputs_an_object() -> None:

@@ -33,7 +33,7 @@ def test_every_reference_leads_somewhere_and_every_schema_is_used() -> None:
     made = document(ROUTES, is_token_required=True)
     there = {f"#/components/schemas/{name}" for name in made["components"]["schemas"]}
     assert references(made) == there
-    names = [one["operationId"] for item in made["paths"].values() for one in item.values()]
+    names = [operation["operationId"] for item in made["paths"].values() for operation in item.values()]
     assert len(set(names)) == len(names)
     assert json.loads(json.dumps(made)) == made
 
@@ -50,7 +50,9 @@ def test_every_failure_is_the_protocols_error() -> None:
 def test_all_but_health_needs_a_token_with_a_scope_and_the_document_names_it() -> None:
     made = document(ROUTES, is_token_required=True)
     assert made["components"]["securitySchemes"]["token"]["scheme"] == "bearer"
-    open_to_all = {path for path, item in made["paths"].items() for one in item.values() if "security" not in one}
+    open_to_all = {
+        path for path, item in made["paths"].items() for operation in item.values() if "security" not in operation
+    }
     assert open_to_all == {"/v2/health/live", "/v2/health/ready"}
     item = made["paths"]["/v2/models/{model}/infer"]["post"]
     assert item["security"] == [{"token": ["infer:{model}"]}]

@@ -22,8 +22,8 @@ async def test_readers_are_limited_and_do_not_keep_a_site_from_stopping(tmp_path
     await web.UnixSite(runner, tmp_path / "s").start()
     async with TestClient(TestServer(gateway)) as client:
         readers = [await client.get("/flow") for _ in range(READERS_MAX + 1)]
-        assert [one.status for one in readers] == [200] * READERS_MAX + [503]
+        assert [reader.status for reader in readers] == [200] * READERS_MAX + [503]
         state.shutdown.begin(60)
         await delivery.add("flow", "", [{"n": 1}])
-        await asyncio.gather(*(one.read() for one in readers))
+        await asyncio.gather(*(reader.read() for reader in readers))
     await runner.cleanup()

@@ -125,7 +125,8 @@ def test_a_broken_label_is_shown_however_many_flows_there_are(monkeypatch: pytes
     free = replace(forward("f", model="f:1"), label=(), allowed_by="")
     old = Decision("forward", "o", PARIS, ("FR",), 1, "m:1")
     found = shown(
-        DAY, *((n, one) for n, one in enumerate([forward("a"), forward("b", model="m:2"), *broken, free, old], 1))
+        DAY,
+        *((n, decision) for n, decision in enumerate([forward("a"), forward("b", model="m:2"), *broken, free, old], 1)),
     )
     assert [(row["label"], row["is_within"], row["entries"]) for row in found["flows"]] == [
         (["EU"], True, 1),

@@ -39,17 +39,17 @@ def test_what_was_forbidden_stays_forbidden() -> None:
 
 def test_a_receiver_that_moved_has_a_line_for_each_place() -> None:
     there, moved = Receiver("paris", "FR"), Receiver("paris", "DE")
-    found = lines(*(describe(FORWARD, one, (EU,)) for one in (there, moved, there)))
-    assert [(one.jurisdiction, one.total.entries) for one in found] == [("DE", 1), ("FR", 2)]
+    found = lines(*(describe(FORWARD, place, (EU,)) for place in (there, moved, there)))
+    assert [(line.jurisdiction, line.total.entries) for line in found] == [("DE", 1), ("FR", 2)]
 
 
 def test_an_entry_of_an_older_version_is_judged_by_what_is_known_now() -> None:
-    assert [one.is_within for one in lines(FORWARD)] == [None]
-    assert [one.is_within for one in lines(replace(FORWARD, label=()))] == [True]
+    assert [line.is_within for line in lines(FORWARD)] == [None]
+    assert [line.is_within for line in lines(replace(FORWARD, label=()))] == [True]
     known = Receiver("paris", "FR")
-    assert [one.is_within for one in lines(FORWARD, now=known)] == [False]
+    assert [line.is_within for line in lines(FORWARD, now=known)] == [False]
     both = lines(FORWARD, describe(FORWARD, known, (EU,)), now=known, groups=(EU,))
-    assert [(one.is_within, one.total.entries) for one in both] == [(True, 2)]
+    assert [(line.is_within, line.total.entries) for line in both] == [(True, 2)]
 
 
 def test_an_outcome_counts_for_the_request_that_left() -> None:

@@ -31,7 +31,7 @@ def test_different_refusals_are_limited_and_forgotten_when_they_are_over() -> No
     assert (others.subject, others.count) == ("others", 9)
     assert not list(refusals.take(AGAIN_S))
     refusals.note("new:1", "shop", "no")
-    assert [one.subject for one in refusals.take(AGAIN_S + 1)] == ["new:1"]
+    assert [refusal.subject for refusal in refusals.take(AGAIN_S + 1)] == ["new:1"]
 
 
 def test_an_entry_says_what_was_refused_and_is_not_reported_as_data_that_left() -> None:

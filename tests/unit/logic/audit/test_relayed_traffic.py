@@ -22,8 +22,8 @@ CARRIED = carried("lyon", "FR", PARIS, 700)
 
 
 def added(sums, *decisions):
-    for number, one in enumerate(decisions, 1):
-        sums.add(AuditEntry(number, bytes(32), 5000, describe(one, Receiver("paris", "FR"), ())))
+    for number, decision in enumerate(decisions, 1):
+        sums.add(AuditEntry(number, bytes(32), 5000, describe(decision, Receiver("paris", "FR"), ())))
     return sums
 
 

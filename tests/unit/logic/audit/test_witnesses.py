@@ -107,7 +107,7 @@ def test_a_site_keeps_its_witnesses_while_they_are_there() -> None:
     chosen = choose(ME, others)
     assert len(chosen) == WITNESSES
     assert choose(ME, reversed(others)) == chosen
-    assert choose(ME, [one for one in others if one != chosen[0]])[:2] == chosen[1:]
+    assert choose(ME, [other for other in others if other != chosen[0]])[:2] == chosen[1:]
 
 
 def test_a_shorter_log_with_an_earlier_time_does_not_replace_the_known_end(witness):

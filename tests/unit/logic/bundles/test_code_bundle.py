@@ -35,9 +35,9 @@ def evaluate(model, data):
 """
     files = (SourceFile("a.py", source), SourceFile("rows.csv", b"name\nsmith\n"))
     known = words(CodeBundle("a.py", files))
-    assert [one in known for one in ("auc", "f1", "top 5", "per cent", "model")] == [True] * 5
+    assert [word in known for word in ("auc", "f1", "top 5", "per cent", "model")] == [True] * 5
     no_words = ("au", "f", "5", "smith", "", "def evaluate", "x" * 33, "auc.*")
-    assert [one for one in no_words if one in known] == []
+    assert [word for word in no_words if word in known] == []
 
 
 def test_source_in_a_hidden_encoding_is_refused():

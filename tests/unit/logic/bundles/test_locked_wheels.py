@@ -18,7 +18,7 @@ def lock(*files):
 
 def chosen(needs, files, installed=()):
     wheels, fault = wheels_needed(needs, lock(*files), dict(installed).get, TAGS)
-    return [one.file for one in wheels], fault
+    return [wheel.file for wheel in wheels], fault
 
 
 def test_a_site_with_the_wanted_versions_needs_no_wheel():

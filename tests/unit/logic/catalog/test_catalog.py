@@ -116,7 +116,7 @@ def test_prints_name_just_what_is_held_and_a_rest_at_the_end_names_nothing() -> 
     difference = catalog.missing_prints(stranger + prints[:PRINT_BYTES] * 3)
     assert difference.wanted_prints == stranger
     assert [document.stamp.wall_ms for document in difference.newer_here] == [2]
-    assert [one.stamp.wall_ms for one in catalog.of_prints(prints[PRINT_BYTES:])] == [2]
+    assert [document.stamp.wall_ms for document in catalog.of_prints(prints[PRINT_BYTES:])] == [2]
     catalog.merge(*signed(model("a", size=7), 3))
     assert catalog.prints() != prints
 
@@ -225,8 +225,8 @@ def test_versions_and_jobs_that_ended_go_after_more_than_a_year_and_do_not_come_
     assert catalog.digest8 == Catalog(kept).digest8
     assert catalog.parts() == Catalog(kept).parts()
     assert catalog.of_kind(Job) == [kept[2][1]]
-    assert all(is_forgotten(*one, late) for one in gone)
-    assert not any(is_forgotten(*one, late) for one in kept)
+    assert all(is_forgotten(*pair, late) for pair in gone)
+    assert not any(is_forgotten(*pair, late) for pair in kept)
 
 
 def test_only_the_parts_that_differ_are_compared() -> None:

@@ -35,7 +35,7 @@ def among(sites: Sequence[PlacementCandidate]) -> Rivals:
 
 def wanted(known: Catalog, me: PlacementCandidate = ME, *others: PlacementCandidate, **can: Any) -> list[ModelVersion]:
     found = placements(known, me, among(others), Abilities(**can))
-    return [one.model for one in found if one.model is not None]
+    return [placement.model for placement in found if placement.model is not None]
 
 
 def catalog(*bodies: Body) -> Catalog:
@@ -106,17 +106,17 @@ def test_each_verdict_says_why() -> None:
         Deployment("c", "1", ()),
         Deployment("d", "1", ("paris-1",)),
     )
-    reasons = [one.reason for one in placements(known, ME)]
+    reasons = [placement.reason for placement in placements(known, ME)]
     assert reasons[0] == ""
     assert "residency is FR" in reasons[1]
     assert "not in the catalog" in reasons[2]
     assert "berlin-1 is not among its sites" in reasons[3]
-    assert [one.name for one in wanted(known, ME)] == ["a"]
+    assert [version.name for version in wanted(known, ME)] == ["a"]
 
 
 def test_only_the_deployed_version_is_wanted() -> None:
     known = catalog(model("m", version="1"), model("m", version="2"), Deployment("m", "2", ()))
-    assert [(one.name, one.version) for one in wanted(known, ME)] == [("m", "2")]
+    assert [(version.name, version.version) for version in wanted(known, ME)] == [("m", "2")]
 
 
 def three(**options: Any) -> Catalog:
@@ -125,10 +125,10 @@ def three(**options: Any) -> Catalog:
 
 def test_each_site_finds_itself_among_the_replicas_or_not_and_all_agree() -> None:
     sites = [member(number) for number in range(1, 11)]
-    found = [placements(three(), me, among([one for one in sites if one is not me]))[0] for me in sites]
-    assert len({one.holders for one in found}) == 1
-    assert sum(one.model is not None for one in found) == 3
-    outside = next(one for one in found if one.model is None)
+    found = [placements(three(), me, among([site for site in sites if site is not me]))[0] for me in sites]
+    assert len({placement.holders for placement in found}) == 1
+    assert sum(placement.model is not None for placement in found) == 3
+    outside = next(placement for placement in found if placement.model is None)
     assert "its 3 replicas are at site-" in outside.reason
 
 
@@ -137,9 +137,9 @@ def test_who_is_draining_or_refuses_or_may_not_hold_it_is_passed_over() -> None:
     chosen = placements(three(), sites[0], among(sites[1:]))[0].holders
     known = catalog(model("m", ("DE",)), Deployment("m", "1", (), replicas=3))
     for change in ({"is_taking": False}, {"refuses": frozenset({KEY})}, {"jurisdiction": "FR"}):
-        others = [member(number, **change) if one.site == chosen[0] else one for number, one in enumerate(sites, 1)]
-        me = next(one for one in others if one.site != chosen[0])
-        after = placements(known, me, among([one for one in others if one is not me]))[0].holders
+        others = [member(number, **change) if site.site == chosen[0] else site for number, site in enumerate(sites, 1)]
+        me = next(other for other in others if other.site != chosen[0])
+        after = placements(known, me, among([other for other in others if other is not me]))[0].holders
         assert chosen[0] not in after
         assert set(chosen[1:]) < set(after)
         assert len(after) == 3

@@ -48,7 +48,9 @@ class Three:
 
     def loaded(self):
         """The first site's ready versions; those that answer no application are in brackets."""
-        local = sorted((one.version, one.is_candidate) for one in view_of(self.nodes[0].site).local if one.is_ready)
+        local = sorted(
+            (known.version, known.is_candidate) for known in view_of(self.nodes[0].site).local if known.is_ready
+        )
         return "".join(f"({version})" if is_candidate else version for version, is_candidate in local)
 
     def restart(self):
@@ -64,7 +66,7 @@ class Three:
 
     def stages(self):
         (row,) = AdminRollouts(self.nodes[0].site).rollouts("m")
-        return [stage for _, stage in sorted((one["name"], one["stage"]) for wave in row["waves"] for one in wave)]
+        return [stage for _, stage in sorted((site["name"], site["stage"]) for wave in row["waves"] for site in wave)]
 
 
 @pytest.fixture
@@ -76,8 +78,8 @@ def test_a_candidate_is_loaded_only_where_it_is_compared_and_is_offered_to_nobod
     three.find(RUNNING)
     first = three.nodes[0].site
     assert [node.stage("2") for node in three.nodes] == ["ready", "", ""]
-    assert [one.version for one in view_of(first).local if one.is_candidate] == ["2"]
-    assert [one.key for one in first.swim.record.serving] == [model_key("m", "1")]
+    assert [local.version for local in view_of(first).local if local.is_candidate] == ["2"]
+    assert [served.key for served in first.swim.record.serving] == [model_key("m", "1")]
     assert (three.serving(), three.stages()) == ("111", ["comparing", "unable", "unable"])
 
 
@@ -102,7 +104,7 @@ def test_a_site_keeps_its_version_through_later_candidates_restarts_and_garbage_
         three.publish(version)
         three.find(BETTER, NOT_BETTER, NOT_BETTER)
     for node in three.nodes:  # as a standing job forgets its old versions
-        node.persisted = [one for one in node.persisted if one.row.get("name") != "m:2"]
+        node.persisted = [write for write in node.persisted if write.row.get("name") != "m:2"]
     three.restart()
     for node in three.nodes:
         three.world.feed(node, CollectRequested(1))
@@ -209,7 +211,7 @@ def test_a_previous_version_that_the_catalog_has_forgotten_is_kept_for_the_retur
         three.find(BETTER)
         three.publish(version)
     for node in three.nodes:
-        node.persisted = [one for one in node.persisted if one.row.get("name") != "m:2"]
+        node.persisted = [write for write in node.persisted if write.row.get("name") != "m:2"]
     three.restart()
     three.world.feed(three.nodes[0], CollectRequested(1))
     three.look_back()

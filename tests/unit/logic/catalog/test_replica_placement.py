@@ -29,10 +29,10 @@ def test_the_loss_of_a_site_moves_only_what_it_held() -> None:
     for number in range(50):
         before = holders(f"m{number}", 3, candidates)
         lost = before[1]
-        after = holders(f"m{number}", 3, [one for one in candidates if one.site != lost])
+        after = holders(f"m{number}", 3, [candidate for candidate in candidates if candidate.site != lost])
         assert after[:2] == [before[0], before[2]]
-        other = next(one for one in candidates if one.site not in before)
-        assert holders(f"m{number}", 3, [one for one in candidates if one != other]) == before
+        other = next(candidate for candidate in candidates if candidate.site not in before)
+        assert holders(f"m{number}", 3, [candidate for candidate in candidates if candidate != other]) == before
 
 
 def test_a_site_twice_as_strong_holds_twice_as_many() -> None:

@@ -275,7 +275,7 @@ def test_a_few_slow_sites_are_waited_for_until_nobody_has_passed_for_a_while() -
     assert last.step(TERMS, peers(LAST, stages), READY, 1110.0)
     everybody = [*peers(LAST, stages).values(), last.as_peer("s19")]
     late = late_sites([everybody[:1], everybody[1:10], everybody[10:]])
-    assert [one.name for one in late] == ["s8", "s9"]
+    assert [peer.name for peer in late] == ["s8", "s9"]
 
 
 @pytest.mark.parametrize(

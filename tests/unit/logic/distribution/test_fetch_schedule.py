@@ -100,7 +100,7 @@ def test_sites_begin_with_different_chunks() -> None:
 
 def test_the_chunk_that_the_fewest_have_comes_first() -> None:
     fetch = make(6, width=1)
-    busy = dict(one for name in "abc" for one in requests(fetch.step(SourceAdded(name), 2.0)))
+    busy = dict(request for name in "abc" for request in requests(fetch.step(SourceAdded(name), 2.0)))
     u, v, w = (index for index in range(6) if index not in busy.values())
     for name, chunks in (("c", mask(u)), ("b", mask(u, v)), ("a", mask(u, v, w))):
         assert requests(fetch.step(AvailabilityReceived(name, chunks), 2.0)) == []
@@ -236,7 +236,7 @@ def test_no_progress_ends_the_fetch() -> None:
 def test_the_number_of_sources_is_bounded() -> None:
     fetch = make(10_000)
     asked = [requests(fetch.step(SourceAdded(f"s{n}"), 0.0)) for n in range(SOURCES_MAX + 5)]
-    assert sum(bool(one) for one in asked) == SOURCES_MAX
+    assert sum(bool(requests_made) for requests_made in asked) == SOURCES_MAX
 
 
 def test_reports_about_nothing_asked_are_harmless() -> None:
@@ -290,14 +290,14 @@ def test_it_ends_complete_whatever_one_honest_source_is_mixed_with(seed: int) ->
             if isinstance(effect, RequestChunk | RequestAvailability):
                 pending.append((now + world.rng.uniform(0.01, 0.3), effect.source, effect))
             elif isinstance(effect, Drop):
-                pending = [one for one in pending if one[1] != effect.source]
+                pending = [entry for entry in pending if entry[1] != effect.source]
             else:
                 outcome = effect
         if outcome is not None:
             break
         assert len(pending) <= 4 * len(world.kinds)
         assert fetch.wake_at() > now, "it would spin"
-        pending.sort(key=lambda one: one[0])
+        pending.sort(key=lambda entry: entry[0])
         if pending and pending[0][0] <= fetch.wake_at():
             now, _, asked = pending.pop(0)
             effects = fetch.step(world.answer(asked), now)
@@ -310,8 +310,8 @@ def test_it_ends_complete_whatever_one_honest_source_is_mixed_with(seed: int) ->
 
 def test_a_small_blob_costs_connections_to_further_sources_only_if_it_is_slow() -> None:
     fetch = make(3)
-    effects = [one for name in "abcdefgh" for one in fetch.step(SourceAdded(name), 0.0)]
-    assert {one.source for one in effects} == {"a"}
+    effects = [effect for name in "abcdefgh" for effect in fetch.step(SourceAdded(name), 0.0)]
+    assert {effect.source for effect in effects} == {"a"}
     at, effects = woken(fetch)
     assert (at, looks(effects)) == (1.0, ["b"])
 

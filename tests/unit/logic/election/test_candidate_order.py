@@ -17,7 +17,7 @@ def test_every_candidate_has_one_place_whatever_the_order_of_the_argument() -> N
 
 def test_a_site_that_leaves_moves_nobody_else() -> None:
     order = claim_order(JOB, 1, EQUAL)
-    rest = claim_order(JOB, 1, [one for one in EQUAL if one.site != order[0]])
+    rest = claim_order(JOB, 1, [candidate for candidate in EQUAL if candidate.site != order[0]])
     assert rest == order[1:]
 
 
@@ -53,5 +53,5 @@ def test_no_two_candidates_wait_equally_long_and_the_last_not_for_ever() -> None
     turns = [turns_before(rank) for rank in range(10_000)]
     assert turns == sorted(set(turns))
     assert turns[0] == 0
-    assert sum(one < 8 for one in turns) <= 8
+    assert sum(turn < 8 for turn in turns) <= 8
     assert turns[-1] < 100

@@ -96,11 +96,11 @@ def test_of_one_region_the_steadiest_substitute_is_taken_and_of_none_nobody() ->
 def test_each_region_gets_a_committee_of_its_own_sites() -> None:
     there = seats(*["north"] * 5, *["south"] * 2, "lone")
     regions = choose_regions(JOB, ["*"], there)
-    assert [(one.name, len(one.committee)) for one in regions] == [("north", 3), ("south", 1)]
+    assert [(region.name, len(region.committee)) for region in regions] == [("north", 3), ("south", 1)]
     where = {seat.site: seat.region for seat in there}
-    assert all({where[site] for site in one.committee} == {one.name} for one in regions)
+    assert all({where[site] for site in region.committee} == {region.name} for region in regions)
     assert choose_regions(JOB, ["*"], there[::-1]) == regions, "in any order"
-    assert [one.name for one in choose_regions(JOB, ["lone", "*"], there)] == ["lone", "north", "south"]
+    assert [region.name for region in choose_regions(JOB, ["lone", "*"], there)] == ["lone", "north", "south"]
     assert choose_regions(JOB, [], there) == ()
 
 
@@ -122,16 +122,16 @@ def test_every_region_with_two_sites_is_an_error_where_there_is_none() -> None:
 
 @pytest.mark.parametrize(("public", "size", "hidden"), [(0, 5, 5), (1, 1, 0), (2, 3, 1), (3, 3, 0), (5, 5, 0)])
 def test_hidden_sites_are_never_a_majority_beside_others(public, size, hidden) -> None:
-    among = [replace(one, is_hidden=n >= public) for n, one in enumerate(seats(*"abcdefghi"))]
+    among = [replace(seat, is_hidden=n >= public) for n, seat in enumerate(seats(*"abcdefghi"))]
     chosen = choose_committee(JOB, among)
-    assert (len(chosen), sum(one.is_hidden for one in among if one.site in chosen)) == (size, hidden)
+    assert (len(chosen), sum(seat.is_hidden for seat in among if seat.site in chosen)) == (size, hidden)
 
 
 def test_a_region_of_hidden_sites_has_its_own_committee() -> None:
     hub, *shops = seats("cloud", "north", "north", "north")
-    among = [hub, *(replace(one, is_hidden=True) for one in shops)]
+    among = [hub, *(replace(shop, is_hidden=True) for shop in shops)]
     (north,) = choose_regions(JOB, ["north"], among)
-    assert set(north.committee) == {one.site for one in shops}
+    assert set(north.committee) == {shop.site for shop in shops}
 
 
 def test_a_hidden_site_is_the_last_substitute() -> None:

@@ -126,7 +126,7 @@ class Around:
 
     def needed(self, job: Job) -> tuple[Digest, ...]:
         wheels = job.wheels if self.lacks_packages else b""
-        return tuple(Digest(one) for one in (job.base, wheels) if one)
+        return tuple(Digest(blob) for blob in (job.base, wheels) if blob)
 
     def awaits_code(self, job: Job) -> bool:  # noqa: ARG002
         return False

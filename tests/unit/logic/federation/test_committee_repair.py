@@ -294,8 +294,8 @@ def test_a_recovery_gives_what_it_goes_on_from_to_the_new_committee() -> None:
     bench.committee_change.recover((ME, ANNA), (ME, ANNA, DORA), value(), 0.0)
     labels: set[bytes] = set()
     while effects := bench.outbox.take():
-        labels |= {one.digest for one in of(effects, Label)}
-        keeps = [one for one in of(effects, Ask) if isinstance(one.message, Keep)]
+        labels |= {effect.digest for effect in of(effects, Label)}
+        keeps = [ask for ask in of(effects, Ask) if isinstance(ask.message, Keep)]
         assert not keeps or labels == far.blobs, "before anybody is asked to fetch them"
         bench._answer(effects)
     assert labels == far.blobs

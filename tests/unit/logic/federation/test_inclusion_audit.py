@@ -137,8 +137,8 @@ def a_region() -> tuple[JobValue, dict[Digest, bytes]]:
 
 def a_whole(*entries: Contribution) -> tuple[JobValue, dict[Digest, bytes]]:
     rounds = [
-        replace(contributions(n, None, one)[2], base=digest(f"g{n - 1}"), parameters=digest(f"g{n}"))
-        for n, one in enumerate(entries, start=1)
+        replace(contributions(n, None, entry)[2], base=digest(f"g{n - 1}"), parameters=digest(f"g{n}"))
+        for n, entry in enumerate(entries, start=1)
     ]
     last, blobs = a_chain(*rounds)
     held = value(round=len(entries), contributions=last, parameters=digest(f"g{len(entries)}"))

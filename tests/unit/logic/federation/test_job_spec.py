@@ -152,7 +152,7 @@ def test_adam_and_yogi_have_a_rate_of_their_own_unless_the_job_names_one() -> No
         raw = {"name": "a", "recipe": "mnist-2nn", "dataset": "b"} | more
         return parse_job_spec(raw).job(identifier=JobId("a-00000001"), committee=()).outer_rate
 
-    assert [rate(outer=one) for one in ("momentum", "adam", "yogi")] == [1.0, 0.02, 0.02]
+    assert [rate(outer=optimizer) for optimizer in ("momentum", "adam", "yogi")] == [1.0, 0.02, 0.02]
     assert rate(outer="adam", outer_rate=0.5) == 0.5
     assert rate() == 1.0
 

@@ -35,7 +35,7 @@ def test_classes_that_are_whole_numbers_or_booleans_need_no_quotes(written, name
 def test_code_comes_with_packages_classes_and_arguments():
     bundle = parse_job_spec(tomllib.loads(JOB), JOB).bundle("cancer.py", ())
     assert bundle.needs == ("scikit-learn>=1.6", "numpy")
-    assert [(one.column, one.names) for one in bundle.classes] == [("diagnosis", ("benign", "malignant"))]
+    assert [(classes.column, classes.names) for classes in bundle.classes] == [("diagnosis", ("benign", "malignant"))]
     assert bundle.arguments == '{"betas": [0.9, 0.99], "epochs": 5}'
 
 
@@ -69,7 +69,7 @@ def test_keys_of_code_do_not_go_with_a_recipe():
 
 def test_types_are_checked():
     text = JOB + '\n[types]\nid = "long"\nDiagnosis = "text"\nscan = "rgb"\nday = "date"\n'
-    assert [one.partition(": ")[2] for one in problems(text)] == [
+    assert [problem.partition(": ")[2] for problem in problems(text)] == [
         "types.id is 'long'; it must be one of float32, float64, int64, text, date, excel_date, grey, rgb",
         "types.Diagnosis is also in classes, which makes it int64; remove one of them",
         "types.scan is 'rgb', which is only for the column image of a directory",

@@ -24,7 +24,7 @@ from tests.unit.daemon.sites_for_outside import JOB
 )
 def test_the_reason_is_told(keys: dict, privacy: dict, told: str) -> None:
     found = problems_of_privacy({**keys, "privacy": {"epsilon": 3.0, **privacy}})
-    assert any(told in one.told for one in found)
+    assert any(told in problem.told for problem in found)
 
 
 @pytest.mark.parametrize("delta", [1e-12, 1e-5, 0.01])

@@ -146,7 +146,7 @@ def test_a_site_alone_takes_a_job_to_its_end_and_falls_silent() -> None:
     assert bench.machine.value.final is not None
     assert bench.machine.value.final.parameters == evaluate.parameters == digest("p3")
     assert bench.machine.value.final.accuracy == 0.75
-    stored = {one.digest: one.data for one in of(bench.effects, StoreBytes)}
+    stored = {effect.digest: effect.data for effect in of(bench.effects, StoreBytes)}
     told = unpack(SiteEvaluations, stored[bench.machine.value.final.by_site])
     assert told.sites == (SiteEvaluation(ME, metrics),)
     assert of(effects, ReleaseTrainer)
@@ -491,7 +491,7 @@ def test_a_finished_job_completes_its_history_after_a_restart() -> None:
     bench.step(BlobLoaded(read.digest, first_data))
     assert bench.machine.history.rounds[1].round_metrics == CommittedRound(first, one).round_metrics
     assert bench.machine.wake_at() == NEVER
-    assert not any(isinstance(one, CommittedRound) for one in bench.machine.history.rounds.values())
+    assert not any(isinstance(committed, CommittedRound) for committed in bench.machine.history.rounds.values())
 
 
 def test_labels_go_out_after_a_restart_even_if_the_job_is_over() -> None:
@@ -563,7 +563,7 @@ def test_a_paused_job_trains_and_counts_nothing_until_it_is_resumed() -> None:
     bench = alone()
     a_round(bench, 1)
     effects = bench.step(Paused(is_paused=True))
-    assert [one.is_paused for one in of(effects, ReleaseTrainer)] == [True]
+    assert [effect.is_paused for effect in of(effects, ReleaseTrainer)] == [True]
     assert bench.machine.aggregation is None
     bench.step(AttemptEnded(2, "the trainer was ended"))
     trained = len(of(bench.effects, Train))

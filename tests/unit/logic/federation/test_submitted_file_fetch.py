@@ -30,7 +30,7 @@ def test_the_code_is_fetched_read_and_offered_to_others():
     assert (fetch.digest, set(fetch.sources)) == (CODE, {ANNA, BERT})
     assert fetch.bytes_max == 4 << 20, "a job cannot make sites fetch a large model as its code"
     site.step(BlobFailed(CODE, "nobody has it"))
-    assert [one.digest for one in of(site.run_to(2.0), FetchBlob)] == [CODE]
+    assert [effect.digest for effect in of(site.run_to(2.0), FetchBlob)] == [CODE]
     site.around.held.add(CODE)
     assert of(site.step(BlobStored(CODE)), ReadBlob) == [ReadBlob(CODE, is_start=True)]
     assert of(site.step(BlobLoaded(CODE, BUNDLE)), Label) == [Label(CODE, ("DE",), is_own=True)]

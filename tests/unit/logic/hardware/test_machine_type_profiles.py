@@ -35,4 +35,4 @@ def test_a_wrong_profile_is_refused(text: str, expected: str) -> None:
 def test_the_manual_names_every_condition() -> None:
     manual = (Path(__file__).parents[4] / "docs/configuration.md").read_text()
     example = manual.partition("## Hardware profiles")[2]
-    assert all(one.name in example for one in fields(MatchPart))
+    assert all(field.name in example for field in fields(MatchPart))

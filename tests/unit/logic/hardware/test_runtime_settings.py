@@ -110,7 +110,7 @@ def test_one_run_gets_the_physical_cores_that_the_site_may_use() -> None:
     machine = [Fact("cpu.usable", 32), Fact("cpu.cores", 16)]
     limited = [*machine, Fact("cgroup.cores", 4.5)]
     found = [judge_hardware(Facts.of(facts), ()) for facts in ([], machine, limited)]
-    assert [one.run_threads for one in found] == [1, 16, 4]
+    assert [settings.run_threads for settings in found] == [1, 16, 4]
 
 
 def test_a_quota_of_the_control_group_cuts_the_cores() -> None:

@@ -25,7 +25,7 @@ def test_one_passphrase_has_one_plain_form(given: str) -> None:
         f"{TEXT}\t",
         f"\ufeff{TEXT} ",
         unicodedata.normalize("NFD", TEXT),
-        "".join(f"{one}\0" for one in TEXT),
+        "".join(f"{char}\0" for char in TEXT),
     ],
 )
 def test_a_key_locked_with_what_stood_in_a_file_opens_with_the_passphrase_itself(locked: str) -> None:

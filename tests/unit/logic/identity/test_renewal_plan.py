@@ -73,7 +73,7 @@ def run_round(machine: RenewalPlan, now: float) -> list[RenewalAddress]:
 def test_it_is_due_after_a_third_of_its_life_with_jitter() -> None:
     due = {plan(seed=seed).wake_at() - START for seed in range(50)}
     third_s = 14 * DAY_S / 3
-    assert all(third_s <= one <= third_s + 14 * DAY_S / 12 for one in due)
+    assert all(third_s <= due_s <= third_s + 14 * DAY_S / 12 for due_s in due)
     assert len(due) > 40
     assert plan().step(Woke(), START + third_s - 1) == []
 

@@ -24,7 +24,7 @@ ROOT = CLUSTER.root.certificate
 def joined(name: str, *former: Member, days: float = 0.0) -> Member:
     """A site whose certificate replaces ``former``."""
     site = CLUSTER.site(name)
-    claims = replace(site.claims, replaces=tuple(one.site for one in former))
+    claims = replace(site.claims, replaces=tuple(keys.site for keys in former))
     passport = CLUSTER.certified(site, claims, NOW + timedelta(days=days))
     return replace(site, claims=claims, passport=passport)
 
@@ -100,7 +100,7 @@ def test_a_retired_identity_stays_retired_when_the_new_passport_has_ended() -> N
 def test_a_name_that_was_reinstalled_again_and_again_has_one_holder() -> None:
     sites = [joined("edge")]
     for number in range(1, 4):
-        known = [identity(one) for one in sites]
+        known = [identity(site) for site in sites]
         fresh = CLUSTER.site("edge")
         replaces = predecessors("edge", known, fresh.site)
         claims = replace(fresh.claims, replaces=replaces)
@@ -109,14 +109,14 @@ def test_a_name_that_was_reinstalled_again_and_again_has_one_holder() -> None:
     # Only the first and the last are seen here: what lies between is named by the last.
     identities = roll_with(CLUSTER.log(), sites[-1], sites[0])
     assert set(identities) == {sites[-1].site}
-    assert identities.retired() == {one.site for one in sites[:-1]}
+    assert identities.retired() == {site.site for site in sites[:-1]}
 
 
 def test_predecessors_are_of_that_name_the_latest_first_and_bounded() -> None:
     former = [joined("edge", days=float(day)) for day in range(REPLACES_MAX + 3)]
-    known = [*(identity(one) for one in former), identity(joined("hub"))]
+    known = [*(identity(keys) for keys in former), identity(joined("hub"))]
     found = predecessors("edge", known, SiteId(bytes(32)))
-    assert found == tuple(one.site for one in reversed(former))[:REPLACES_MAX]
+    assert found == tuple(keys.site for keys in reversed(former))[:REPLACES_MAX]
     assert predecessors("edge", known, former[-1].site)[0] == former[-2].site
     assert predecessors("nobody", known, SiteId(bytes(32))) == ()
 

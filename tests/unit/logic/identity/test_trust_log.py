@@ -354,9 +354,9 @@ def test_a_stolen_admin_key_cannot_undo_what_the_root_decided_by_opening_a_branc
     for _ in range(5):  # the longer branch
         stale.append(by_admin(cluster, stale, SITE_A))
     state_sync(log, stale)
-    for one in (log, stale):
-        assert one.fork is not None
-        assert set(one.admins()) == before
+    for trust in (log, stale):
+        assert trust.fork is not None
+        assert set(trust.admins()) == before
 
 
 def test_a_flood_of_false_revocations_is_undone_by_removing_who_signed_them() -> None:
@@ -374,7 +374,7 @@ def test_a_flood_of_false_revocations_is_undone_by_removing_who_signed_them() ->
     assert len(log.revoked()) == 231
     root = cluster.root.private_key
     assert log.fork is not None
-    kept = next(one for one in log.fork.branches if one.tip_height == 3)
+    kept = next(branch for branch in log.fork.branches if branch.tip_height == 3)
     log.submit(sign_mend(log, keep=kept.tip, root=root, now=NOW))
     log.submit(by_root(cluster, log, RemoveAdmin(key_id(bad.public_key()))))
     assert len(log.revoked()) == 201, "a mend holds some, so look before you mend"

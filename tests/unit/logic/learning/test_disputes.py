@@ -41,5 +41,5 @@ def test_noise_does_not_make_a_picture_new_but_a_small_object_does(contrast):
     repeats, rng = Repeats(), Random(1)
     scene = [0, *(rng.randrange(contrast) for _ in range(1023))]
     assert repeats.admit(bytes(scene), "", "a", "b")
-    assert not repeats.admit(bytes(one + rng.randrange(3) for one in scene), "", "a", "b")
+    assert not repeats.admit(bytes(number + rng.randrange(3) for number in scene), "", "a", "b")
     assert repeats.admit(bytes([contrast // 3, *scene[1:]]), "", "a", "b")

@@ -58,7 +58,9 @@ def test_the_number_of_boxes_is_free_but_not_their_form():
     def answer(image: bytes): ...
 
     signature = read_signature(answer, "m", "1").signature
-    served, *others = (result(signature, b"file", one) for one in ([BOX], [], [BOX, BOX], {"boxes": [BOX["box"]]}))
+    served, *others = (
+        result(signature, b"file", output) for output in ([BOX], [], [BOX, BOX], {"boxes": [BOX["box"]]})
+    )
     assert [difference(served, other) for other in others] == ["", "", "its response is an object instead of a list"]
 
 

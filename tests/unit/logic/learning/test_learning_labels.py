@@ -21,7 +21,7 @@ def test_a_label_that_would_break_a_folder_of_pictures_is_refused(given, task):
 
 
 def test_an_answer_loses_weak_boxes_and_those_of_other_classes():
-    found = tuple(Detection(*one, (1, 2, 3, 4)) for one in (("Person", 0.9), ("car", 0.9), ("person", 0.2)))
+    found = tuple(Detection(*pair, (1, 2, 3, 4)) for pair in (("Person", 0.9), ("car", 0.9), ("person", 0.2)))
     assert label_of(Result(found), ["person"]) == [{"label": "person", "box": [1, 2, 3, 4]}]
 
 

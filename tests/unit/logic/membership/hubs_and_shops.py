@@ -23,6 +23,6 @@ def members(*records: SiteRecord, **states: str) -> dict:
     """All are alive, except those named in ``states``."""
     by_site = {site(name): state for name, state in states.items()}
     return {
-        one.site: Member(one.site, by_site.get(one.site, "alive"), one, signed(one), None, 0.0, False)
-        for one in records
+        record.site: Member(record.site, by_site.get(record.site, "alive"), record, signed(record), None, 0.0, False)
+        for record in records
     }

@@ -81,12 +81,12 @@ class OneSite:
     def told(self, target: SiteId | None = None) -> list[SiteRecord | Accusation]:
         """Statements that went out (to one member), oldest first."""
         return [
-            STATEMENTS.unpack(one.body)
+            STATEMENTS.unpack(rumor.body)
             for effect in self.made(SendGossip)
             if target is None or effect.target == target
-            for one in effect.message.rumors
+            for rumor in effect.message.rumors
         ]
 
 
 def opened(statements: tuple[Signed, ...]) -> list[SiteRecord | Accusation]:
-    return [STATEMENTS.unpack(one.body) for one in statements]
+    return [STATEMENTS.unpack(statement.body) for statement in statements]

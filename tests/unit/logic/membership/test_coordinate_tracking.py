@@ -53,7 +53,7 @@ class Rig:
         self.where.measured(self.peer, self.now)
 
     def made(self, kind: type[T]) -> list[T]:
-        return [one for one in self.out if isinstance(one, kind)]
+        return [effect for effect in self.out if isinstance(effect, kind)]
 
 
 def test_acks_carry_the_place_until_the_record_says_it() -> None:
@@ -88,7 +88,7 @@ def test_the_place_is_written_to_disk_at_most_once_a_minute() -> None:
         rig.measure(0.02 + 0.08 * (turn // 30 % 2))
     written = rig.made(RememberPlace)
     assert 2 <= len(written) <= 600 / REMEMBER_S + 1
-    assert all(Coordinate.unpack(one.coordinate) is not None for one in written)
+    assert all(Coordinate.unpack(record.coordinate) is not None for record in written)
 
 
 def test_the_first_place_is_written_as_soon_as_it_is_known() -> None:

@@ -88,7 +88,7 @@ def test_a_star_of_slow_access_links_is_told_by_heights() -> None:
     trips = {(a, b): links[a] + links[b] for a in range(6) for b in range(6) if a != b}
     positions = converged(trips, rounds=600)
     assert worst_error(trips, positions) < 0.25
-    heights = [one.coordinate.height_s + one.coordinate.adjustment_s for one in positions]
+    heights = [position.coordinate.height_s + position.coordinate.adjustment_s for position in positions]
     assert heights[5] > heights[0]
 
 

@@ -71,17 +71,17 @@ def test_an_ack_from_somebody_who_was_not_asked_saves_nobody() -> None:
 
 def test_missing_nacks_hurt_our_health_and_nacks_do_not() -> None:
     deaf, fine = OneSite(), OneSite()
-    for one, answers in ((deaf, False), (fine, True)):
-        one.silent = {"a"}
-        asked = until_indirect(one, "a")
-        before = one.health
+    for bench, answers in ((deaf, False), (fine, True)):
+        bench.silent = {"a"}
+        asked = until_indirect(bench, "a")
+        before = bench.health
         if answers:
             for request in asked:
-                one.step(Heard(request.target, Nack(request.message.number)))  # type: ignore[union-attr]
-        while one.state("a") == "alive":
-            one.run(0.02)
-        one.effects.clear()
-        assert (one.health > before) is not answers
+                bench.step(Heard(request.target, Nack(request.message.number)))  # type: ignore[union-attr]
+        while bench.state("a") == "alive":
+            bench.run(0.02)
+        bench.effects.clear()
+        assert (bench.health > before) is not answers
 
 
 def test_a_relay_passes_the_ack_on() -> None:

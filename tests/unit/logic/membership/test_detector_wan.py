@@ -47,7 +47,7 @@ class Distant(OneSite):
             if wakes_at <= arrives_at:
                 self.run(wakes_at - self.now)
             else:
-                first = min(self.arrivals, key=lambda one: one[0])
+                first = min(self.arrivals, key=lambda arrival: arrival[0])
                 self.arrivals.remove(first)
                 self.now = arrives_at
                 self.step(first[1])
@@ -83,15 +83,15 @@ def test_the_timeout_of_a_probe_follows_its_own_member() -> None:
     near, far = Distant(), Distant()
     near.trip_s, far.trip_s = 0.01, 0.6
     waits = []
-    for one in (near, far):
-        one.pass_time(40.0)
-        one.arrivals.clear()
-        one.trip_s = 99.0
-        one.sent.clear()
-        one.pass_time(6.0)
-        numbers = [number for _, number in one.sent]
+    for bench in (near, far):
+        bench.pass_time(40.0)
+        bench.arrivals.clear()
+        bench.trip_s = 99.0
+        bench.sent.clear()
+        bench.pass_time(6.0)
+        numbers = [number for _, number in bench.sent]
         twice = next(number for number in numbers if numbers.count(number) > 1)
-        first, second, *_ = (at for at, number in one.sent if number == twice)
+        first, second, *_ = (at for at, number in bench.sent if number == twice)
         waits.append(second - first)
     assert waits[0] == pytest.approx(0.3, abs=0.01)
     assert 0.6 < waits[1] <= 1.5

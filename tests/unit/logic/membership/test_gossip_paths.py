@@ -10,13 +10,13 @@ from tests.unit.logic.membership.mesh_of_statements import site
 
 A, B, C, D, S, T = map(site, "abcdst")
 HUBS = [hub(name, last) for last, name in enumerate("abcd", 1)]
-AT_A, AT_B, AT_C, AT_D = (Address(one.endpoint.host, 7411) for one in HUBS)
+AT_A, AT_B, AT_C, AT_D = (Address(hub.endpoint.host, 7411) for hub in HUBS)
 MAPPED, IN_LAN = Address("198.18.0.1", 40_000), Address("192.168.1.3", 7411)
 NOWHERE = Endpoint("192.0.2.1", 1, 2)
 
 
 def paths_of(own, *others, links=(), **states):
-    paths = GossipPaths(lambda: own, members(*(one for one in others if one != own), **states))
+    paths = GossipPaths(lambda: own, members(*(other for other in others if other != own), **states))
     paths.versions, paths.links = frozenset((4,)), set(links)
     return paths
 
@@ -65,7 +65,7 @@ def test_a_ping_goes_through_one_home_tries_udp_now_and_then_and_is_repeated_on_
 def test_both_homes_share_the_packets():
     others = [shop(str(number), "a", "b") for number in range(40)]
     paths = paths_of(shop("s", "a", "b"), *HUBS, *others, links=[A, B])
-    assert 10 < [hops(paths, one.site, Gossip())[0].site for one in others].count(A) < 30
+    assert 10 < [hops(paths, other.site, Gossip())[0].site for other in others].count(A) < 30
 
 
 def test_a_suspected_home_comes_last():

@@ -151,7 +151,7 @@ class ManyRelays:
         self.homes, self.read, self.now = (), 0, 0.0
 
     def candidates(self, among):
-        found = [one for one in self.relays if among is None or one.site in among]
+        found = [relay for relay in self.relays if among is None or relay.site in among]
         self.read += len(found)
         return found
 

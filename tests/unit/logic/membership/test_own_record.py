@@ -115,7 +115,7 @@ def test_many_language_models_fit_without_their_times_for_each_token() -> None:
         mine.change(LocalChanged(serving=tuple(models[:count]), trials=trials), 200.0)
         mine.publish(200.0)
         assert len(mine.signed.body) <= RUMOR_BYTES_MAX
-        assert {one.answer_token_us > 0 for one in mine.record.serving} == {is_told}
+        assert {served.answer_token_us > 0 for served in mine.record.serving} == {is_told}
         assert mine.record.serving[-1].service_us == 10**8
 
 
@@ -185,4 +185,4 @@ def test_the_longest_record_fits_and_its_models_become_known(count) -> None:
         assert arrived.public_url == first.public_url or change is longest
         assert other.take_record(arrived, mine.signed, 1.0) is StatementResult.NEWS
         assert other.take_inventory(site("me"), mine.inventory.packed, is_its_own=False)
-        assert other.views[site("me")].ready == {one.key for one in serving}
+        assert other.views[site("me")].ready == {served.key for served in serving}

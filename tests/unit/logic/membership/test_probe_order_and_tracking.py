@@ -13,7 +13,7 @@ ME = site("me")
 def test_every_second_probe_goes_to_the_ring_successor() -> None:
     order = ProbeOrder(ME, Random(1))
     chosen = [order.next(ALL) for _ in range(40)]
-    successor = min([one for one in ALL if one > ME] or ALL)
+    successor = min([site_id for site_id in ALL if site_id > ME] or ALL)
     assert set(chosen[0::2]) == {successor}
 
 
@@ -27,7 +27,7 @@ def test_the_other_probes_reach_everybody_once_a_round() -> None:
 
 def test_the_highest_site_probes_the_lowest() -> None:
     highest = max(ALL)
-    others = tuple(one for one in ALL if one != highest)
+    others = tuple(site_id for site_id in ALL if site_id != highest)
     assert ProbeOrder(highest, Random(1)).next(others) == min(others)
 
 

@@ -91,7 +91,7 @@ def test_records_have_a_bound_of_their_own_and_leave_accusations_alone() -> None
     rumors.take([], 10)
     assert not rumors.put(of_itself(12), statement(12))
     assert rumors.waiting == 7
-    told = [one for _ in range(3) for one in rumors.take([], 10)]
+    told = [rumor for _ in range(3) for rumor in rumors.take([], 10)]
     assert {statement(number) for number in range(5)} <= set(told)
     assert statement(12) in told
 

@@ -67,12 +67,12 @@ def test_swim_3_1_an_ack_through_one_of_the_k_counts_as_a_direct_one() -> None:
     """'Mi checks if it has received any acks, directly from Mj or indirectly through one of the k
     members.'"""
     saved, lost = OneSite(silent="a"), OneSite(silent="a")
-    for one in (saved, lost):
-        (request, *_) = until_sent(one, PingRequest)
-        if one is saved:
+    for bench in (saved, lost):
+        (request, *_) = until_sent(bench, PingRequest)
+        if bench is saved:
             assert isinstance(request.message, PingRequest)
-            one.step(Heard(request.target, Ack(request.message.number, site("a"))))
-        one.run(1.0)
+            bench.step(Heard(request.target, Ack(request.message.number, site("a"))))
+        bench.run(1.0)
     assert (saved.state("a"), lost.state("a")) == ("alive", "suspect")
 
 
@@ -83,15 +83,15 @@ def test_swim_3_1_the_time_out_is_based_on_the_round_trip_time() -> None:
     near.run(10)  # round trips of 0 s were measured
     near.silent = {"a"}
     waits = []
-    for one in (near, unknown):
-        one.effects.clear()
+    for bench in (near, unknown):
+        bench.effects.clear()
         began: float | None = None
-        while not sent(one, PingRequest):
-            one.run(0.01)
-            if began is None and site("a") in {effect.target for effect in sent(one, Ping)}:
-                began = one.now
+        while not sent(bench, PingRequest):
+            bench.run(0.01)
+            if began is None and site("a") in {effect.target for effect in sent(bench, Ping)}:
+                began = bench.now
         assert began is not None
-        waits.append(one.now - began)
+        waits.append(bench.now - began)
     lan = Settings.lan()
     assert waits == pytest.approx([lan.probe_timeout_min_s, lan.probe_timeout_s], abs=0.03)
 

@@ -209,7 +209,7 @@ def test_a_periodic_sync_that_fails_is_repeated_soon_and_one_that_cannot_begin_g
     bench.plan.ended(again, succeeded=True, now=36.0)
     assert bench.plan.wake_at > 36.0 + SETTINGS.sync_interval_s / 2
 
-    open_with = [one for one in (A, B, C) if one != again][:1]
+    open_with = [site_id for site_id in (A, B, C) if site_id != again][:1]
     bench.plan.start(open_with[0], "r", 60.0)  # under way: another one is asked instead
     bench.plan.run_periodic((open_with[0], again), 3, 60.0)
     assert bench.asked[-1] == (again, "periodic")

@@ -63,7 +63,7 @@ def test_what_was_learned_of_other_sites_is_told() -> None:
     paris = VIEW.sites[0].site
     open_ = PeerKnown(paris, "open", 2.5)
     told = explain(View(VIEW), "m", peers=[open_], pairs=[PairKnown(paris, KEY, 30.0, 1.0, 2.0)]).as_dict()
-    assert [one["breaker"] for one in told["candidates"]] == ["closed", "open"]
+    assert [candidate["breaker"] for candidate in told["candidates"]] == ["closed", "open"]
     assert told["candidates"][1]["held"] == "asked last for 2.5 s"
     assert (told["candidates"][1]["queue_ms"], told["candidates"][1]["predicted_ms"]) == (30, 37)
 
@@ -135,7 +135,7 @@ def test_a_version_that_another_one_has_replaced_is_not_worth_trying_again() -> 
 
     old = replace(MODEL, is_default=False)
     for grounds in (["absent"], ["absent", "policy"]):
-        found = no_site_error(old, [verdict(one) for one in grounds])
+        found = no_site_error(old, [verdict(ground) for ground in grounds])
         assert isinstance(found, NotFound)
         assert "the version was replaced" in str(found)
     assert isinstance(no_site_error(old, [verdict("absent"), verdict("temporary")]), Unreachable)
@@ -152,7 +152,9 @@ def test_a_text_goes_where_its_conversation_was_and_the_reason_is_told() -> None
     asked = TextAsked(KEY, 1000, 10, ((paris.site, 900),))
     told = explain(View(view), "m", texts=(asked,)).as_dict()
     assert (told["chosen"], told["prompt_tokens"]) == ("paris", 1000)
-    found = {one["name"]: (one["known_tokens"], one["service_ms"]) for one in told["candidates"]}
+    found = {
+        candidate["name"]: (candidate["known_tokens"], candidate["service_ms"]) for candidate in told["candidates"]
+    }
     assert found["paris"] == (900, 1400.0)
     assert found["home"][0] == 0
     assert explain(View(VIEW), "m").as_dict()["prompt_tokens"] is None

@@ -39,12 +39,12 @@ class Checks(HealthCheckSchedule):
         super().__init__(self.members, Random(1))
 
     def set_sites(self, sites: tuple[RemoteSite, ...], now_s: float) -> None:
-        for site in self.members.keys() - {one.site for one in sites}:
+        for site in self.members.keys() - {remote.site for remote in sites}:
             del self.members[site]
             self.forget(site)
-        self.members.update((one.site, one) for one in sites)
-        for one in sites:
-            self.changed(one, now_s)
+        self.members.update((remote.site, remote) for remote in sites)
+        for remote in sites:
+            self.changed(remote, now_s)
 
 
 def made(*sites: RemoteSite) -> Checks:
@@ -73,8 +73,8 @@ def test_many_sites_are_checked_less_often_as_each_check_needs_a_handshake(sites
     checks = made(*(remote(number) for number in range(1, sites + 1)))
     found, now_s = [], 0.0
     while now_s < 660.0:
-        for one in checks.due(now_s):
-            checks.reached(one, now_s)
+        for other in checks.due(now_s):
+            checks.reached(other, now_s)
             found.append(now_s)
         now_s += 0.1
     assert len([at for at in found if at >= 60]) / 10 == pytest.approx(a_minute, rel=0.2)
@@ -156,9 +156,9 @@ def test_in_a_large_cluster_only_sites_in_use_are_checked() -> None:
     checks.use(remote(2).site, 0.0)
     checked = {}
     for now_s in range(int(2 * module.USED_S)):
-        for one in checks.due(now_s):
-            checks.reached(one, now_s)
-            checked[one.name] = now_s
+        for other in checks.due(now_s):
+            checks.reached(other, now_s)
+            checked[other.name] = now_s
     assert checked.keys() == {"s2"}
     assert module.USED_S / 2 < checked["s2"] <= module.USED_S
 

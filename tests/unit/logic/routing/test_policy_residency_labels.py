@@ -99,7 +99,7 @@ def test_a_wanted_label_must_be_there() -> None:
 def test_what_is_passed_on_is_what_label_and_policies_have_in_common(
     label: tuple[str, ...], bounds: tuple[tuple[str, ...], ...], left: tuple[str, ...]
 ) -> None:
-    assert forwarded_label(label, [PolicyLabel("p", one) for one in bounds], GROUPS) == left
+    assert forwarded_label(label, [PolicyLabel("p", bound) for bound in bounds], GROUPS) == left
 
 
 def test_nothing_in_common_is_refused_and_never_anywhere() -> None:

@@ -68,7 +68,7 @@ def test_a_decision_looks_at_a_few_sites() -> None:
 
 
 def test_a_partition_makes_no_decision_look_at_all_sites() -> None:
-    router = router_of(*(replace(one, status="suspect") for one in NEAR))
+    router = router_of(*(replace(remote, status="suspect") for remote in NEAR))
     assert len(router.candidates(ANYWHERE, {}, 0.0)) == FEW
 
 
@@ -78,7 +78,7 @@ def test_a_partition_makes_no_decision_look_at_all_sites() -> None:
         RoutingRequest(MODEL, ("FR",)),
         RoutingRequest(replace(MODEL, residency=("fr",))),
         RoutingRequest(MODEL, bounds=(PolicyLabel("p", ("FR",)),)),
-        RoutingRequest(MODEL, excluded=frozenset(one.site for one in NEAR)),
+        RoutingRequest(MODEL, excluded=frozenset(remote.site for remote in NEAR)),
     ],
 )
 def test_labels_lead_past_hundreds_of_nearer_sites(request_: RoutingRequest) -> None:
@@ -93,7 +93,7 @@ def test_labels_lead_past_hundreds_of_nearer_sites(request_: RoutingRequest) -> 
 def test_the_state_of_hundreds_of_nearer_sites_leads_past_them(trouble: dict[str, Any]) -> None:
     router = router_of(*NEAR, FARTHER, FAR)
     assert best(router) != FAR.name
-    router.apply(replace(HOME, sites=tuple(replace(one, **trouble) for one in NEAR)), 0.0)
+    router.apply(replace(HOME, sites=tuple(replace(remote, **trouble) for remote in NEAR)), 0.0)
     assert best(router) == FAR.name
 
 
@@ -114,25 +114,25 @@ def test_a_drained_site_that_hands_a_model_over_gets_requests_only_until_another
 @pytest.mark.parametrize("trouble", ["breaker", "busy", "load"])
 def test_what_hundreds_of_nearer_sites_have_answered_leads_past_them_for_a_while(trouble) -> None:
     router = router_of(*NEAR, FARTHER, FAR)
-    for one in NEAR:
+    for remote in NEAR:
         if trouble == "breaker":
-            router.latency.unreachable(one.site, 0.0)
+            router.latency.unreachable(remote.site, 0.0)
         elif trouble == "busy":
-            router.latency.busy(one.site, 1.0, 0.0)
+            router.latency.busy(remote.site, 1.0, 0.0)
         else:
-            router.latency.load_reported(one.site, 4.0, 0, 0.0)
+            router.latency.load_reported(remote.site, 4.0, 0, 0.0)
     assert best(router) == FAR.name
     assert best(router, now_s=10.0) != FAR.name
 
 
 def test_a_far_site_that_runs_the_model_much_faster_wins() -> None:
-    slow = (replace(one, serving=(Served(KEY, 900_000),)) for one in NEAR)
+    slow = (replace(remote, serving=(Served(KEY, 900_000),)) for remote in NEAR)
     assert best(router_of(*slow, FAR)) == FAR.name
 
 
 def test_a_far_site_that_has_read_the_prompt_wins() -> None:
     served = (Served(KEY, 1_000_000, False, 1000, 10_000),)
-    router = router_of(*(replace(one, serving=served) for one in (*NEAR, FAR)))
+    router = router_of(*(replace(remote, serving=served) for remote in (*NEAR, FAR)))
     assert best(router, replace(ANYWHERE, text=TextLength(2000, 10, {FAR.site: 1900}))) == FAR.name
 
 
@@ -148,7 +148,7 @@ def test_gateways_spread_over_equal_sites_that_joined_together() -> None:
     equal = [remote(number, 5.0) for number in range(50)]
     others = [remote(number, 100.0) for number in range(50, 200)]
     chosen = Counter(best(router_of(*equal, *others, seed=seed)) for seed in range(100))
-    assert chosen.keys() <= {one.name for one in equal}
+    assert chosen.keys() <= {other.name for other in equal}
     assert max(chosen.values()) <= 8
 
 
@@ -171,7 +171,9 @@ def test_explain_knows_the_loads_that_the_gateway_has_heard() -> None:
     router = router_of(NEAR[0], FAR)
     router.latency.load_reported(NEAR[0].site, 4.0, 0, 0.0)
     told = explain(router.view, "m", loads=router.latency.loads_known(0.1))
-    assert [(one.eligibility, one.prediction) for one in told.candidates] == router.candidates(ANYWHERE, {}, 0.1)
+    assert [(candidate.eligibility, candidate.prediction) for candidate in told.candidates] == router.candidates(
+        ANYWHERE, {}, 0.1
+    )
     assert told.chosen == FAR.name
 
 
@@ -192,7 +194,7 @@ def _any_site(rng: Random) -> RemoteSite:
         status=rng.choice(("alive", "alive", "suspect")),
         load=rng.choice((0.0, 0.5, 3.0)),
         serving=() if is_packed else tuple(served),
-        inventory=pack_inventory({one.key: pace_of(one) for one in served if is_packed}),
+        inventory=pack_inventory({entry.key: pace_of(entry) for entry in served if is_packed}),
     )
 
 
@@ -209,7 +211,7 @@ def test_after_any_changes_the_choice_and_the_refusal_are_those_of_looking_at_al
         request = RoutingRequest(MODEL, label)
         found = router.candidates(request, {}, 0.0)
         everyone = explain(router.view, "m", residency=label).candidates
-        assert {one.site for one, _ in found} <= {one.eligibility.site for one in everyone}
+        assert {eligibility.site for eligibility, _ in found} <= {candidate.eligibility.site for candidate in everyone}
         assert router.can_answer(request, 0.0) == bool(found) == bool(everyone)
         if everyone:
             best_ms = min(prediction.total_ms for _, prediction in found)

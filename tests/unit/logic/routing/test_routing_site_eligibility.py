@@ -189,7 +189,7 @@ def test_a_group_in_a_label_is_understood_at_both_ends() -> None:
     view = replace(VIEW, groups=(Group("EU", ("DE", "FR")),))
     question = RoutingRequest(MODEL, residency=("EU",))
     candidates = [
-        one.jurisdiction for one in evaluate_sites(View(view), question, is_worker_up=True) if not one.removed
+        site.jurisdiction for site in evaluate_sites(View(view), question, is_worker_up=True) if not site.removed
     ]
     assert candidates == ["DE", "FR"]
     check_received(View(replace(view, jurisdiction="DE")), question, SiteId(b"c" * 32))
@@ -216,7 +216,7 @@ def test_a_text_takes_as_long_as_its_tokens_at_each_site() -> None:
     """A site that is busy says so with the run time of a standard request; one with many models says only that."""
     standard_us, wait_us = 256 * 100 + 128 * 400, 7000
     served = (Served(KEY, standard_us + wait_us, False, 100, 400), Served(KEY, standard_us))
-    sites = tuple(replace(site, serving=(one,)) for site, one in zip(VIEW.sites, served, strict=True))
+    sites = tuple(replace(site, serving=(entry,)) for site, entry in zip(VIEW.sites, served, strict=True))
     text = TextLength(1000, 10, {PARIS: 600})
     asked = RoutingRequest(MODEL, text=text)
     _, paris, boston = evaluate_sites(View(replace(VIEW, sites=sites)), asked, is_worker_up=True)

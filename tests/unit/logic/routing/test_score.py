@@ -25,7 +25,7 @@ def test_completion_is_round_trip_queue_and_service() -> None:
 
 def test_a_suspect_is_worse_than_any_distance() -> None:
     near, far = verdict(1, status="suspect"), verdict(2, rtt_ms=400.0)
-    totals = [predict(one, local_wait_ms=0.0, in_flight=0).total_ms for one in (near, far)]
+    totals = [predict(site, local_wait_ms=0.0, in_flight=0).total_ms for site in (near, far)]
     assert totals[0] > totals[1]
 
 

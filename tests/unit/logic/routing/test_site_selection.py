@@ -40,7 +40,7 @@ def site_latency() -> SiteLatency:
 
 
 def order(site_latency: SiteLatency, now_s: float, *verdicts: Eligibility) -> list[str]:
-    return [one.name for one, _ in site_latency.order(KEY, verdicts or (ONE, TWO), {}, now_s)]
+    return [eligibility.name for eligibility, _ in site_latency.order(KEY, verdicts or (ONE, TWO), {}, now_s)]
 
 
 def sent(idle_ms: float, service_ms: float = 10.0) -> Expected:

@@ -13,7 +13,7 @@ TEXT = replace(ANYWHERE, text=TextLength())
 
 def after_forwarding(sites, request):
     router = router_of(*sites)
-    router.forwarding(request, (one for one, _ in router.candidates(request, {}, 0.0)), 0.0)
+    router.forwarding(request, (eligibility for eligibility, _ in router.candidates(request, {}, 0.0)), 0.0)
     return router.polls
 
 
@@ -29,7 +29,8 @@ def test_the_best_candidates_are_polled_one_call_at_a_time_for_a_while() -> None
 
 
 @pytest.mark.parametrize(
-    ("sites", "request_"), [(NEAR, ANYWHERE), (NEAR[:5], TEXT), ([replace(one, is_metered=True) for one in NEAR], TEXT)]
+    ("sites", "request_"),
+    [(NEAR, ANYWHERE), (NEAR[:5], TEXT), ([replace(remote, is_metered=True) for remote in NEAR], TEXT)],
 )
 def test_other_models_small_clusters_and_metered_links_get_no_polls(sites, request_) -> None:
     assert after_forwarding(sites, request_).due(0.0) == []
@@ -37,6 +38,6 @@ def test_other_models_small_clusters_and_metered_links_get_no_polls(sites, reque
 
 def test_the_number_of_polls_is_limited() -> None:
     polls = router_of().polls
-    for one in NEAR:
-        polls.want(one.site, TEXT.model, 0.0)
+    for remote in NEAR:
+        polls.want(remote.site, TEXT.model, 0.0)
     assert len(polls.due(0.0)) == POLLS_MAX

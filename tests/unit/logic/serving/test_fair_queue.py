@@ -29,7 +29,7 @@ def fill(queue: FairQueue[str], name: str, count: int, of: QueueTurn) -> None:
 
 def drain(queue: FairQueue[str], count: int) -> list[str]:
     found = [queue.pop() for _ in range(count)]
-    return [one[1] for one in found if one is not None]
+    return [taken[1] for taken in found if taken is not None]
 
 
 def test_one_application_is_served_in_order() -> None:
@@ -108,8 +108,8 @@ def test_calling_everything_urgent_gains_nothing_from_others() -> None:
 
 def test_low_priority_has_a_small_part_of_its_own() -> None:
     queue: FairQueue[str] = FairQueue()
-    for one in Priority:
-        fill(queue, one.name, 500, turn(priority=one))
+    for priority in Priority:
+        fill(queue, priority.name, 500, turn(priority=priority))
     served = Counter(name.rstrip("0123456789") for name in drain(queue, 420))
     assert served == {"HIGH": 320, "NORMAL": 80, "LOW": 20}
 

@@ -94,7 +94,7 @@ def test_a_header_that_the_email_package_has_folded_is_read():
     body = form.as_bytes().partition(b"\r\n\r\n")[2]
     assert b";\r\n filename" in body
     fields = read_multipart(body, form["Content-Type"])
-    assert [(one.name, one.content) for one in fields] == [("file", b"one\r\n two")]
+    assert [(field.name, field.content) for field in fields] == [("file", b"one\r\n two")]
 
 
 @pytest.mark.parametrize("parameter", ["{0}*0*=a; {0}*=b", "{0}*=\0''a", "{0}*=idna''a"])

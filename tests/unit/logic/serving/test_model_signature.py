@@ -53,7 +53,7 @@ def test_dimensions_are_told_without_the_batch_where_the_request_may_choose_one(
     model = Signature("m", "1", (spec("x", FREE, 3, 224, 224),), (spec("y", FREE),))
     config = model.configuration(16 << 20)
     assert config["max_batch_size"] == 27, "more images do not fit a request"
-    assert [one["dims"] for one in config["input"] + config["output"]] == [[3, 224, 224], [1]]
+    assert [tensor["dims"] for tensor in config["input"] + config["output"]] == [[3, 224, 224], [1]]
     assert model.description()["inputs"][0]["shape"] == [-1, 3, 224, 224]
     small = Signature("m", "1", (spec("x", FREE, FREE),), (spec("y", FREE, 2),))
     assert small.configuration(16 << 20)["max_batch_size"] == BATCH_ROWS_MAX

@@ -124,7 +124,7 @@ def test_what_a_stranger_says_changes_nothing() -> None:
 
 def fails(pool: Pool, key: bytes) -> None:
     """The worker that loads the model ends."""
-    (index,) = (one for one in pool.up if pool.loading(one))
+    (index,) = (worker for worker in pool.up if pool.loading(worker))
     assert pool.went_down(index).was_loading == key
     pool.suspect(key)
 

@@ -67,9 +67,9 @@ def elements(content: bytes) -> list[bytes]:
 
 def form(**fields: bytes | list[bytes]) -> tuple[bytes, str]:
     parts = [
-        b'--X\r\nContent-Disposition: form-data; name="%b"\r\n\r\n%b\r\n' % (name.encode(), one)
+        b'--X\r\nContent-Disposition: form-data; name="%b"\r\n\r\n%b\r\n' % (name.encode(), part)
         for name, given in fields.items()
-        for one in (given if isinstance(given, list) else [given])
+        for part in (given if isinstance(given, list) else [given])
     ]
     return b"".join(parts) + b"--X--\r\n", "multipart/form-data; boundary=X"
 

@@ -18,7 +18,7 @@ def read(*headers: tuple[str, str]) -> dict[str, str] | None:
 
 
 def with_state(*states: str) -> str | None:
-    found = read(("traceparent", GOOD), *(("tracestate", one) for one in states))
+    found = read(("traceparent", GOOD), *(("tracestate", state) for state in states))
     assert found is not None
     return found.get("tracestate")
 
@@ -104,7 +104,7 @@ def test_as_much_as_every_implementation_carries_is_carried() -> None:
 
 @given(st.lists(st.text(max_size=80), max_size=3), st.lists(st.text(max_size=600), max_size=3))
 def test_whatever_is_sent_what_is_passed_on_is_valid(parents: list[str], states: list[str]) -> None:
-    headers = [("traceparent", one) for one in parents] + [("tracestate", one) for one in states]
+    headers = [("traceparent", parent) for parent in parents] + [("tracestate", state) for state in states]
     passed = read(*headers)
     if passed is not None:
         again = read(*passed.items())

@@ -216,8 +216,8 @@ class World:
 
     def fleet(self, *jurisdictions: str) -> list[Node]:
         """New sites that know each other from the start."""
-        nodes = [self.add(one) for one in jurisdictions]
-        everybody = tuple(Introduction(one.passport, one.site.swim.signed) for one in nodes)
+        nodes = [self.add(jurisdiction) for jurisdiction in jurisdictions]
+        everybody = tuple(Introduction(other.passport, other.site.swim.signed) for other in nodes)
         for node in nodes:
             self.feed(node, CallReceived(0, node.site.me, Push(everybody, ())))
         return nodes
@@ -283,8 +283,8 @@ class World:
                 self._answered(node, call, reply)
             case Persist(writes, token):
                 node.persisted += [write for write in writes if isinstance(write, Put)]
-                gone = [one for one in writes if isinstance(one, Delete) and one.table == "peers"]
-                node.forgotten += [SiteId(bytes(one.key[0])) for one in gone]
+                gone = [write for write in writes if isinstance(write, Delete) and write.table == "peers"]
+                node.forgotten += [SiteId(bytes(write.key[0])) for write in gone]
                 if token is not None:
                     self._queue.append((node, job.Persisted(token)))
             case FetchBlob(digest, sources):
@@ -356,7 +356,7 @@ def remembered(node: Node) -> StoredState:
             Introduction(passport, Signed(bytes(record), bytes(signature)))
             for passport, record, signature in peers.values()
         ),
-        documents=tuple(unpack(Document, bytes(one)) for one in documents.values()),
+        documents=tuple(unpack(Document, bytes(document)) for document in documents.values()),
         jobs={JobId(name): Restored(register=put.row) for name, put in registers.items()},
         rollouts=rollouts,
         own_versions=tuple(own.values()),

@@ -50,7 +50,7 @@ def of(site, kind):
 def test_a_job_begins_when_its_code_is_approved_and_not_before(world):
     (site,) = world.nodes
     assert job.ReadBlob(CODE, is_start=True) in site.others
-    assert any(one.startswith("job j-1 does not run here: the job's code") for one in site.noted)
+    assert any(note.startswith("job j-1 does not run here: the job's code") for note in site.noted)
     assert not of(site, job.Initialise)
     world.feed(site, CodeDecided(1, CODE, is_approved=True))
     assert site.resolved[1] == ("",)
@@ -80,7 +80,7 @@ def test_a_cancelled_job_is_not_logged_as_refused_whenever_its_code_is_read(worl
     over = replace(a_job("j-2", site.site.me), recipe="code", code=CODE, is_cancelled=True)
     world.submit(site, over)
     world.feed(site, BlobLoaded(CODE, BUNDLE))
-    assert not any(one.startswith("job j-2 does not run here") for one in site.noted)
+    assert not any(note.startswith("job j-2 does not run here") for note in site.noted)
 
 
 def test_revoked_code_is_stopped_and_not_run_again(world):
@@ -88,7 +88,7 @@ def test_revoked_code_is_stopped_and_not_run_again(world):
     world.feed(site, CodeDecided(1, CODE, is_approved=True))
     world.run(5)
     world.feed(site, CodeDecided(2, CODE, is_approved=False))
-    assert [one.job.id for one in of(site, job.ReleaseTrainer)] == ["j-1"]
+    assert [release.job.id for release in of(site, job.ReleaseTrainer)] == ["j-1"]
     assert f"code {CODE.hex()} is revoked by the operator" in site.noted
     asked = len(of(site, job.Initialise))
     token = of(site, job.Initialise)[-1].token
@@ -142,7 +142,7 @@ def test_approved_code_of_a_restored_site_waits_for_the_witnesses():
 
 
 # --- reviewers -----------------------------------------------------------------------------------
-ALICE, BOB, EVE = (Ed25519PrivateKey.from_private_bytes(bytes([one]) * 32) for one in b"abe")
+ALICE, BOB, EVE = (Ed25519PrivateKey.from_private_bytes(bytes([byte]) * 32) for byte in b"abe")
 
 
 def raw(key):
@@ -202,7 +202,7 @@ def test_a_job_begins_when_enough_of_the_site_s_reviewers_have_signed(reviewed):
 def test_a_withdrawal_stops_the_code_and_the_signature_cannot_be_replayed(reviewed):
     world, site, approval = reviewed
     give(world, site, signed(world, BOB, is_approved=False))
-    assert [one.job.id for one in of(site, job.ReleaseTrainer)] == ["j-1"]
+    assert [effect.job.id for effect in of(site, job.ReleaseTrainer)] == ["j-1"]
     relay(world, site, approval)
     assert not may_run(site)
     again = world.add(stored=remembered(site), again=site, code="approved", **NAMED)
@@ -216,7 +216,7 @@ def test_a_withdrawal_outlives_the_reviewer_s_place_in_the_catalog(reviewed):
     """As when the admin who added the reviewers is removed, and another adds them again."""
     world, site, approval = reviewed
     give(world, site, signed(world, BOB, is_approved=False))
-    site.persisted = [one for one in site.persisted if one.row.get("kind") != "reviewer"]
+    site.persisted = [write for write in site.persisted if write.row.get("kind") != "reviewer"]
     again = world.add(stored=remembered(site), again=site, code="approved", **NAMED)
     world.submit(again, reviewer("alice", raw(ALICE)), reviewer("bob", raw(BOB)))
     relay(world, again, approval, signed(world, ALICE))
@@ -281,8 +281,8 @@ def test_nobody_signs_for_a_reviewer_and_a_reviewer_signs_nothing_else(reviewed)
 def test_a_site_that_joins_later_gets_the_signatures(reviewed):
     world, site, _ = reviewed
     late, plain = world.add(**NAMED), world.add()
-    for one in (late, plain):
-        world.meet(one, site)
+    for other in (late, plain):
+        world.meet(other, site)
     world.run(20)
     assert may_run(late)
     assert plain.site.catalog.digest8 == site.site.catalog.digest8
@@ -301,7 +301,7 @@ def test_a_reload_counts_the_signatures_again(reviewed):
     before = site.site.settings
     world.feed(site, Reconfigured(replace(before, reviewers={raw(ALICE): "alice"})))
     assert not may_run(site)
-    assert {one.is_paused for one in of(site, job.ReleaseTrainer)} == {True}, "its files stay"
+    assert {effect.is_paused for effect in of(site, job.ReleaseTrainer)} == {True}, "its files stay"
     world.feed(site, Reconfigured(before))
     assert may_run(site)
 

@@ -60,8 +60,8 @@ class Gateway:
     def check(self) -> None:
         self.follow()
         view, whole = self.state.view, View(view_of(self.site))
-        for one in (view, whole):  # they change without an event
-            one.sites.update((site, replace(remote, rtt_ms=0.0)) for site, remote in one.sites.items())
+        for copy in (view, whole):  # they change without an event
+            copy.sites.update((site, replace(remote, rtt_ms=0.0)) for site, remote in copy.sites.items())
         assert vars(view) == vars(whole) | {"_labels": view._labels}
         digests = (digest for some in view._labels.values() for digest in some)
         assert {digest: view.label(digest) for digest in digests} == dict(self.site.labels)
@@ -107,7 +107,9 @@ def test_the_gateway_hears_whether_a_stopping_site_will_be_back(is_restarting) -
     world.feed(other, StopAnnounced(is_restarting))
     world.feed(other, LeaveRequested())
     world.run(2)
-    assert [one for piece in gateway.follow() for one in piece.sites_restarting] == [other.site.me] * is_restarting
+    assert [site_id for piece in gateway.follow() for site_id in piece.sites_restarting] == [
+        other.site.me
+    ] * is_restarting
 
 
 def test_a_change_of_a_member_reads_and_sends_only_that_member() -> None:
@@ -121,7 +123,7 @@ def test_a_change_of_a_member_reads_and_sends_only_that_member() -> None:
         (piece,) = gateway.follow()
         gateway.changes.changed()
         assert gateway.follow() == []
-    assert [one.name for one in piece.sites] == ["site-2"]
+    assert [site.name for site in piece.sites] == ["site-2"]
     assert (read.call_count, known.call_count) == (1, 0)
 
 

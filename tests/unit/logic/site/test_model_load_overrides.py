@@ -80,13 +80,13 @@ def test_the_rows_that_are_written_are_the_decisions_that_count() -> None:
         overrides, table = ModelOverrides(()), dict[tuple[Scalar, ...], ModelOverride]()
         for _ in range(rng.randrange(1, 12)):
             name, version = rng.choice("ab"), rng.choice(("", "1", "2"))
-            planned = {(name, one) for one in ("1", "2") if rng.random() < 0.5}
+            planned = {(name, number) for number in ("1", "2") if rng.random() < 0.5}
             if rng.random() < 0.5:
                 writes = overrides.unload(unloading(version, name))
             else:
                 targets = [version] if version else rng.sample(["1", "2"], 1)
                 writes = overrides.load(name, version, targets, planned, "me", AT_S)
-                assert not any(overrides.is_unloaded(name, one) for one in targets)
+                assert not any(overrides.is_unloaded(name, target) for target in targets)
             replay(table, writes)
         again = ModelOverrides(table.values())
         for name in "ab":
@@ -238,4 +238,4 @@ def test_without_a_deployment_a_load_takes_the_newest_version() -> None:
         world.feed(node, BlobStored(model(version).manifest))
         world.submit(node, model(version))
     targets: list[ModelVersion] = node.site.site_blobs.check_loadable("m", ALL)
-    assert [one.version for one in targets] == ["2"]
+    assert [target.version for target in targets] == ["2"]

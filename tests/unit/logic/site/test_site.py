@@ -177,7 +177,7 @@ def test_a_broken_new_version_does_not_take_the_working_one_away(world: World) -
     assert (other.stage("1"), other.stage("2")) == ("ready", "refused")
     assert one.site.versions.defaults(one.site.versions.all_versions().values()) == {"m": "1"}
     served = one.site.swim.members()[other.site.me].record.serving
-    assert [one.is_refused for one in served] == [False, True]
+    assert [entry.is_refused for entry in served] == [False, True]
     world.feed(one, BlobStored(model("3").manifest))
     world.submit(one, model("3"), deployment("3", sites=("site-2",)))
     world.run(3)
@@ -200,7 +200,7 @@ def test_a_site_returns_to_the_former_version_after_a_restart(world: World) -> N
     for version in versions:
         world.feed(again, BlobStored(version.manifest))
     world.run(3)
-    assert [again.stage(one) for one in "123"] == ["", "ready", "refused"]
+    assert [again.stage(number) for number in "123"] == ["", "ready", "refused"]
 
 
 def test_broken_former_versions_are_passed_over(world: World) -> None:
@@ -211,7 +211,7 @@ def test_broken_former_versions_are_passed_over(world: World) -> None:
     site.refuses |= {"2", "3", "4"}
     world.submit(site, *versions, deployment("4"))
     world.run(30)
-    assert [site.stage(one) for one in "1234"] == ["ready", "refused", "refused", "refused"]
+    assert [site.stage(number) for number in "1234"] == ["ready", "refused", "refused", "refused"]
     assert len(site.loaded) == 4, "each is tried once"
 
 

@@ -36,7 +36,7 @@ def test_a_returning_site_answers_an_invitation_only_after_it_has_read_the_new_s
     assert DocumentsChanged(frozenset({FleetSettings})) in shop.others
     assert shop.site.site_jobs.refusal(job) == BEHIND
     effects = shop.site.step(SettingsRead(), world.now)
-    assert 7 in [one.call for one in effects if isinstance(one, SendReply)]
+    assert 7 in [reply.call for reply in effects if isinstance(reply, SendReply)]
     assert not shop.site.site_jobs.refusal(job)
 
 

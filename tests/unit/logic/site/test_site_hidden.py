@@ -35,7 +35,7 @@ def hub_and_shops(monkeypatch=None, *, homeless=0):
 
 def order(node, epoch, gone=None):
     weights = node.site.site_jobs._context.alive()
-    return claim_order(JobId("j-1"), epoch, [Candidate(*one) for one in weights.items() if one[0] != gone])
+    return claim_order(JobId("j-1"), epoch, [Candidate(*pair) for pair in weights.items() if pair[0] != gone])
 
 
 def test_hidden_sites_come_last_as_aggregators_and_first_when_the_hub_is_gone():
@@ -71,4 +71,4 @@ def test_hidden_sites_with_homes_take_replicas_unless_an_older_site_lives(is_mix
 
 def test_the_peer_book_says_who_is_hidden():
     _, hub, _ = hub_and_shops()
-    assert [record_of(one).homes for one in remembered(hub).peers] == [(hub.site.me,)] * 3
+    assert [record_of(peer).homes for peer in remembered(hub).peers] == [(hub.site.me,)] * 3

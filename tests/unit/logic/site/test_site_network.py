@@ -43,7 +43,7 @@ def test_what_came_of_a_greeting_is_kept_with_its_cause(world: World) -> None:
     site, now = world.add().site, world.now
     (ask,) = asked(site.step(Discovered(NOWHERE, "seed"), now))
     site.step(CallEnded(ask.call, None, None, "no route to host", UnreachableReason.NO_ROUTE), now)
-    hint = next(one for one in site.discovery.hints if one.endpoint == NOWHERE)
+    hint = next(known for known in site.discovery.hints if known.endpoint == NOWHERE)
     assert (hint.cause, hint.detail) == (UnreachableReason.NO_ROUTE, "no route to host")
 
 

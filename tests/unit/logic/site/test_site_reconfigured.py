@@ -50,9 +50,9 @@ def test_a_job_stops_when_its_data_are_taken_away_and_goes_on_when_they_are_back
     (site,) = world.nodes
     before = site.site.settings
     change(world, site, **taken)
-    assert [one.job.id for one in of(site, job.ReleaseTrainer)] == ["j-1"]
+    assert [effect.job.id for effect in of(site, job.ReleaseTrainer)] == ["j-1"]
     assert "data" not in site.site.permissions(a_job("j-1", site.site.me))
-    assert any(one.startswith("job j-1 stops here: ") for one in site.noted)
+    assert any(note.startswith("job j-1 stops here: ") for note in site.noted)
     world.feed(site, JobEventReceived("j-1", job.AttemptEnded(1, "its trainer was ended", "")))
     world.run(10)
     assert len(of(site, job.Train)) == 1
@@ -103,7 +103,7 @@ def test_a_model_that_is_code_is_served_while_the_site_allows_it():
     assert site.stage() == "ready"
     change(world, site, code_of_models="none")
     assert site.stage() == "refused"
-    assert [one.is_at_once for one in of(site, UnloadModel)] == [True]
+    assert [effect.is_at_once for effect in of(site, UnloadModel)] == [True]
 
 
 def test_other_sites_learn_that_a_site_sends_alerts():

@@ -95,7 +95,7 @@ class Fleet:
         self.run(4)
 
     def submit(self, *bodies: object) -> None:
-        node = next(one.node for one in self.machines if not one.back_at)
+        node = next(machine.node for machine in self.machines if not machine.back_at)
         assert not any(self.world.submit(node, *bodies))  # type: ignore[arg-type]
 
     def run(self, seconds: float) -> None:
@@ -104,7 +104,7 @@ class Fleet:
             self.world.run(STEP_S)
             for machine in self.machines:
                 self._look(machine)
-            up = [one.node for one in self.machines if not one.back_at]
+            up = [other.node for other in self.machines if not other.back_at]
             self.serving.append(sum(node.stage() == "ready" for node in up))
 
     def finish(self, seconds_max: float) -> None:
@@ -112,7 +112,7 @@ class Fleet:
         until, busy_at = self.world.now + seconds_max, self.world.now
         while self.world.now < min(until, busy_at + QUIET_S):
             self.run(STEP_S)
-            is_installing = any(one.back_at or not one.journal.is_settled for one in self.machines)
+            is_installing = any(machine.back_at or not machine.journal.is_settled for machine in self.machines)
             if is_installing or self.stages() & {"WAITING", "TRYING", "PASSED"}:
                 busy_at = self.world.now
 
@@ -122,10 +122,10 @@ class Fleet:
         machine.back_at = self.world.now + START_S
 
     def versions(self) -> list[str]:
-        return [one.version for one in self.machines]
+        return [machine.version for machine in self.machines]
 
     def stages(self) -> set[str]:
-        parts = [one.node.site.upgrade.part for one in self.machines]
+        parts = [machine.node.site.upgrade.part for machine in self.machines]
         return {part.state.stage.name for part in parts if part is not None}
 
     def _look(self, machine: Machine) -> None:
@@ -226,7 +226,7 @@ def test_a_site_that_stops_reporting_its_upgrade_is_awaited_but_not_for_ever(mon
     while not fleet.restarts:
         fleet.run(1)
     fleet.run(START_S + 5)
-    (first,) = (one.node for one in fleet.machines if one.version == "2.0")
+    (first,) = (machine.node for machine in fleet.machines if machine.version == "2.0")
     first.site.upgrade._announce = lambda _: None
     first.site.site_blobs.rollouts.release_trial = None
     first.site.upgrade._update_record(LocalChanged(trials=()), fleet.world.now)
@@ -310,11 +310,11 @@ def test_a_version_that_does_not_start_is_gone_from_its_site_and_reaches_no_othe
     assert fleet.stages() == {"FAILED", "STOPPED"}
     assert [version for _, version in fleet.restarts] == ["2.0", "1.0"]
     assert min(fleet.serving) == 5
-    (failed,) = (one for one in fleet.machines if one.node.site.upgrade.reasons())
+    (failed,) = (machine for machine in fleet.machines if machine.node.site.upgrade.reasons())
     assert failed.node.site.upgrade.reasons() == [
         "the upgrade to 2.0 failed here: it crashed 3 times: it has not reported"
     ]
-    told = {one.node.site.upgrade.part.state.reason for one in fleet.machines if one is not failed}
+    told = {machine.node.site.upgrade.part.state.reason for machine in fleet.machines if machine is not failed}
     assert any("`atoll status " in reason for reason in told), told
     fleet.broken = ()
     fleet.submit(release("2.1"))
@@ -329,7 +329,7 @@ def test_a_version_that_answers_more_slowly_is_given_up_by_its_first_site() -> N
     fleet.finish(60)
     assert fleet.versions() == ["1.0"] * 6
     assert [version for _, version in fleet.restarts] == ["2.0", "1.0"]
-    (reason,) = (text for one in fleet.machines for text in one.node.site.upgrade.reasons())
+    (reason,) = (text for machine in fleet.machines for text in machine.node.site.upgrade.reasons())
     assert "of the previous version" in reason
 
 
@@ -369,7 +369,7 @@ def test_a_site_on_a_paid_link_waits_for_the_night_unless_it_alone_is_named() ->
     paid = fleet.machines[1]
     site, other = paid.node.site, fleet.machines[2].node.site
     site.upgrade._transfers = TransferHours("22:00-06:00", lambda _: 12 * 3600)
-    names = tuple(one.identity.claims.name for one in (site, other))
+    names = tuple(member.identity.claims.name for member in (site, other))
     terms = Rollout(attempt=1, waves=(100.0,), observe_s=1.0)
     fleet.submit(release(sites=names, rollout=terms))
     fleet.run(10)
@@ -382,7 +382,7 @@ def test_a_site_on_a_paid_link_waits_for_the_night_unless_it_alone_is_named() ->
 
 def test_the_status_shows_every_site_as_it_is_now_also_where_none_is_upgraded() -> None:
     fleet = Fleet()
-    names = tuple(one.node.site.identity.claims.name for one in fleet.machines[1:3])
+    names = tuple(other.node.site.identity.claims.name for other in fleet.machines[1:3])
     fleet.submit(release(sites=names, rollout=Rollout(attempt=1, waves=(100.0,), observe_s=1.0)))
     fleet.finish(40)
     for machine in fleet.machines[:3]:
@@ -400,7 +400,7 @@ def test_sites_that_cannot_take_it_are_left_out() -> None:
     fleet.submit(release())
     fleet.finish(120)
     assert fleet.versions() == ["1.0"] * 4 + ["2.0"] * 2
-    parts = [one.node.site.upgrade.part for one in (by_hand, newer, other)]
+    parts = [machine.node.site.upgrade.part for machine in (by_hand, newer, other)]
     assert [part.why_waiting for part in parts] == [
         "by hand",
         "it has version 3.0, which is newer",
@@ -425,22 +425,22 @@ def test_whatever_is_switched_off_meanwhile_the_fleet_gets_there(seed: int) -> N
 @pytest.mark.parametrize("place", [0, 1, 3])
 def test_a_site_that_never_takes_its_turn_is_overtaken_and_named(place: int) -> None:
     fleet, wanted = Fleet(), release()
-    order = in_order("2.0", [one.node.site.me for one in fleet.machines])
-    slow = next(one for one in fleet.machines if one.node.site.me == order[place])
+    order = in_order("2.0", [member.node.site.me for member in fleet.machines])
+    slow = next(member for member in fleet.machines if member.node.site.me == order[place])
     slow.node.site.upgrade._why_held_back = lambda *_: "it fetches the package"
     for machine in fleet.machines:
         machine.node.site.held.add(PACKAGE)
     fleet.submit(replace(wanted, rollout=replace(wanted.rollout, patience_s=20.0)))
     fleet.run(150)
-    assert [one for one in fleet.machines if one.version == "1.0"] == [slow]
+    assert [member for member in fleet.machines if member.version == "1.0"] == [slow]
     assert min(fleet.serving[10:]) >= 5, "one restarts at a time"
-    other = next(one for one in fleet.machines if one is not slow)
+    other = next(member for member in fleet.machines if member is not slow)
     assert AdminUpgrade(other.node.site).upgrade()["release"]["late"] == [slow.node.site.identity.claims.name]
 
 
 def test_a_site_that_waits_for_consent_holds_up_no_wave_and_follows_once_it_has_it() -> None:
     fleet = Fleet()
-    by_id = {one.node.site.me: one for one in fleet.machines}
+    by_id = {machine.node.site.me: machine for machine in fleet.machines}
     first = by_id[in_order("2.0", by_id)[0]]
 
     def allow(only: str) -> None:

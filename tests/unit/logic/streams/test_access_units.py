@@ -24,7 +24,7 @@ def test_a_marker_ends_a_picture_but_not_its_parameter_sets():
 
 def test_markers_after_each_slice_are_never_trusted():
     units = AccessUnits("h264")
-    assert [one for part in [FIRST, SECOND] * 9 for one in add(units, part)] == [(FIRST + SECOND, False)] * 8
+    assert [unit for part in [FIRST, SECOND] * 9 for unit in add(units, part)] == [(FIRST + SECOND, False)] * 8
 
 
 def test_a_picture_whose_end_is_lost_is_empty_and_the_next_key_frame_is_whole():

@@ -24,11 +24,13 @@ def walk(start, end, y=300):
 
 def run(frames, events="tracks", step_s=0.2, **options):
     machine = event_machine(events, **{"lines": LINES} | options)
-    return [one for n, frame in enumerate(frames) for one in machine.step(Result(tuple(frame)), n * step_s, SIZE)]
+    return [event for n, frame in enumerate(frames) for event in machine.step(Result(tuple(frame)), n * step_s, SIZE)]
 
 
 def brief(events):
-    return [" ".join(str(one[key]) for key in ("track", "event", "zone", "direction") if key in one) for one in events]
+    return [
+        " ".join(str(event[key]) for key in ("track", "event", "zone", "direction") if key in event) for event in events
+    ]
 
 
 def test_a_walker_enters_crosses_and_leaves():
@@ -100,7 +102,7 @@ def test_a_track_survives_the_rare_frames_of_a_still_scene():
 def test_somebody_else_after_an_outage_is_no_crossing():
     machine = event_machine("tracks", lines=LINES)
     frames = [(n / 5, 470) for n in range(5)] + [(600 + n / 5, 530) for n in range(15)]
-    events = [one for now, x in frames for one in machine.step(Result((person(x),)), now, SIZE)]
+    events = [event for now, x in frames for event in machine.step(Result((person(x),)), now, SIZE)]
     assert brief(events) == ["1 entered", "2 entered", "1 left"]
 
 
@@ -114,8 +116,10 @@ def test_a_new_version_with_other_names_scores_and_resolution_continues_the_trac
 
 def test_frames_that_arrive_in_bursts_keep_their_track():
     machine = event_machine("tracks", lines=LINES)
-    steps = (machine.step(Result(tuple(one)), n // 2 * 0.4 + n * 0.001, SIZE) for n, one in enumerate(walk(300, 700)))
-    assert brief(one for step in steps for one in step) == ["1 entered", "1 crossed right"]
+    steps = (
+        machine.step(Result(tuple(frame)), n // 2 * 0.4 + n * 0.001, SIZE) for n, frame in enumerate(walk(300, 700))
+    )
+    assert brief(event for step in steps for event in step) == ["1 entered", "1 crossed right"]
 
 
 def test_a_track_that_ends_at_the_lower_border_leaves_its_zone():
@@ -131,7 +135,7 @@ def test_tracks_refuse_a_classifier():
 def test_changes_count_objects_in_the_picture_and_in_zones_and_ignore_flicker():
     one = [person(450), person(100, label="dog")]
     events = run([[]] * 3 + [one] * 3 + [[], one] * 5, "changes", zones=ZONES, classes=["person"])
-    assert [(one.get("zone"), one["previous"], one["answer"]) for one in events] == [
+    assert [(event.get("zone"), event["previous"], event["answer"]) for event in events] == [
         (None, None, {}),
         ("till", None, {}),
         (None, {}, {"person": 1}),
@@ -148,12 +152,12 @@ def test_each_sensor_changes_at_once_and_unsure_answers_change_nothing():
 def test_probabilities_within_an_answer_are_no_change():
     machine = event_machine("changes")
     answers = [{"risk": {"class": "low", "probabilities": {"low": p}}, "open": True} for p in (0.8, 0.9)]
-    assert [len(machine.step(read_answer(one), 0)) for one in answers] == [1, 0]
+    assert [len(machine.step(read_answer(answer), 0)) for answer in answers] == [1, 0]
 
 
 def test_all_reports_each_frame_with_the_boxes_that_count():
     events = run([[person(500), person(100, score=0.2)], []], "all", zones=ZONES)
-    assert [one["answer"] for one in events] == [
+    assert [event["answer"] for event in events] == [
         [{"class": "person", "score": 0.9, "box": [0.48, 0.4, 0.52, 0.6], "zones": ["till"]}],
         [],
     ]
@@ -163,4 +167,4 @@ def test_all_reports_each_frame_with_the_boxes_that_count():
 def test_a_first_answer_without_a_value_is_reported_once(text):
     machine = event_machine("changes")
     answers = (read_answer(json.loads(text, parse_constant=float)) for _ in range(3))
-    assert [len(machine.step(one, 0)) for one in answers] == [1, 0, 0]
+    assert [len(machine.step(answer, 0)) for answer in answers] == [1, 0, 0]

@@ -36,13 +36,13 @@ def results(numbers, rows=np.s_[:]):
 def test_crossings_are_within_a_tenth_of_the_model_labelled_count():
     machine = event_machine("tracks", lines={"path": [[0.625, 0], [0.625, 1]]})
     steps = (machine.step(result, n / 10, (768, 432)) for n, result in results(range(0, 780, 2), np.s_[72:504]))
-    assert sum(one["event"] == "crossed" for step in steps for one in step) == pytest.approx(CROSSINGS, rel=0.1)
+    assert sum(event["event"] == "crossed" for step in steps for event in step) == pytest.approx(CROSSINGS, rel=0.1)
 
 
 def test_the_detector_finds_the_teachers_people_in_frames_that_it_has_not_learned():
     labels, right, found, wanted = json.loads((PEOPLE / "labels.json").read_text()), 0, 0, 0
     for number, result in results(labels["held_out"]):
         truth, boxes = labels["frames"][str(number)], result.only(["person"]).detections
-        right += sum(any(overlap(box, one.box) > 0.5 for one in boxes) for box in truth)
+        right += sum(any(overlap(box, detection.box) > 0.5 for detection in boxes) for box in truth)
         found, wanted = found + len(boxes), wanted + len(truth)
     assert right >= 0.8 * max(found, wanted) > 0

@@ -11,7 +11,7 @@ def test_each_sensor_has_its_own_windows(size, every):
     for row in rows:
         found.append(windows.add(row, "a"))
         windows.add({}, "b")
-    assert [one for one in found if one] == [rows[end - size : end] for end in range(size, 21, every)]
+    assert [window for window in found if window] == [rows[end - size : end] for end in range(size, 21, every)]
 
 
 def test_the_sensor_that_was_silent_longest_is_forgotten():

@@ -11,7 +11,7 @@ KINDS = {"": NUMBERS, "date": DATES, "text": TEXT, "empty": EMPTY, "grey": GREY,
 
 def columns(text: str) -> list[ColumnInfo]:
     """``!age`` is asked for by name, ``day:date`` has dates."""
-    parts = (one.partition(":") for one in text.split())
+    parts = (word.partition(":") for word in text.split())
     return [ColumnInfo(name.lstrip("!"), KINDS[kind], "", name[0] == "!") for name, _, kind in parts]
 
 

@@ -24,13 +24,13 @@ def test_only_columns_that_exist_and_were_read_are_named() -> None:
 def test_a_first_line_that_may_be_a_row_stays_at_the_site() -> None:
     columns = [ColumnInfo(name, TEXT) for name in ("anna müller", "text")]
     report = data_report(columns, UseReply((0, 1), (1,)), Words('table["text"]'))
-    assert [one.name for one in report.columns] == ["number 1", "text"]
+    assert [column.name for column in report.columns] == ["number 1", "text"]
 
 
 def test_a_job_with_noise_gets_no_warning_that_one_cell_has_caused() -> None:
     columns, use = [ColumnInfo("code", NUMBERS, "codes")], UseReply((0,), (0,))
-    reports = (data_report(columns, use, Words('"code"'), EgressPolicy(has_noise=one)) for one in (False, True))
-    assert [one.columns[0].caveat for one in reports] == ["codes", ""]
+    reports = (data_report(columns, use, Words('"code"'), EgressPolicy(has_noise=flag)) for flag in (False, True))
+    assert [report.columns[0].caveat for report in reports] == ["codes", ""]
 
 
 def test_a_wide_table_fits_into_a_message_and_all_its_columns_count() -> None:

@@ -14,7 +14,9 @@ def test_the_digest_is_the_same_in_every_release() -> None:
 
 def test_every_number_is_a_term_but_those_that_pausing_and_cancelling_change() -> None:
     def idle(of, changed) -> set[str]:
-        numbers = {one.name: value for one in fields(of) if isinstance(value := getattr(of, one.name), int | float)}
+        numbers = {
+            field.name: value for field in fields(of) if isinstance(value := getattr(of, field.name), int | float)
+        }
         others = {name: type(value)(value + 1 if value is not True else 0) for name, value in numbers.items()}
         return {
             name
@@ -22,7 +24,7 @@ def test_every_number_is_a_term_but_those_that_pausing_and_cancelling_change() -
             if terms_digest(changed(replace(of, **{name: value}))) == terms_digest(JOB)
         }
 
-    assert idle(JOB, lambda one: one) == {
+    assert idle(JOB, lambda job: job) == {
         "is_paused",
         "is_cancelled",
         "begin_by_s",
@@ -30,4 +32,4 @@ def test_every_number_is_a_term_but_those_that_pausing_and_cancelling_change() -
         "publish_if_worse",
         "is_start_altered",
     }
-    assert idle(JOB.privacy, lambda one: replace(JOB, privacy=one)) == set()
+    assert idle(JOB.privacy, lambda privacy: replace(JOB, privacy=privacy)) == set()

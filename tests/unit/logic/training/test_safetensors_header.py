@@ -13,7 +13,7 @@ from agent.logic.training.safetensors_header import parse_tensor_file
 
 def test_tensors_are_where_the_library_has_put_them() -> None:
     tensors = {"b": np.arange(6, dtype=np.float16).reshape(2, 3), "a": np.array([True, False]), "c": np.int64(7)}
-    content = save({name: np.asarray(one) for name, one in tensors.items()}, {"format": "pt"})
+    content = save({name: np.asarray(tensor) for name, tensor in tensors.items()}, {"format": "pt"})
     found = parse_tensor_file(content)
     found.check_size(len(content))
     assert not found.is_from_a_job

@@ -28,7 +28,7 @@ from agent.wire.documents.kinds import (
 )
 
 LINES = (Path(__file__).parents[3] / "recorded/documents.jsonl").read_text().splitlines()
-each_recorded = pytest.mark.parametrize("recorded", [*map(json.loads, LINES)], ids=lambda one: one["kind"])
+each_recorded = pytest.mark.parametrize("recorded", [*map(json.loads, LINES)], ids=lambda recorded: recorded["kind"])
 
 
 @each_recorded
@@ -50,7 +50,7 @@ def test_a_document_is_printed_and_read_as_before(
     catalog_file_commands.get(Namespace(kind="", name="", json=False))
     assert capsys.readouterr().out == recorded["printed"]
     assert json.dumps(table_of(BODIES.unpack(packed))) == json.dumps(recorded["json"])
-    assert [BODIES.pack(one).hex() for one in read(recorded["printed"], "file").values()] == recorded["from_file"]
+    assert [BODIES.pack(body).hex() for body in read(recorded["printed"], "file").values()] == recorded["from_file"]
 
 
 @each_recorded
@@ -74,9 +74,9 @@ def test_no_tag_is_used_twice() -> None:
 
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
 def test_a_row_fits_its_body(kind: DocumentKind[Any]) -> None:
-    names = [one.name for one in fields(kind.body)]
+    names = [field.name for field in fields(kind.body)]
     assert {*kind.key, *kind.ending} <= {*names}
-    assert kind.table is None or all(hasattr(kind.body, one.name) for one in fields(kind.table))
+    assert kind.table is None or all(hasattr(kind.body, field.name) for field in fields(kind.table))
     if kind.name not in ("model", "deployment", "job"):  # every release knows these three
         # Older sites must find the same key in it.
         assert (names[:2], kind.key) == (["kind", "name"], ("name",))

@@ -36,7 +36,7 @@ def test_the_class_is_found_in_each_form(answer, expected, classes):
 
 @pytest.mark.parametrize("scores", [(0.2, 0.6, 0.4), (-0.1, 0.3, -2.0), (0.0, 1.0, 0.0)])
 def test_single_scores_are_probabilities_logits_or_classes(scores):
-    assert count_right([prediction_in([[one]]) for one in scores], [*"010"], ()) == 3
+    assert count_right([prediction_in([[score]]) for score in scores], [*"010"], ()) == 3
 
 
 @pytest.mark.parametrize(

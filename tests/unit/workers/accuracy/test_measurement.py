@@ -36,7 +36,7 @@ class Recorder(ModelLink):
         if self._fails_every and not self.asked % self._fails_every:
             raise RowFailed("status 500: Rome")
         inputs = json.loads(body[:json_bytes])["inputs"]
-        self.given = {one["name"]: json.dumps(one["data"]) for one in inputs}
+        self.given = {tensor["name"]: json.dumps(tensor["data"]) for tensor in inputs}
         rows = inputs[0]["shape"][0]
         output = {"name": "scores", "shape": [rows, 2], "data": [0.0, 1.0] * rows}
         return [(json.dumps({"outputs": [output]}).encode(), None)]

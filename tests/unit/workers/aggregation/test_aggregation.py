@@ -119,8 +119,8 @@ def test_whoever_sent_what_is_no_number_is_named(value: float, kind: type[Rule])
     values[200_000] = value
     bad = stored(Parameters("r/8", {"a": values[:1000], "b": values[1000:].reshape(-1, 10)}))
     mean = Updates(big(0))
-    for one in (big(1), bad, big(3), bad):
-        mean.include(one, 5)
+    for update in (big(1), bad, big(3), bad):
+        mean.include(update, 5)
     with pytest.raises(InvalidUpdates, match="tensor 'b' is not finite") as raised:
         mean_of([], mean, kind)
     assert raised.value.updates == (1, 3)
@@ -258,15 +258,15 @@ def test_the_process_answers_each_message(files: Files) -> None:
     with pytest.raises(UsageError, match="without updates"):
         worker.answer(FinishMean(), [out])
     assert worker.answer(BeginMean(JOB), [first]) == Included()
-    for one in (first, bad, second):
-        assert worker.answer(IncludeUpdate(1), [one]) == Included()
+    for update in (first, bad, second):
+        assert worker.answer(IncludeUpdate(1), [update]) == Included()
     spoilt = worker.answer(FinishMean(), [out])
     assert spoilt == Averaged(0, (1,), "tensor 'w' is not finite; training diverged, or the values were tampered with")
     with pytest.raises(UsageError, match="no mean was begun"):
         worker.answer(FinishMean(), [out])
     worker.answer(BeginMean(JOB), [first])
-    for one in (first, second):
-        worker.answer(IncludeUpdate(1), [one])
+    for update in (first, second):
+        worker.answer(IncludeUpdate(1), [update])
     averaged = worker.answer(FinishMean(), [out])
     assert isinstance(averaged, Averaged)
     assert flat(files.read("out")) == [2.0]

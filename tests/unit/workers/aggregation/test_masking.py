@@ -27,7 +27,7 @@ def parameters(seed, *, has_controls=True):
     }
     if has_controls:
         tensors["~control/a.weight"] = rng.uniform(-8, 8, 5)
-    return stored(Parameters("m", {name: one.astype(np.float32) for name, one in tensors.items()}))
+    return stored(Parameters("m", {name: tensor.astype(np.float32) for name, tensor in tensors.items()}))
 
 
 def masked(update, base, share, masks):
@@ -37,14 +37,14 @@ def masked(update, base, share, masks):
 
 def mean_from(sums, masks, like, base, share):
     out = parse(bytearray(content(like)))
-    words, wide = reduce(np.add, (one for one, _ in sums)), reduce(added, (one for _, one in sums))
+    words, wide = reduce(np.add, (part for part, _ in sums)), reduce(added, (part for _, part in sums))
     masking.unmask(words, wide, masks, base, 8.0, share, out)
     return out
 
 
 def test_the_mean_has_the_bytes_of_one_without_masks_and_is_close_to_the_real_one():
     sites, survivors, base = sites_of(5), (0, 1, 3, 4), parameters(9, has_controls=False)
-    updates, shares = [parameters(one) for one in range(5)], np.divide(WEIGHTS, sum(WEIGHTS))
+    updates, shares = [parameters(seed) for seed in range(5)], np.divide(WEIGHTS, sum(WEIGHTS))
     hidden = [masked(updates[n], base, shares[n], sites[n].masks()) for n in survivors]
     plain = [masked(updates[n], base, shares[n], ()) for n in survivors]
     tally, share = tallied(sites, survivors), shares[list(survivors)].sum()
@@ -75,7 +75,7 @@ def test_a_larger_change_is_refused_by_the_tensor_s_name_without_its_value():
 @pytest.mark.parametrize("name", ["w", "running_var"])
 @pytest.mark.parametrize("value", [np.nan, np.inf])
 def test_values_that_are_not_finite_are_refused(name, value):
-    base, update = (stored(Parameters("m", {name: np.float32([0, one])})) for one in (0, value))
+    base, update = (stored(Parameters("m", {name: np.float32([0, number])})) for number in (0, value))
     with pytest.raises(Malformed, match=f"'{name}' is not finite"):
         masking.check_range(update, base, 8.0)
 

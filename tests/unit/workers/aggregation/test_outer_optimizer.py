@@ -136,7 +136,7 @@ def test_no_round_leaves_what_none_can_go_on_from(name: str) -> None:
 def test_running_statistics_become_their_mean(name: str) -> None:
     """A step beyond it could make a variance negative."""
     shapes = {"norm.num_batches_tracked": (), "norm.running_var": (80_000,), "norm.weight": (40_000,)}
-    base = stored(Parameters("r/8", {one: np.ones(shape, np.float32) for one, shape in shapes.items()}))
+    base = stored(Parameters("r/8", {key: np.ones(shape, np.float32) for key, shape in shapes.items()}))
     mean, _ = outer_step(outer(name, rate=1.5), base, np.full(120_001, 0.01, np.float32), None)
     assert (mean[:80_001] == np.float32(0.01)).all()
     assert not (mean[80_001:] == np.float32(0.01)).any()

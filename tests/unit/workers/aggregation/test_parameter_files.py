@@ -108,7 +108,7 @@ def test_a_difference_is_named(given: Parameters, what: str) -> None:
 
 
 def test_the_largest_magnitude_counts_either_sign() -> None:
-    assert {name: max_magnitude(one) for name, one in some().tensors.items()} == {"bias": 2.0, "weight": 5.0}
+    assert {name: max_magnitude(tensor) for name, tensor in some().tensors.items()} == {"bias": 2.0, "weight": 5.0}
     check_finite(some())
 
 

@@ -74,9 +74,9 @@ class Aggregator:
         paths = [self._folder / str(self._files + n) for n in range(len(contents))]
         self._files += len(paths)
         with ExitStack() as files:
-            for path, one in zip(paths, contents, strict=True):
-                path.write_bytes(one)
-            self._worker.answer(message, [files.enter_context(one.open("r+b")).fileno() for one in paths])
+            for path, data in zip(paths, contents, strict=True):
+                path.write_bytes(data)
+            self._worker.answer(message, [files.enter_context(file.open("r+b")).fileno() for file in paths])
         return [path.read_bytes() for path in paths]
 
 
@@ -96,8 +96,8 @@ def digest(folder: Path, job: Job, parts: int) -> str:
             ranges += ask(FinishRange(), b"") if parts else []
         if parts:
             ask(BeginMean(job), base)
-            for one in ranges:
-                ask(IncludeRange(), one)
+            for span in ranges:
+                ask(IncludeRange(), span)
         base, after, *_ = ask(JoinRanges() if parts else FinishMean(), b"", b"", *state)
         state = [after]
     return sha256(base + state[0]).hexdigest()[:16]

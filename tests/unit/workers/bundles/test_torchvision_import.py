@@ -23,6 +23,6 @@ def test_shapes_are_registered_only_for_operators_that_exist(
     try:
         shapes = importlib.import_module("torchvision")._meta_registrations
     finally:
-        for name in [one for one in sys.modules if one.partition(".")[0] == "torchvision"]:
+        for name in [module for module in sys.modules if module.partition(".")[0] == "torchvision"]:
             del sys.modules[name]
     assert hasattr(shapes, "meta_nms") == has_operators

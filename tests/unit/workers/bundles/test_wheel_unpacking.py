@@ -22,9 +22,9 @@ def unpacked(tmp_path, files):
     folder.mkdir()
     fault = unpack_all(io.BytesIO(wheel.read_bytes()), [place(wheel)], folder)
     return fault, {
-        one.relative_to(folder).as_posix()
-        for one in folder.rglob("*")
-        if one.is_file() and "dist-info" not in str(one) and one.suffix != ".pyc"
+        path.relative_to(folder).as_posix()
+        for path in folder.rglob("*")
+        if path.is_file() and "dist-info" not in str(path) and path.suffix != ".pyc"
     }
 
 

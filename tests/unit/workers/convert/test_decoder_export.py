@@ -103,15 +103,15 @@ def check(decoder: Decoder, expected, distance_max: float = 1e-4) -> None:
         while len(prompts) > 1 or (prompts and not under_way):
             last = generation.join(prompts.pop(0))
             under_way[last], cached = [], last.cached
-        for one, scores in generation.step():
-            under_way[one].append(scores.copy())
-            if len(under_way[one]) < 8:
-                one.tokens.append(TOKENS[len(one.tokens)])
+        for sequence, scores in generation.step():
+            under_way[sequence].append(scores.copy())
+            if len(under_way[sequence]) < 8:
+                sequence.tokens.append(TOKENS[len(sequence.tokens)])
             else:
-                found.append(distance(np.stack(under_way.pop(one)), expected(one.tokens)[-8:]))
-                generation.leave(one)
+                found.append(distance(np.stack(under_way.pop(sequence)), expected(sequence.tokens)[-8:]))
+                generation.leave(sequence)
     assert (len(found), cached) == (4, 70)
-    assert all(one < distance_max for one in found), found
+    assert all(found_distance < distance_max for found_distance in found), found
 
 
 def check_folder(folder: Path) -> None:
@@ -130,7 +130,7 @@ def test_scores_are_those_of_transformers(tmp_path: Path, name: str) -> None:
     check_folder(tmp_path)
     check(load(tmp_path / "made", is_exact=False), scores_of(tmp_path), 0.15)
     nodes = read_graph((tmp_path / "made/model.onnx").read_bytes()).nodes
-    factors = {one.attributes["scale"] for one in nodes if one.operator == ATTENTION}
+    factors = {node.attributes["scale"] for node in nodes if node.operator == ATTENTION}
     assert factors == {1.0}, "ONNX Runtime is slower with one"
 
 
@@ -325,10 +325,12 @@ def test_the_graph_for_a_gpu_multiplies_in_float16_and_reads_longer_pieces(
     main(tmp_path, tmp_path / "made", precision)
     graph = (tmp_path / "made/model.onnx").read_bytes()
     nodes = read_graph(with_half_attention(graph, has_half_products=True)).nodes
-    halves = {one.outputs[0] for one in nodes if one.attributes.get("to") == 10}
-    products = [one for one in nodes if "MatMul" in one.operator]
+    halves = {node.outputs[0] for node in nodes if node.attributes.get("to") == 10}
+    products = [node for node in nodes if "MatMul" in node.operator]
     assert len(products) == 13
-    assert all({one.inputs[0], one.inputs[-1]} <= halves or "attention" in one.inputs[0] for one in products)
+    assert all(
+        {product.inputs[0], product.inputs[-1]} <= halves or "attention" in product.inputs[0] for product in products
+    )
     decoder = load(tmp_path / "made", gpu=HostMemory(), has_half_products=True)
     check(decoder, scores_of(tmp_path), 0.02)
     for model, longest in ((decoder, 512), (load(tmp_path / "made"), 128)):

@@ -20,7 +20,7 @@ def test_texts_are_split_as_the_model_has_learned_it(tmp_path: Path, split: str,
     tokenizer = Tokenizer.from_file(str(tmp_path / "tokenizer.json"))
     found = tokenizer.encode("ab ab123<|end|>")
     assert found.tokens == ["<|start|>", "ab", "Ġab", *numbers, "<|end|>"]
-    assert found.ids == [TOKENS.index(one) for one in found.tokens]
+    assert found.ids == [TOKENS.index(token) for token in found.tokens]
     config = json.loads((tmp_path / "tokenizer_config.json").read_text())
     templates = [{"name": "default", "template": "{{ bos_token }}{{ messages }}"}]
     assert config == {"bos_token": "<|start|>", "eos_token": "<|end|>", "chat_template": templates}

@@ -42,7 +42,7 @@ MODELS = {
 
 def test_every_architecture_that_the_builder_lists_is_given_to_it(tmp_path: Path) -> None:
     package = packages_distributions()["onnxruntime_genai"][0]
-    source = next(one for one in files(package) if one.match("models/builder.py")).read_text()
+    source = next(file for file in files(package) if file.match("models/builder.py")).read_text()
     listed = {*re.findall(r'architectures\[0\] == "(\w+)"', source)}
     assert len(listed) > 30
     (tmp_path / "model.safetensors").touch()
@@ -68,7 +68,7 @@ def test_each_precision_has_its_size_and_its_accuracy(tmp_path: Path) -> None:
     for precision, most in zip(BITS, (0.7, 0.1, 0.004, 1e-4), strict=True):
         main(tmp_path, tmp_path / precision, precision)
         check(load(tmp_path / precision), scores_of(tmp_path), most)
-        sizes.append(sum(one.stat().st_size for one in (tmp_path / precision).glob("model.onnx*")))
+        sizes.append(sum(path.stat().st_size for path in (tmp_path / precision).glob("model.onnx*")))
     assert sizes == sorted({*sizes})
 
 

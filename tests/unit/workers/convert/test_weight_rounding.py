@@ -17,7 +17,9 @@ def by_llama_cpp(name: str) -> np.ndarray:
 
 @pytest.mark.parametrize(("bits", "name", "share"), [(4, "Q4_0", 0.78), (8, "Q8_0", 1.01)])
 def test_the_error_is_no_greater_than_that_of_llama_cpp(bits: int, name: str, share: float) -> None:
-    ours, theirs = (np.square(one - MATRIX).mean() for one in (rounded(MATRIX, bits).values(), by_llama_cpp(name)))
+    ours, theirs = (
+        np.square(restored - MATRIX).mean() for restored in (rounded(MATRIX, bits).values(), by_llama_cpp(name))
+    )
     assert ours < share * theirs
 
 

@@ -33,7 +33,7 @@ def save(folder: Path, values: list, form: str = "csv", name: str = "value") -> 
         with path.open("w", newline="") as file:
             csv.writer(file).writerows([("row", name), *rows])
     elif form == "jsonl":
-        path.write_text("\n".join(json.dumps({"row": at, name: one}) for at, one in rows))
+        path.write_text("\n".join(json.dumps({"row": at, name: cell}) for at, cell in rows))
     elif form == "sqlite":
         with closing(sqlite3.connect(path)) as database, database:
             database.execute(f"create table t (row, {name})")
@@ -46,9 +46,9 @@ def save(folder: Path, values: list, form: str = "csv", name: str = "value") -> 
 def read(data: LocalData, wanted: str = "", classes=None) -> tuple[list, str]:
     """The column in the order of the file, and its caveat."""
     tables = read_local_data(data, classes or {}, "row", types={"VALUE": wanted} if wanted else {})
-    (info,) = (one for one in tables[0].infos if one.name != "row")
+    (info,) = (column for column in tables[0].infos if column.name != "row")
     parts = (table[info.name] for table in tables)
-    return [cell for one in parts for cell in (one if isinstance(one, list) else one.tolist())], info.caveat
+    return [cell for part in parts for cell in (part if isinstance(part, list) else part.tolist())], info.caveat
 
 
 @pytest.mark.parametrize("form", FORMATS)
@@ -76,14 +76,14 @@ def test_times_keep_their_seconds_as_dates(form: str, tmp_path: Path) -> None:
     data = save(tmp_path, SECONDS, form)
     assert read(data)[1] == "times"
     days, caveat = read(data, "date")
-    assert ([round(one * 86_400) for one in days], caveat) == ([1_767_225_600 + n for n in range(40)], "")
+    assert ([round(day * 86_400) for day in days], caveat) == ([1_767_225_600 + n for n in range(40)], "")
 
 
 @pytest.mark.parametrize(
     "values",
     [
         RANDOM.random(30_000).tolist(),
-        [f"{one:.2f}" for one in RANDOM.normal(70, 10, 500)],
+        [f"{number:.2f}" for number in RANDOM.normal(70, 10, 500)],
         RANDOM.integers(20_000, 90_000, 500).tolist(),
         ["5", "5.0", "5.5", ""],
         ["01", "02", "11"],
@@ -100,7 +100,7 @@ def test_ordinary_columns_have_no_caveat(values, tmp_path: Path) -> None:
 def test_serial_dates_are_told_and_become_the_days_of_other_dates(tmp_path: Path) -> None:
     """Microsoft documents 39448 as 1 January 2008."""
     serials = [39448, 39448.5, 1, 61]
-    days = [(one - date(1970, 1, 1)).days for one in (date(2008, 1, 1), date(1900, 1, 1), date(1900, 3, 1))]
+    days = [(day - date(1970, 1, 1)).days for day in (date(2008, 1, 1), date(1900, 1, 1), date(1900, 3, 1))]
     assert read(save(tmp_path, serials), "excel_date")[0] == [days[0], days[0] + 0.5, *days[1:]]
     assert read(save(tmp_path, ["2008-01-01"] * 2), "excel_date")[0] == [days[0]] * 2
     assert read(save(tmp_path, [45_304, 45_323, 45_284, 45_356]))[1] == "serial dates"
@@ -170,8 +170,8 @@ def read_leniently(data: LocalData, wanted: str = "") -> tuple[list, str, list[s
     types = {"value": wanted} if wanted else {}
     tables = read_local_data(data, {}, "row", types=types, is_lenient=True)
     parts = (table["value"] for table in tables)
-    cells = [cell for one in parts for cell in (one if isinstance(one, list) else one.tolist())]
-    cells = [None if isinstance(one, float) and np.isnan(one) else one for one in cells]
+    cells = [cell for part in parts for cell in (part if isinstance(part, list) else part.tolist())]
+    cells = [None if isinstance(cell, float) and np.isnan(cell) else cell for cell in cells]
     return cells, tables[0].infos[1].kind, [*tables[0].skipped]
 
 
@@ -208,7 +208,7 @@ def test_read_leniently_a_cell_that_does_not_fit_is_missing_and_changes_nothing_
 @pytest.mark.parametrize("wanted", ["float32", "int64", "date", "excel_date"])
 def test_read_leniently_a_named_type_does_not_tell_whether_any_cell_has_it(tmp_path: Path, wanted: str) -> None:
     columns = ([""] * 30, ["Jane"] * 30, [*["Jane"] * 29, "7"], [*["Jane"] * 29, "2020-01-01"])
-    assert len({read_leniently(save(tmp_path, one), wanted)[1] for one in columns}) == 1
+    assert len({read_leniently(save(tmp_path, column), wanted)[1] for column in columns}) == 1
 
 
 def test_read_leniently_no_single_line_makes_a_table_unreadable(tmp_path: Path) -> None:
@@ -216,10 +216,10 @@ def test_read_leniently_no_single_line_makes_a_table_unreadable(tmp_path: Path) 
     odd = [b"30,1,Doe, Jane", b",1,g1", b"31,1,", b"32,1,M\xfcller"]
     (path := tmp_path / "rows.csv").write_bytes(b"\n".join([*lines, *odd]))
     tables = read_local_data(LocalData(str(path)), {}, "row", group_column="group", is_lenient=True)
-    assert sum(len(one["group"]) for one in tables) == 32
+    assert sum(len(table["group"]) for table in tables) == 32
     assert "line 31" in tables[0].skipped[0]
     path.write_bytes(b"\n".join([b"a,b", *[b"1,2"] * 9, b"9,18"]))
-    assert sum(one.count for one in read_local_data(LocalData(str(path)), {}, is_lenient=True)) == 10
+    assert sum(table.count for table in read_local_data(LocalData(str(path)), {}, is_lenient=True)) == 10
 
 
 def test_read_leniently_a_column_in_which_most_cells_have_two_meanings_is_still_unclear(tmp_path: Path) -> None:

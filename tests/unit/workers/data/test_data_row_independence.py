@@ -57,7 +57,7 @@ def longest_last(t):
 
 def vocabulary(t):
     known = {}
-    return padded([[known.setdefault(word, len(known)) for word in one.split()] for one in t["text"]])
+    return padded([[known.setdefault(word, len(known)) for word in text.split()] for text in t["text"]])
 
 
 def filtered_with_noise(t, noise):
@@ -93,13 +93,13 @@ ACROSS = {
     "clipped at a quantile": lambda t: t["bmi"].clamp(max=t["bmi"].quantile(0.95)),
     "ranks": lambda t: t["bmi"].argsort().argsort(),
     "LabelEncoder": lambda t: (LabelEncoder().fit_transform(t["city"]), t["label"]),
-    "OneHotEncoder": lambda t: OneHotEncoder().fit_transform([[one] for one in t["city"]]),
+    "OneHotEncoder": lambda t: OneHotEncoder().fit_transform([[city] for city in t["city"]]),
     "one-hot integers": lambda t: torch.nn.functional.one_hot(torch.tensor(LabelEncoder().fit_transform(t["city"]))),
     "codes of numbers": lambda t: t["grade"].unique(return_inverse=True)[1],
-    "codes as they occur": lambda t: (x(t), [[*dict.fromkeys(t["city"])].index(one) for one in t["city"]]),
+    "codes as they occur": lambda t: (x(t), [[*dict.fromkeys(t["city"])].index(city) for city in t["city"]]),
     "range beside a lookup": lambda t: (t["age"] / t["age"].max(), torch.eye(4)[t["grade"].long()]),
     "vocabulary": vocabulary,
-    "counts of few words": lambda t: CountVectorizer().fit_transform([one[:2] for one in t["text"]]),
+    "counts of few words": lambda t: CountVectorizer().fit_transform([text[:2] for text in t["text"]]),
     "tf-idf": lambda t: TfidfVectorizer().fit_transform(t["text"]),
     "mean of pixels": lambda t: TensorDataset(t["image"] - t["image"].float().mean(), t["label"]),
     "scaled with noise": lambda t: scaled(x(t)) + torch.randn(ROWS, 2),
@@ -124,12 +124,12 @@ BY_ROW = {
     "filter and own noise": lambda t: filtered_with_noise(
         t, lambda shape: torch.tensor(np.random.default_rng(1).random(shape))
     ),
-    "dropped words": lambda t: [[one for one in hashed(text) if torch.rand(()) > 0.2] for text in t["text"]],
+    "dropped words": lambda t: [[token for token in hashed(text) if torch.rand(()) > 0.2] for text in t["text"]],
     "mirrored copies": lambda t: (torch.cat([t["image"], t["image"].flip(-1)]), t["label"].repeat(2)),
     "augmented": lambda t: Augmented(t["image"] / 255, t["label"]),
     "each image by its mean": lambda t: t["image"] - t["image"].float().mean((1, 2, 3), keepdim=True),
-    "fixed codes": lambda t: [{"Berlin": 0, "Oslo": 1, "Rome": 2}[one] for one in t["city"]],
-    "letters, not padded": lambda t: [{"ids": torch.tensor([*one.encode()])} for one in t["text"]],
+    "fixed codes": lambda t: [{"Berlin": 0, "Oslo": 1, "Rome": 2}[city] for city in t["city"]],
+    "letters, not padded": lambda t: [{"ids": torch.tensor([*text.encode()])} for text in t["text"]],
     "padded": lambda t: {"ids": padded(map(hashed, t["text"])), "label": t["label"]},
     "padded in a data set": lambda t: TensorDataset(padded(map(hashed, longest_last(t))), t["label"]),
     "padded in front": lambda t: (padded(map(hashed, longest_last(t))).flip(1), t["label"]),

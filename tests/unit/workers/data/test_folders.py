@@ -66,8 +66,8 @@ def test_texts_and_their_labels(tmp_path: Path) -> None:
     tables = both(tmp_path)
     found = {
         (text, CLASSES["label"][at])
-        for one in tables
-        for text, at in zip(one["text"], one["label"].tolist(), strict=True)
+        for table in tables
+        for text, at in zip(table["text"], table["label"].tolist(), strict=True)
     }
     assert found == {("Ein dog läuft", "dog"), ("Ein horse läuft", "horse")}
 
@@ -104,7 +104,7 @@ def test_errors_name_the_folder_the_file_and_the_line_to_add(tmp_path: Path) -> 
 
 def values(folder: Path) -> list[tuple[int, int]]:
     """The label and the value of each image."""
-    pairs = (zip(one["label"].tolist(), one["image"][:, 0, 0, 0].tolist(), strict=True) for one in both(folder))
+    pairs = (zip(table["label"].tolist(), table["image"][:, 0, 0, 0].tolist(), strict=True) for table in both(folder))
     return sorted(pair for some in pairs for pair in some)
 
 
@@ -140,7 +140,7 @@ def test_other_files_among_images_are_left_out(tmp_path: Path) -> None:
     (tmp_path / "cat" / "3.heic").touch()
     assert both(tmp_path)[0].infos[0].caveat == "other files"
     as_paths = read_local_data(LocalData(str(tmp_path)), {}, wants_paths=True)
-    assert sum(len(one["path"]) for one in as_paths) == 7
+    assert sum(len(path["path"]) for path in as_paths) == 7
 
 
 @pytest.mark.parametrize("suffix", ["txt", "json"])
@@ -158,7 +158,7 @@ def test_a_link_shows_a_job_no_other_kind_of_file(suffix: str, why: str, tmp_pat
     (tmp_path / "key.pem").write_text("secret")
     (tmp_path / "data" / f"a.{suffix}").write_text("sample")
     (tmp_path / "data" / f"b.{suffix}").symlink_to(f"a.{suffix}")
-    assert sum(one.count for one in both(tmp_path / "data")) == 2
+    assert sum(table.count for table in both(tmp_path / "data")) == 2
     (tmp_path / "data" / f"c.{suffix}").symlink_to(tmp_path / "key.pem")
     with pytest.raises(ConfigError, match=f"cannot follow the link.*{why}"):
         both(tmp_path / "data")
@@ -181,7 +181,7 @@ def save_all(folder: Path, *names: str) -> None:
 
 def sides(folder: Path, classes=CLASSES, **options) -> list[list[int]]:
     tables = read_local_data(LocalData(str(folder), holdout=0.3), classes, **options)
-    return [sorted(one["image"][:, 0, 0, 0].tolist()) for one in tables]
+    return [sorted(table["image"][:, 0, 0, 0].tolist()) for table in tables]
 
 
 def test_the_held_out_files_are_those_of_the_first_release(tmp_path: Path) -> None:
@@ -193,10 +193,10 @@ def test_the_held_out_files_are_those_of_the_first_release(tmp_path: Path) -> No
 def test_a_folder_for_validation_is_held_out(held: str, tmp_path: Path) -> None:
     save_all(tmp_path, "train/cat/a.png", "train/dog/a.png", f"{held}/dog/a.png", f"{held}/dog/b.png")
     assert sides(tmp_path) == [[0, 1], [2, 3]]
-    assert [one["label"].tolist() for one in both(tmp_path)] == [[0, 1], [1, 1]]
+    assert [table["label"].tolist() for table in both(tmp_path)] == [[0, 1], [1, 1]]
     assert check(LocalData(str(tmp_path)))["rows"] == 4
     halves = [read_local_data(LocalData(str(tmp_path), part=n, parts=2), CLASSES) for n in (0, 1)]
-    assert [[one.count for one in half] for half in halves] == [[1, 1], [1, 1]]
+    assert [[table.count for table in half] for half in halves] == [[1, 1], [1, 1]]
 
 
 def test_images_for_testing_are_not_used_beside_those_for_validation_or_without_labels(tmp_path: Path) -> None:
@@ -211,14 +211,14 @@ def test_train_may_be_a_class(tmp_path: Path) -> None:
     save_all(tmp_path / "b", "train/a.png", "test/a.png")
     for name in "ab":
         tables = both(tmp_path / name, {"label": ["train", "car", "test"]})
-        assert len({int(one["label"]) for one in tables}) == 2
+        assert len({int(table["label"]) for table in tables}) == 2
 
 
 def test_the_files_of_a_group_stay_on_one_side(tmp_path: Path) -> None:
     save_all(tmp_path, *(f"{label}/p{patient}/a.png" for patient in range(10) for label in ("cat", "dog")))
     trained, held = sides(tmp_path, group_column="folder")
     assert (len(trained), len(held)) == (14, 6)
-    assert not {one // 2 for one in trained} & {one // 2 for one in held}
+    assert not {number // 2 for number in trained} & {number // 2 for number in held}
     with pytest.raises(ConfigError, match='group_column = "folder"'):
         sides(tmp_path, group_column="patient")
     save(tmp_path / "cat/loose.png", 0)
@@ -251,7 +251,7 @@ def test_a_damaged_image_is_left_out_and_named_at_the_site_only(suffix: str, kep
 def test_a_damaged_text_is_left_out_unless_most_are(tmp_path: Path) -> None:
     for name in "abc":
         (tmp_path / f"{name}.txt").write_bytes(b"M\xfcller" if name == "b" else b"Miller")
-    assert [one["text"] for one in both(tmp_path)] == [["Miller"], ["Miller"]]
+    assert [table["text"] for table in both(tmp_path)] == [["Miller"], ["Miller"]]
     (tmp_path / "c.txt").write_bytes(b"M\xfcller")
     with pytest.raises(ConfigError, match=r"2 of the 3 samples.*b\.txt: byte 0xfc is not UTF-8"):
         both(tmp_path)
@@ -280,7 +280,7 @@ def test_an_image_and_its_mask_are_paths_on_one_side(source, image, mask, tmp_pa
     sides = [{*table["path"]} for table in tables_for(source, tmp_path)]
     assert [*map(len, sides)] == [28, 12]
     for number in range(20):
-        assert any({str(tmp_path / one.format(number)) for one in (image, mask)} <= side for side in sides)
+        assert any({str(tmp_path / pattern.format(number)) for pattern in (image, mask)} <= side for side in sides)
 
 
 def test_advice_on_a_folder_with_masks_can_be_followed(tmp_path: Path) -> None:
@@ -291,4 +291,4 @@ def test_advice_on_a_folder_with_masks_can_be_followed(tmp_path: Path) -> None:
         tables_for('table["image"]', tmp_path)
     for classes in ((), (Classes("label", ("images", "masks")),)):
         held = tables_for('table["path"]', tmp_path, classes)[1]
-        assert held["path"] == [str(tmp_path / f"val/{one}/2.png") for one in ("images", "masks")]
+        assert held["path"] == [str(tmp_path / f"val/{kind}/2.png") for kind in ("images", "masks")]

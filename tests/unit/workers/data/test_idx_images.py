@@ -190,7 +190,7 @@ def test_images_written_otherwise_are_told_apart(header: bytes, why: str, tmp_pa
 def test_the_example_of_the_manual_writes_what_is_read(tmp_path: Path) -> None:
     page = (Path(__file__).parents[4] / "docs/train/recipes.md").read_text()
     blocks = page.split("```python\n")[1:]
-    example = next(one for one in blocks if "def write_idx" in one).partition("from sklearn")[0]
+    example = next(block for block in blocks if "def write_idx" in block).partition("from sklearn")[0]
     names: dict[str, Any] = {}
     exec(example, names)
     images = np.random.default_rng(0).integers(0, 256, (20, 8, 8))
@@ -199,7 +199,7 @@ def test_the_example_of_the_manual_writes_what_is_read(tmp_path: Path) -> None:
     dataset = load(tmp_path)
     assert (dataset.side, len(dataset.images), len(dataset.holdout_images)) == (8, 18, 2)
     everything = np.concatenate([dataset.images, dataset.holdout_images])
-    assert sorted(map(bytes, everything)) == sorted(bytes(one.astype("u1")) for one in images)
+    assert sorted(map(bytes, everything)) == sorted(bytes(image.astype("u1")) for image in images)
     names["write_idx"](tmp_path / IMAGES, images / 255)
     with pytest.raises(ConfigError, match="cannot train on"):
         load(tmp_path)

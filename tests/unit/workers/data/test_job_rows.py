@@ -24,14 +24,14 @@ class Job:
         rows = JobRows(data, self.stored)
         tables = read_local_data(data, self.classes, rows=rows, **self.options)
         self.stored = rows.packed()
-        columns = (one[self.column] for one in tables)
-        return *(one if isinstance(one, list) else one.tolist() for one in columns), rows.change
+        columns = (table[self.column] for table in tables)
+        return *(column if isinstance(column, list) else column.tolist() for column in columns), rows.change
 
 
 def write(path: Path, rows: list[tuple], query: str = "") -> LocalData:
     path.unlink(missing_ok=True)
     if path.suffix == ".csv":
-        path.write_text("\n".join(",".join(map(str, one)) for one in [("id", "ward", "y"), *rows]))
+        path.write_text("\n".join(",".join(map(str, row)) for row in [("id", "ward", "y"), *rows]))
     else:
         with closing(sqlite3.connect(path)) as database, database:
             database.execute("create table visits (id, ward, y)")
@@ -40,7 +40,7 @@ def write(path: Path, rows: list[tuple], query: str = "") -> LocalData:
 
 
 def visits(numbers) -> list[tuple]:
-    return [(one, f"w{one % 9}", "ab"[one % 2]) for one in numbers]
+    return [(number, f"w{number % 9}", "ab"[number % 2]) for number in numbers]
 
 
 @pytest.mark.parametrize("name", ["t.csv", "t.sqlite"])
@@ -56,8 +56,8 @@ def test_rows_keep_their_side_and_order_whatever_is_added_or_deleted(name, optio
     assert job.read(replace(write(tmp_path / name, rows), holdout=0.1)) == (trained, held, "more")
 
     gone = {*trained[::5], *held[::5]}
-    changed = [(one[0], "moved", "a") if one[0] in gone else one for one in rows]
-    left = ([one for one in side if one not in gone] for side in (trained, held))
+    changed = [(row[0], "moved", "a") if row[0] in gone else row for row in rows]
+    left = ([number for number in side if number not in gone] for side in (trained, held))
     assert job.read(write(tmp_path / name, changed)) == (*left, "fewer")
     assert job.read(write(tmp_path / name, rows)) == (trained, held, "more"), "they are back"
 
@@ -74,7 +74,7 @@ def test_other_data_are_refused_unless_the_operator_has_bound_them(tmp_path: Pat
     with pytest.raises(RowsGone, match="most have been changed"):
         job.read(write(path, visits(range(90, 190))))
     fewer = job.read(write(path, visits(range(100)), "select * from visits where id > 9"))
-    assert fewer == (*([one for one in side if one > 9] for side in (trained, held)), "fewer")
+    assert fewer == (*([number for number in side if number > 9] for side in (trained, held)), "fewer")
     other = write(path, visits(range(200, 300)), "select id, y from visits")
     assert job.read(other) == job.read(other) == (*Job().read(other)[:2], "other")
 
@@ -118,7 +118,7 @@ def test_idx_files_must_stay_as_they_were(tmp_path: Path) -> None:
 def test_each_cycle_takes_the_new_rows_and_keeps_known_rows_and_groups_on_their_side(options, tmp_path):
     job, sides = Job(**options), (set(), set())
     for cycle in range(1, 9):
-        rows = [(one, f"w{Random(one).randrange(5 + one // 8)}", "a") for one in range(40 * cycle)]
+        rows = [(number, f"w{Random(number).randrange(5 + number // 8)}", "a") for number in range(40 * cycle)]
         Random(cycle).shuffle(rows)
         data = replace(write(tmp_path / "t.csv", rows), cycle=cycle)
         counted = JobRows(data, job.stored)
@@ -126,7 +126,7 @@ def test_each_cycle_takes_the_new_rows_and_keeps_known_rows_and_groups_on_their_
         trained, held, _ = job.read(data)
         assert (counted.added, len(trained + held)) == (40, len(rows))
         for side, numbers in zip(sides, (trained, held), strict=True):
-            side |= {one[1 if options else 0] for one in rows if one[0] in numbers}
+            side |= {row[1 if options else 0] for row in rows if row[0] in numbers}
         assert sides[0].isdisjoint(sides[1])
         write(tmp_path / "t.csv", [*rows, (9999, "w0", "a")])
         assert job.read(data)[:2] == (trained, held), "a row that comes during a cycle waits for the next"

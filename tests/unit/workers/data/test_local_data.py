@@ -372,7 +372,7 @@ def test_a_time_series_is_sorted_and_its_end_held_out(tmp_path: Path, order: str
     assert len(held) == 12
     parts = [read_local_data(replace(data, part=n, parts=3), {}, "time") for n in range(3)]
     for side, whole in enumerate((trained, held)):
-        assert [one for part in parts for one in part[side]["load"].tolist()] == whole
+        assert [cell for part in parts for cell in part[side]["load"].tolist()] == whole
 
 
 def test_rows_cannot_be_sorted_by_any_column(tmp_path: Path) -> None:
@@ -408,7 +408,7 @@ def test_all_rows_of_a_group_are_on_one_side_and_at_one_pretended_site(tmp_path:
     assert abs(read_local_data(data, {}, group_column="Patient ID")[1].count - 36) <= 1
     parts = [patients_in(replace(data, part=n, parts=3)) for n in range(3)]
     for side, whole in enumerate((trained, held)):
-        assert sorted(one for part in parts for one in part[side]) == sorted(whole)
+        assert sorted(cell for part in parts for cell in part[side]) == sorted(whole)
     later = patients_in(visits_of_patients(tmp_path / "later.csv", 120))[1]
     assert len(held & later) >= 0.8 * len(held)
 

@@ -54,7 +54,7 @@ def read(path: Path, column: pa.Array, **options) -> list[object]:
     pq.write_table(pa.table({"row": range(len(column)), "value": column}), path, **options)
     tables = read_local_data(LocalData(str(path)), {}, "row")
     parts = (table["value"] for table in tables)
-    return [cell for one in parts for cell in (one if isinstance(one, list) else one.tolist())]
+    return [cell for part in parts for cell in (part if isinstance(part, list) else part.tolist())]
 
 
 @pytest.mark.parametrize(("kind", "value", "expected"), CASES, ids=str)

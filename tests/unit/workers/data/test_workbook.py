@@ -41,7 +41,10 @@ def columns(path: Path, query: str = "") -> list[dict[str, object]]:
         LocalData(str(path), query), {"grade": ["1", "2", "3"]}, types={"code": "text", "measured": "date"}
     )
     return [
-        {name: one if isinstance(one, list) else (one.dtype, one.numpy().tobytes()) for name, one in table.items()}
+        {
+            name: column if isinstance(column, list) else (column.dtype, column.numpy().tobytes())
+            for name, column in table.items()
+        }
         for table in tables
     ]
 

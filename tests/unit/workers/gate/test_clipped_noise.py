@@ -18,7 +18,7 @@ def job(sites_min: int = 2, **privacy: object) -> Job:
 
 
 def stored(**tensors: object) -> Stored:
-    write(Parameters("a", {name: np.float32(one) for name, one in tensors.items()}), file := io.BytesIO())
+    write(Parameters("a", {name: np.float32(tensor) for name, tensor in tensors.items()}), file := io.BytesIO())
     return parse(file.getvalue())
 
 

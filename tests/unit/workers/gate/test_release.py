@@ -35,8 +35,8 @@ def file() -> Iterator[File]:
         return opened[-1]
 
     yield make
-    for one in opened:
-        os.close(one)
+    for descriptor in opened:
+        os.close(descriptor)
 
 
 def drawn(seed: int, around: Stored | None = None, scale: float = 1.0) -> Stored:
@@ -63,9 +63,9 @@ def averaged(
 ) -> Stored | Averaged:
     worker, out = AggregationWorker(), file()
     worker.answer(BeginMean(job), [file(base.content)])
-    for one in updates:
+    for update in updates:
         older = [file(started_from.content)] if started_from else []
-        worker.answer(IncludeUpdate(1), [file(one), *older])
+        worker.answer(IncludeUpdate(1), [file(update), *older])
     reply = worker.answer(FinishMean(), [out])
     assert isinstance(reply, Averaged)
     return reply if reply.spoiled else parse(mapped(out))

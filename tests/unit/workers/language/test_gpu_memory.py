@@ -33,7 +33,7 @@ def test_addresses_reach_cuda_whole_and_its_errors_are_told(monkeypatch: pytest.
     calls, status = [], 0
 
     def call(*arguments: ctypes.c_size_t) -> int:
-        calls.append([one.value for one in arguments])
+        calls.append([argument.value for argument in arguments])
         return status
 
     cuda = SimpleNamespace(cudaMemcpy2D=call, cudaDeviceSynchronize=call)

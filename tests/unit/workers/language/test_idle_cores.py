@@ -41,9 +41,9 @@ def test_a_quota_on_a_large_machine_is_used_whole() -> None:
 def test_two_models_divide_the_cores() -> None:
     both, seen = (ThreadChoice(32, 32), ThreadChoice(32, 32)), []
     for _ in range(100):
-        seen.append([one.before_run(0) for one in both])
-        for one in both:
-            one.after_run(sum(seen[-1]) - one.threads, 0)
+        seen.append([cores.before_run(0) for cores in both])
+        for cores in both:
+            cores.after_run(sum(seen[-1]) - cores.threads, 0)
     assert all(12 <= threads <= 20 for pair in seen[30:] for threads in pair), seen
 
 
@@ -56,7 +56,7 @@ def helpers_work() -> None:
 
     It is measured while others want all cores, and afterwards.
     """
-    x, y = (helper.make_tensor_value_info(one, TensorProto.FLOAT, [512, 512]) for one in "xy")
+    x, y = (helper.make_tensor_value_info(name, TensorProto.FLOAT, [512, 512]) for name in "xy")
     graph = helper.make_graph([helper.make_node("MatMul", ["x", "x"], ["y"])], "square", [x], [y])
     model = helper.make_model(graph, opset_imports=[helper.make_opsetid("", 21)], ir_version=10)
     options = ort.SessionOptions()
@@ -78,7 +78,7 @@ def helpers_work() -> None:
 
 
 def cpu_times() -> np.ndarray:
-    times = {one.id: one.user_time + one.system_time for one in psutil.Process().threads()}
+    times = {thread.id: thread.user_time + thread.system_time for thread in psutil.Process().threads()}
     return np.array([times.pop(os.getpid()), sum(times.values())])
 
 

@@ -36,16 +36,16 @@ def texts(model: Decoder) -> list[list[int]]:
     generation, under_way, found = TextGeneration(model), {}, []
     while prompts or under_way:
         if prompts and generation.has_room(len(prompts[0])):
-            one = generation.join(prompts.pop(0))
-            under_way[one] = len(one.tokens) + 12
-        for one, scores in generation.step():
-            one.tokens.append(int(scores.argmax()))
-            if len(one.tokens) == under_way[one]:
-                found.append(one.tokens)
-                generation.leave(one)
-                del under_way[one]
+            sequence = generation.join(prompts.pop(0))
+            under_way[sequence] = len(sequence.tokens) + 12
+        for sequence, scores in generation.step():
+            sequence.tokens.append(int(scores.argmax()))
+            if len(sequence.tokens) == under_way[sequence]:
+                found.append(sequence.tokens)
+                generation.leave(sequence)
+                del under_way[sequence]
                 if len(found) == 1:
-                    prompts.append([*one.tokens, 7])
+                    prompts.append([*sequence.tokens, 7])
     return found
 
 

@@ -37,7 +37,7 @@ def collector(tmp_path):
 
 def rows(*numbers, name="r"):
     shape = {"datatype": "FP32", "shape": [len(numbers), 2]}
-    body = json.dumps({"inputs": [{"name": "x", **shape, "data": [[one, 0] for one in numbers]}]})
+    body = json.dumps({"inputs": [{"name": "x", **shape, "data": [[number, 0] for number in numbers]}]})
     answer = json.dumps({"outputs": [{"name": "y", **shape, "data": [0.25, 0.75] * len(numbers)}]})
     return read_observations(TappedRequest(name, "app", "m", "1", body.encode(), answer.encode()), TENSORS, wall_s())
 
@@ -59,15 +59,15 @@ def written(collector, days=0):
     collector.tidy(wall_s() + days * DAY_S)
     if (path := collector.store.folder / "labelled").is_file():
         return [json.loads(line) for line in path.read_text().splitlines()]
-    return sorted(one.parent.name for one in path.glob("*/*"))
+    return sorted(entry.parent.name for entry in path.glob("*/*"))
 
 
 async def test_feedback_keeps_rows_that_were_not_chosen_and_can_be_corrected(collector):
     collector.terms = replace(collector.terms, samples_per_day=0)
     assert await label(collector, rows(1, 2, 3), "no", None, "yes") == collector.store.count == 2
     await label(collector, rows(1, 2, 3), None, None, "no")
-    assert written(collector) == [{"x_0": one, "x_1": 0, "label": "no"} for one in (1, 3)]
-    assert {one.answer for one in collector.store.samples()} == {"yes"}
+    assert written(collector) == [{"x_0": number, "x_1": 0, "label": "no"} for number in (1, 3)]
+    assert {sample.answer for sample in collector.store.samples()} == {"yes"}
     with pytest.raises(UsageError, match="had 3 rows"):
         await label(collector, rows(1, 2, 3), "no")
     with pytest.raises(UsageError, match="different requests"):
@@ -96,12 +96,12 @@ async def test_a_full_data_set_keeps_its_best_labels_and_room_for_late_feedback(
     collector.terms = replace(collector.terms, samples_max=8)
     await label(collector, rows(*range(6)), *["no"] * 6)
     await collector.observe(rows(6, 7, name="taught"), TENSORS)
-    for one in collector.store.samples():
-        collector.store.set_label(one.id, "yes", "model", wall_s())
+    for sample in collector.store.samples():
+        collector.store.set_label(sample.id, "yes", "model", wall_s())
     for number in range(8, 30):
         await collector.observe(rows(number, name=str(number)), TENSORS)
-    assert sorted(one.cells["x_0"] for one in collector.store.samples()) == [0, 1, 2, 3, 4, 5, 28, 29]
-    assert [one["label"] for one in written(collector)] == ["no"] * 6
+    assert sorted(sample.cells["x_0"] for sample in collector.store.samples()) == [0, 1, 2, 3, 4, 5, 28, 29]
+    assert [row["label"] for row in written(collector)] == ["no"] * 6
 
 
 async def test_pictures_stay_within_their_space_but_do_not_vanish_under_a_trainer(collector, tmp_path):
@@ -114,7 +114,7 @@ async def test_pictures_stay_within_their_space_but_do_not_vanish_under_a_traine
     assert "no" in written(collector)
     collector.is_in_training = False
     assert written(collector) == ["yes"] * 3
-    assert sum({one.stat().st_ino: one.stat().st_size for one in tmp_path.rglob("*")}.values()) < 1 << 20
+    assert sum({path.stat().st_ino: path.stat().st_size for path in tmp_path.rglob("*")}.values()) < 1 << 20
     with pytest.raises(UsageError, match="another kind"):
         await collector.observe(rows(1), TENSORS)
 
@@ -152,10 +152,10 @@ async def test_no_byte_of_a_forgotten_row_stays_in_a_large_data_set(collector, t
     written(collector)
     collector.is_in_training = True
     assert not collector.forget([])
-    assert collector.forget(one for one in collector.store.samples() if one.row % 3)
+    assert collector.forget(sample for sample in collector.store.samples() if sample.row % 3)
     assert await collector.keep(seen[1], "m:2") is None
-    content = b"".join(one.read_bytes() for one in tmp_path.iterdir() if one.is_file())
-    assert [one for one in numbers if b"%d.0" % one in content] == [*numbers[::3]]
+    content = b"".join(path.read_bytes() for path in tmp_path.iterdir() if path.is_file())
+    assert [number for number in numbers if b"%d.0" % number in content] == [*numbers[::3]]
 
 
 async def test_a_teacher_with_other_class_names_does_not_call_scenes_empty(collector):
@@ -169,7 +169,7 @@ async def test_a_teacher_with_other_class_names_does_not_call_scenes_empty(colle
         await collector.observe([replace(picture(seed)[0], result=Result(()))], TENSORS)
         await teacher.label_next()
         problems.append(bool(collector.problems))
-    assert [one.label for one in collector.store.samples()] == [None, [{"label": "yes", "box": [1, 1, 9, 9]}], []]
+    assert [sample.label for sample in collector.store.samples()] == [None, [{"label": "yes", "box": [1, 1, 9, 9]}], []]
     assert problems == [True, False, False]
 
 
@@ -201,7 +201,7 @@ async def test_a_teacher_is_asked_again_when_the_settings_are_corrected(collecto
     assert [await teacher.label_next(), await teacher.label_next()] == [True, False]
     collector.terms = replace(collector.terms, classes=("no", "yes", "maybe"))
     await teacher.label_next()
-    assert [one.label for one in collector.store.samples()] == ["maybe"]
+    assert [sample.label for sample in collector.store.samples()] == ["maybe"]
 
 
 async def test_a_table_for_jobs_that_was_cut_is_written_again(collector):

@@ -23,12 +23,14 @@ def test_tensors_get_their_shapes_back(shapes):
     specs = tuple(TensorSpec(name, DATATYPES["FP32"], shape) for name, shape in zip("ab", shapes, strict=False))
     signature = Signature("m", "1", specs, (TensorSpec("y", DATATYPES["FP32"], (-1, 1)),))
     random = np.random.default_rng(0)
-    sent = {one.name: random.integers(0, 99, [1, *(5 if n < 0 else n for n in one.shape[1:])]) for one in specs}
+    sent = {spec.name: random.integers(0, 99, [1, *(5 if n < 0 else n for n in spec.shape[1:])]) for spec in specs}
     inputs = [
-        {"name": name, "datatype": "FP32", "shape": one.shape, "data": one.tolist()} for name, one in sent.items()
+        {"name": name, "datatype": "FP32", "shape": shape.shape, "data": shape.tolist()} for name, shape in sent.items()
     ]
     tapped = TappedRequest("r", "app", "m", "1", json.dumps({"inputs": inputs}).encode(), ANSWER)
     (seen,) = read_observations(tapped, signature, 0.0)
     again = _request(signature, seen.input)
     got = parse_request(again.body, len(again.header), signature).inputs
-    assert [array_of(one, memoryview(again.body)).tolist() for one in got] == [one["data"] for one in inputs]
+    assert [array_of(tensor, memoryview(again.body)).tolist() for tensor in got] == [
+        tensor["data"] for tensor in inputs
+    ]

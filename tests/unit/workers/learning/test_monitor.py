@@ -66,8 +66,8 @@ class Rig:
         return "it takes y"
 
     async def send(self, *inputs, source="", pause_s=QUIET_S):
-        for one in inputs:
-            self.monitor.observe([seen(one, source)])
+        for given in inputs:
+            self.monitor.observe([seen(given, source)])
         self.follow()
         while await self.monitor.compare_next():
             pass

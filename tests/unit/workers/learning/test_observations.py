@@ -24,7 +24,7 @@ def observed(function: Any, answers: list, **fields: Any) -> list[tuple[Any, Any
     body, json_bytes = infer_request(json.dumps(fields).encode(), "application/json", signature)
     output = {"name": "output", "datatype": "BYTES", "shape": [1], "data": [json.dumps(answers)]}
     request = TappedRequest("r", "app", "m", "1", body, json.dumps({"outputs": [output]}).encode(), None, json_bytes)
-    return [(one.input, one.result.label) for one in read_observations(request, signature, 0)]
+    return [(observation.input, observation.result.label) for observation in read_observations(request, signature, 0)]
 
 
 def test_each_text_of_a_list_is_a_row() -> None:
@@ -40,9 +40,9 @@ def test_each_text_of_a_list_is_a_row() -> None:
 def test_each_file_of_a_list_is_a_picture() -> None:
     def answer(image: bytes) -> None: ...
 
-    answers = [[{"label": one, "score": 0.9}] for one in ("cat", "dog")]
-    found = observed(answer, answers, image=[b64encode(one).decode() for one in (b"a", b"b")])
-    assert [(type(one), label) for one, label in found] == [(Picture, "cat"), (Picture, "dog")]
+    answers = [[{"label": label, "score": 0.9}] for label in ("cat", "dog")]
+    found = observed(answer, answers, image=[b64encode(data).decode() for data in (b"a", b"b")])
+    assert [(type(given), label) for given, label in found] == [(Picture, "cat"), (Picture, "dog")]
 
 
 def test_an_array_of_any_shape_is_one_row() -> None:

@@ -385,8 +385,8 @@ def test_a_second_session_is_made_when_it_is_asked_for_and_for_the_next_version_
     add_all(models, tmp_path, "ab")
     assert ask_for_parallel(models, tape, b"a") == [b"a"]
     loaded = tape.models[b"a"]
-    options = [one._session.get_session_options() for one in (loaded.session, loaded.parallel)]
-    assert [one.intra_op_num_threads for one in options] == [1, 3]
+    options = [session._session.get_session_options() for session in (loaded.session, loaded.parallel)]
+    assert [option.intra_op_num_threads for option in options] == [1, 3]
     loaded.choice.record_single(4, 1e6)
     models.add(b"a2", replace(source(tmp_path, "a"), version="2"))
     assert ask_for_parallel(models, tape) == [b"a", b"a2"]

@@ -52,7 +52,7 @@ def bell() -> Iterator[Bell]:
 
 
 def numbers(works: list[Work]) -> list[int]:
-    return [one.ring.number for one in works]
+    return [work.ring.number for work in works]
 
 
 def test_fellows_of_the_first_are_taken_along_in_order(bell: Bell) -> None:

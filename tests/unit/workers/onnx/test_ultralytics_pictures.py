@@ -36,7 +36,7 @@ def served(model):
 
         def ask(file, **more):
             given = {"image": base64.b64encode(file).decode(), **more}
-            inputs = [{"name": name, "datatype": "BYTES", "shape": [1], "data": [one]} for name, one in given.items()]
+            inputs = [{"name": name, "datatype": "BYTES", "shape": [1], "data": [data]} for name, data in given.items()]
             gateway.send(json.dumps({"inputs": inputs}).encode())
             return gateway.text_answer()[:2]
 
@@ -56,8 +56,8 @@ def test_each_person_is_found_once_in_the_pictures_own_pixels(is_end_to_end, sca
     ((rows,),) = plain.run_plain({"image": np.asarray(image).transpose(2, 0, 1)[None]})
     with served(people_as_yolo(is_end_to_end=is_end_to_end)) as ask:
         _, found = ask(file_of(image.resize((640 * scale, 360 * scale), Image.Resampling.NEAREST)))
-    assert {one["label"] for one in found} == {"person"}
-    assert np.array([[*one["box"].values()] for one in found]) == pytest.approx(
+    assert {detection["label"] for detection in found} == {"person"}
+    assert np.array([[*detection["box"].values()] for detection in found]) == pytest.approx(
         rows[rows[:, 4] > 0.25, :4] * scale, abs=0.6
     )
 
@@ -86,8 +86,8 @@ def test_pictures_run_together_on_a_gpu_and_each_gets_its_own_answer():
 def test_wrong_requests_are_refused_and_odd_pictures_are_answered():
     file = file_of(Image.new("RGB", (3000, 1)))
     with served(people_as_yolo()) as ask:
-        assert [ask(one)[0] for one in (b"", file[:-500], b"P6\n60000 60000\n255\n")] == [400] * 3
-        assert [ask(file, threshold=one)[0] for one in ("2", "NaN", "high", "[]")] == [400] * 4
+        assert [ask(content)[0] for content in (b"", file[:-500], b"P6\n60000 60000\n255\n")] == [400] * 3
+        assert [ask(file, threshold=threshold)[0] for threshold in ("2", "NaN", "high", "[]")] == [400] * 4
         assert ask(file, threshold="1") == (200, [])
 
 

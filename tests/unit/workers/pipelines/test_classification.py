@@ -48,7 +48,7 @@ def test_texts_that_are_tokenized_again_get_the_same_answers(both, monkeypatch):
 
 def test_repeated_fields_are_a_list_and_a_single_value_holds_for_each_item(both: Any) -> None:
     ours, theirs = both
-    wanted = like(theirs([{"text": "Who?", "text_pair": one} for one in (TEXT, "to")]))
+    wanted = like(theirs([{"text": "Who?", "text_pair": pair} for pair in (TEXT, "to")]))
     assert asked(ours, data={"text": "Who?", "text_pair": [TEXT, "to"]}) == wanted
     assert asked(ours, json={"text": ["Who?"] * 2, "text_pair": [TEXT, "to"]}) == wanted
     assert asked(ours, data={"text": '["a", "b"]'}) == like(theirs('["a", "b"]'))

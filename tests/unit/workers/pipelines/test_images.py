@@ -118,7 +118,7 @@ def test_an_image_is_classified_as_by_transformers(tmp_path: Path) -> None:
     for mode, options in (("RGB", {}), ("P", {"top_k": 99}), ("LA", {"function_to_apply": "none"})):
         image = photograph().convert(mode)
         assert ours.answer(image, **options) == like(theirs(image, **options))
-    files = [("image", one.read_bytes()) for one in PATHS]
+    files = [("image", path.read_bytes()) for path in PATHS]
     assert asked(ours, files=files) == like(theirs([*map(str, PATHS)]))
     ((picture, label),) = collected(ours, files=files[:1])
     assert (picture.content, label) == (files[0][1], theirs(str(PATHS[0]))[0]["label"])
@@ -135,11 +135,11 @@ def test_objects_are_found_as_by_transformers(tmp_path: Path, name: str) -> None
     for image in (photograph(), photograph("flower.jpg").crop((0, 0, 200, 400))):
         every = theirs(image, threshold=0.0)
         assert ours.answer(image, threshold=0.0) == like(every)
-        threshold = float(np.mean([one["score"] for one in every]))
+        threshold = float(np.mean([entry["score"] for entry in every]))
         assert ours.answer(image, threshold=threshold) == like(theirs(image, threshold=threshold))
-    found = asked(ours, files=[("image", one.read_bytes()) for one in PATHS], data={"threshold": "0"})
+    found = asked(ours, files=[("image", path.read_bytes()) for path in PATHS], data={"threshold": "0"})
     assert found == like(theirs([*map(str, PATHS)], threshold=0.0))
-    kept = collected(ours, files=[("image", one.read_bytes()) for one in PATHS], data={"threshold": "0"})
+    kept = collected(ours, files=[("image", path.read_bytes()) for path in PATHS], data={"threshold": "0"})
     assert [type(label) for _, label in kept] == [list, list]
 
 

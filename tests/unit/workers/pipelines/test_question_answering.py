@@ -38,7 +38,7 @@ def best_passages(folder: Any, context: str, top_k: int, length: int) -> tuple[l
     for part in parts.encodings:
         with torch.inference_mode():
             found = model(torch.tensor([part.ids]), token_type_ids=torch.tensor([part.type_ids]))
-        masked = np.array([[False, *(one != 1 for one in part.sequence_ids[1:])]], int)
+        masked = np.array([[False, *(sequence != 1 for sequence in part.sequence_ids[1:])]], int)
         *spans, impossible = select_starts_ends(
             found.start_logits.numpy(), found.end_logits.numpy(), masked, None, impossible, 2 * top_k + 10, True, length
         )
@@ -55,8 +55,8 @@ def test_the_best_passages_are_found(folder: Any, ours: Any, repeats: int, top_k
     context = f"{TEXT} " * repeats
     found = ours.answer("Who?", context, top_k=top_k, max_answer_len=length)
     wanted, _ = best_passages(folder, context, top_k, length)
-    assert [[one["answer"].lower(), one["score"]] for one in found] == like(wanted)
-    assert all(one["answer"] == context[one["start"] : one["end"]] for one in found)
+    assert [[answer["answer"].lower(), answer["score"]] for answer in found] == like(wanted)
+    assert all(answer["answer"] == context[answer["start"] : answer["end"]] for answer in found)
 
 
 def test_one_answer_is_no_list_and_no_answer_is_an_empty_one(folder: Any, ours: Any) -> None:
@@ -82,7 +82,7 @@ def test_more_answers_than_the_limit_are_refused(ours: Any) -> None:
 
 def test_several_questions_share_a_context(ours: Any) -> None:
     questions, context = ["Who?", "The truck?"], f"{TEXT} " * 4
-    wanted = [ours.answer(one, context) for one in questions]
+    wanted = [ours.answer(question, context) for question in questions]
     assert asked(ours, json={"question": questions, "context": context}) == wanted
 
 

@@ -28,7 +28,9 @@ def queued(*requests: list[int]) -> tuple[list[Future], list[list[int]]]:
     with ThreadPoolExecutor(RUNS_MAX + len(requests)) as threads:
         try:
             for lengths in (*[[1]] * RUNS_MAX, *requests):
-                answers.append(threads.submit(batches.run, [{"input_ids": np.zeros((1, one))} for one in lengths]))
+                answers.append(
+                    threads.submit(batches.run, [{"input_ids": np.zeros((1, length))} for length in lengths])
+                )
                 arrived.acquire()
         finally:
             go.set()
@@ -38,7 +40,7 @@ def queued(*requests: list[int]) -> tuple[list[Future], list[list[int]]]:
 def test_waiting_requests_share_a_run_until_it_is_full() -> None:
     requests = [2, 3], [4], [BATCH_TOKENS], [5], [6]
     answers, runs = queued(*requests)
-    assert [one.result() for one in answers] == [*requests]
+    assert [answer.result() for answer in answers] == [*requests]
     assert runs == [[2, 3, 4, BATCH_TOKENS], [5, 6]]
 
 

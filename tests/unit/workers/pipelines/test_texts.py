@@ -15,6 +15,8 @@ def test_windows_cover_the_text(count: int) -> None:
     tokens = [*around, *(Token(4, 1, 1, 0, span) for span in text.offsets), around[0]]
     found = windows(tokens, 1, 10, 3)
     text.truncate(7, 3)
-    assert [[one.span for one in part[2:-1]] for part in found] == [part.offsets for part in (text, *text.overflowing)]
+    assert [[token.span for token in part[2:-1]] for part in found] == [
+        part.offsets for part in (text, *text.overflowing)
+    ]
     assert found[-1][-2:] == tokens[-2:]
     assert all(part[:2] == around for part in found)

@@ -27,5 +27,5 @@ def test_the_keys_and_values_of_a_window_go_to_the_gpu_once(monkeypatch: pytest.
     session = object.__new__(ModelSession)
     session.uses_cuda = True
     Decoder(SimpleNamespace(run=run, sessions=[None, session]), np.zeros((2, 2))).begin([1, 2, 3])
-    assert [one.device for one in copies] == ["cuda"] * 2
+    assert [tensor.device for tensor in copies] == ["cuda"] * 2
     assert steps == [copies] * 3

@@ -59,13 +59,24 @@ def test_the_classes_may_have_any_order(both: Any, order: tuple, monkeypatch: py
     ("given", "told"),
     [
         *(
-            ({"candidate_labels": one}, "not a list of one or more texts")
-            for one in ([], " , ", None, 7, [1], {"a": 1})
+            ({"candidate_labels": labels}, "not a list of one or more texts")
+            for labels in ([], " , ", None, 7, [1], {"a": 1})
         ),
         ({"candidate_labels": ["a"] * (LABELS_MAX + 1)}, "the limit is 1000"),
         *(
-            ({"hypothesis_template": one}, "not a sentence with one {}")
-            for one in ("", "It is", "{{}}", "{} {}", "{", "{}}", "{label}", "{0.__class__}", "{:>9999999999}", "{!r}")
+            ({"hypothesis_template": template}, "not a sentence with one {}")
+            for template in (
+                "",
+                "It is",
+                "{{}}",
+                "{} {}",
+                "{",
+                "{}}",
+                "{label}",
+                "{0.__class__}",
+                "{:>9999999999}",
+                "{!r}",
+            )
         ),
         ({"hypothesis_template": "a" * 10_000 + "{}"}, "not a sentence with one {}"),
         ({"text": ""}, "the text is empty"),

@@ -49,7 +49,7 @@ def ask(model: CodeModel, *outputs: dict[str, Any], **inputs: str) -> list[Any]:
     body = json.dumps({"inputs": items, "outputs": list(outputs)}).encode()
     request = parse_request(body, None, model.signature)
     (found,) = model.answers(model.arguments(request, memoryview(body)))
-    return [one.tolist() for one in model.outputs(found, request.outputs)]
+    return [output.tolist() for output in model.outputs(found, request.outputs)]
 
 
 def test_classes_come_from_scores_by_label_or_in_rows(load: Load) -> None:

@@ -89,7 +89,7 @@ class Gateway:
             return 400, None, len(text)
         outputs: list[Array] = [np.array([b'{"cat":0.5}'], object)]
         if name != "photo":
-            outputs = [array_of(one, body).copy() for one in request.inputs]
+            outputs = [array_of(tensor, body).copy() for tensor in request.inputs]
         found_ = write_answer(slot, request, outputs, model=name, version="1", served_by="here")
         return 200, found_.json_bytes, found_.body_bytes
 
@@ -184,10 +184,10 @@ def test_calls_fail_when_the_gateway_ends(gateway: Gateway) -> None:
             failed.append(error.status)
 
     callers = [threading.Thread(target=call) for _ in range(3)]
-    for one in callers:
-        one.start()
+    for caller in callers:
+        caller.start()
     block_until(lambda: len(gateway.calls._link._waiting) == 3)
     gateway.calls._link.end()
-    for one in callers:
-        one.join(10)
+    for caller in callers:
+        caller.join(10)
     assert failed == [503] * 3

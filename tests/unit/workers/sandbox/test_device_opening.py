@@ -58,8 +58,8 @@ def driver(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_the_thread_of_a_driver_loses_its_files_with_the_process(driver: Path, kernel: tuple[str, ...]) -> None:
     build_driver(driver)
     files = [driver / name for name in ("data.csv", "site.key", "libloaded-later.so.1")]
-    for one in files:
-        one.touch()
+    for file in files:
+        file.touch()
     command = [*kernel, sys.executable, "-c", WORKER, *files]
     sandbox, gap, failures, *reads = json.loads(subprocess.check_output(command, timeout=100))
     assert (sandbox.endswith(", seccomp"), gap, failures) == (True, "", {})

@@ -14,20 +14,20 @@ def devices(folder: Path, *names: str) -> None:
 def test_a_worker_may_use_one_gpu_and_what_its_driver_needs(tmp_path: Path) -> None:
     devices(tmp_path, "nvidia0", "nvidia1", "nvidiactl", "nvidia-uvm", "null", "dri/renderD128")
     shared = ["nvidiactl", "nvidia-uvm"]
-    assert [one.name for one in gpu_devices(1, tmp_path)] == ["nvidia1", *shared]
-    assert [one.name for one in gpu_devices(None, tmp_path)] == ["nvidia0", "nvidia1", *shared]
+    assert [device.name for device in gpu_devices(1, tmp_path)] == ["nvidia1", *shared]
+    assert [device.name for device in gpu_devices(None, tmp_path)] == ["nvidia0", "nvidia1", *shared]
     assert gpu_devices(2, tmp_path) == gpu_devices(-1, tmp_path) == ()
 
 
 def test_the_gpu_of_a_jetson_has_files_of_its_own(tmp_path: Path) -> None:
     devices(tmp_path, "nvmap", "nvgpu/igpu0", "nvhost-gpu", "nvhost-ctrl", "nvme0", "dri/renderD128", "dri/card0")
     expected = ["nvmap", "nvgpu", "nvhost-ctrl", "nvhost-gpu", "renderD128"]
-    assert [one.name for one in gpu_devices(None, tmp_path)] == expected
-    assert [one.name for one in gpu_devices(0, tmp_path)] == expected
+    assert [device.name for device in gpu_devices(None, tmp_path)] == expected
+    assert [device.name for device in gpu_devices(0, tmp_path)] == expected
     assert gpu_devices(-1, tmp_path) == ()
 
 
 def test_the_folders_of_drivers_can_be_read(tmp_path: Path) -> None:
     for name in ("proc/driver/nvidia", "usr/share/vulkan", "usr/local/share"):
         (tmp_path / name).mkdir(parents=True)
-    assert [one.name for one in readable(tmp_path)] == ["nvidia", "vulkan"]
+    assert [path.name for path in readable(tmp_path)] == ["nvidia", "vulkan"]

@@ -46,7 +46,7 @@ def printed(code: str, folder: Path, *options: str) -> list[str]:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("files", USUAL_TESTS)
 def test_the_usual_tests_pass(files: str, tmp_path: Path) -> None:
-    paths = [f"tests/{one}" for one in files.split()]
+    paths = [f"tests/{name}" for name in files.split()]
     command = [*COMMAND, sys.executable, "-m", "pytest", "-p", "no:cacheprovider", f"--basetemp={tmp_path}", *paths]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
     assert done.returncode == 0, (done.stdout + done.stderr)[-5000:]

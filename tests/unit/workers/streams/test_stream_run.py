@@ -79,7 +79,7 @@ async def test_a_message_without_the_fields_spoils_no_window(status_after):
 @pytest.mark.parametrize(("window", "codes"), [(1, []), (1000, ["stream-limit"])])
 async def test_sensors_that_push_each_other_out_before_a_window_is_full_are_reported(status_after, window, codes):
     status = await status_after([(str(n), {"samples": "0" * 60_000}) for n in range(300)], window=window)
-    assert [one.code for one in status.problems] == codes
+    assert [problem.code for problem in status.problems] == codes
 
 
 async def test_healthy_devices_do_not_hide_one_on_which_the_model_keeps_failing(status_after):

@@ -45,12 +45,12 @@ def load(tensors, model=None, share=SHARE):
 @pytest.mark.parametrize("start", ["", "bert."])
 def test_a_published_file_fills_and_freezes_what_does_not_travel(start: str) -> None:
     model = Model()
-    lacking = load({start + name: one for name, one in PUBLISHED.items()}, model)
+    lacking = load({start + name: tensor for name, tensor in PUBLISHED.items()}, model)
     assert lacking == [f"{start}position_ids"]
     assert torch.equal(model.encoder.out.weight, torch.arange(20.0).reshape(5, 4))
     assert model.encoder.norm.weight.tolist() == [3.0] * 4
     assert model.encoder.norm.bias.tolist() == [-1.0] * 4
-    trained = [name for name, one in model.named_parameters() if one.requires_grad]
+    trained = [name for name, parameter in model.named_parameters() if parameter.requires_grad]
     assert trained == ["encoder.norm.lora.weight", "encoder.norm.lora.bias", "head.weight", "head.bias"]
 
 

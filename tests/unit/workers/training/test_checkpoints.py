@@ -51,7 +51,7 @@ def train(place, until=1.0, room=MIB, data=DATA):
 
     kept = Checkpoints(place, model, room)
     steps = train_locally(model, data, replace(JOB, epochs=3), seed, (), advanced, kept)
-    return {name: one.clone() for name, one in model.state_dict().items()}, steps
+    return {name: tensor.clone() for name, tensor in model.state_dict().items()}, steps
 
 
 def test_the_result_is_that_of_an_undisturbed_run(tmp_path):
@@ -64,7 +64,7 @@ def test_the_result_is_that_of_an_undisturbed_run(tmp_path):
     assert begun == 35, "of 39 batches"
     found, again = train(tmp_path / "killed")
     assert again == steps == 39
-    assert all(torch.equal(one, found[name]) for name, one in wanted.items())
+    assert all(torch.equal(tensor, found[name]) for name, tensor in wanted.items())
 
 
 def test_a_damaged_checkpoint_or_that_of_another_model_counts_as_none(tmp_path):
@@ -80,7 +80,7 @@ def test_little_room_means_few_checkpoints_spread_over_the_training(tmp_path, mo
     monkeypatch.setattr(checkpoints, "EVERY_S", 60.0)
     monkeypatch.setattr(checkpoints, "time", SimpleNamespace(monotonic=lambda: now))
     monkeypatch.setattr(Checkpoints, "_write", lambda _, about: written.append(int(about["done"])))
-    size = sum(one.nbytes for name, one in Model().state_dict().items() if "fixed" not in name)
+    size = sum(tensor.nbytes for name, tensor in Model().state_dict().items() if "fixed" not in name)
     few, none = (Checkpoints(tmp_path, Model(), count * (size + 1)) for count in (7, 4))
     for done in range(1, 3601):
         now += 1.0
@@ -125,4 +125,4 @@ def test_a_dataset_goes_on_with_the_random_numbers_of_an_undisturbed_run(tmp_pat
     with pytest.raises(KeyboardInterrupt):
         train(tmp_path / "interrupted", 0.5, data=Augmented(*DATA))
     found, _ = train(tmp_path / "interrupted", data=Augmented(*DATA))
-    assert all(torch.equal(found[name], one) for name, one in wanted.items())
+    assert all(torch.equal(found[name], tensor) for name, tensor in wanted.items())

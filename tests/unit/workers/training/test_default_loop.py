@@ -115,8 +115,8 @@ def test_other_data_need_own_training(data: object) -> None:
 
 
 def test_bf16_rounds_the_steps_and_not_the_parameters() -> None:
-    exact, half = (trained(replace(JOB, precision=one)) for one in ("float32", "bf16"))
-    found, wanted = (np.frombuffer(one, np.float32) for one in (half, exact))
+    exact, half = (trained(replace(JOB, precision=precision)) for precision in ("float32", "bf16"))
+    found, wanted = (np.frombuffer(data, np.float32) for data in (half, exact))
     assert half != exact
     assert np.abs(found - wanted).max() < 0.01
     assert (found.view(np.uint32) & 0xFFFF).any(), "they have more digits than bfloat16"
@@ -125,9 +125,9 @@ def test_bf16_rounds_the_steps_and_not_the_parameters() -> None:
 def test_all_that_a_step_needs_is_moved_to_the_models_device() -> None:
     """PyTorch's device without data refuses tensors of the CPU, as a GPU does."""
     model = build(JOB.recipe, 8, 1).to("meta")
-    control = {name: torch.ones(one.shape) for name, one in model.named_parameters()}
+    control = {name: torch.ones(parameter.shape) for name, parameter in model.named_parameters()}
     extra = Correction(control, control).gradients(model)
-    assert {one.device.type for one in extra} == {"meta"}
+    assert {tensor.device.type for tensor in extra} == {"meta"}
     inputs, targets = torch.zeros(20, 64, dtype=torch.uint8), torch.zeros(20, dtype=torch.int64)
     assert default_loop.train_locally(model, (inputs, targets), JOB, 1, extra) == 4
 

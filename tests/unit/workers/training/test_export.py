@@ -52,7 +52,7 @@ def test_a_model_that_answers_differently_is_refused(error: float, monkeypatch: 
 @pytest.mark.parametrize(("size", "error", "passes"), [(1e6, 1.0, True), (1e-6, 1e-7, False)])
 def test_the_tolerance_follows_the_size_of_the_outputs(size, error, passes, monkeypatch) -> None:
     scaled = model()
-    scaled.load_state_dict({name: one * size for name, one in scaled.state_dict().items()})
+    scaled.load_state_dict({name: tensor * size for name, tensor in scaled.state_dict().items()})
     monkeypatch.setattr(export, "_exported", lambda layer, *_, **__: (by_hand(layer, error), None))
     with nullcontext() if passes else pytest.raises(AttemptFailed, match="differs from PyTorch"):
         export.to_onnx(scaled, IMAGE, "logits")

@@ -100,10 +100,10 @@ def prepared(folder, data, main=MAIN, job=OWN, arguments="", share=(), threads=1
     bundle = CodeBundle("job.py", files, classes=(Classes("ill", ("no", "yes")),), arguments=arguments, share=share)
     (folder / "bundle").write_bytes(bundle.packed())
     trainer = Trainer(folder, threads=threads)
-    files = [os.open(one, os.O_RDONLY) for one in (folder / "bundle", base) if one]
+    files = [os.open(path, os.O_RDONLY) for path in (folder / "bundle", base) if path]
     counts = trainer.answer(PrepareRequest(job, data, secret), files)
-    for one in files:
-        os.close(one)
+    for descriptor in files:
+        os.close(descriptor)
     assert (counts.samples, counts.holdout) == ((160, 40) if data else (0, 0))
     trainer.answer(LoadRequest(), [])
     return trainer
@@ -276,8 +276,8 @@ def evaluate(model, data):
     trainer.answer(ExportRequest("model.onnx"), [parameters])
     os.close(parameters)
     graph = onnx.load(tmp_path / "model.onnx").graph
-    weights = {one.name: onnx.numpy_helper.to_array(one) for one in graph.initializer}
-    assert any(one.shape in {(3, 2), (2, 3)} and (one == 7.0).all() for one in weights.values())
+    weights = {tensor.name: onnx.numpy_helper.to_array(tensor) for tensor in graph.initializer}
+    assert any(weight.shape in {(3, 2), (2, 3)} and (weight == 7.0).all() for weight in weights.values())
 
 
 def test_a_site_without_the_data_names_the_columns_that_others_have_reported(tmp_path: Path, data: LocalData) -> None:
@@ -429,7 +429,7 @@ def train(model, data):
 
 def asked(trainer: Trainer, request: object, *files: Path):
     with ExitStack() as stack:
-        return trainer.answer(request, [stack.enter_context(one.open("rb")).fileno() for one in files])
+        return trainer.answer(request, [stack.enter_context(file.open("rb")).fileno() for file in files])
 
 
 @pytest.mark.parametrize("train", ["", OWN_LOOP], ids=["default", "own"])
@@ -489,7 +489,7 @@ def test_the_exported_file_is_evaluated_as_the_job_evaluates(data, tmp_path) -> 
     trainer = export(share=share)
     evaluated, found = (asked(trainer, EvaluateRequest(), tmp_path / "1"), check("default", share=share))
     assert evaluated.is_personal
-    inputs, labels = (one.numpy() for one in trainer._loaded[1])
+    inputs, labels = (tensor.numpy() for tensor in trainer._loaded[1])
     session = onnxruntime.InferenceSession(tmp_path / "model.onnx", providers=["CPUExecutionProvider"])
     real = (session.run(None, {"input": inputs})[0].argmax(1) == labels).mean()
     assert found == CheckReply(False, evaluated.metrics[:1], (("accuracy", real),))

@@ -68,8 +68,8 @@ def test_the_default_training_does_not_guess_among_names() -> None:
 
 def answers(content: bytes, **inputs: Tensor) -> dict[str, Tensor]:
     session = onnxruntime.InferenceSession(content, providers=["CPUExecutionProvider"])
-    found = session.run(None, {name: one.numpy() for name, one in inputs.items()})
-    return {one.name: torch.as_tensor(values) for one, values in zip(session.get_outputs(), found, strict=True)}
+    found = session.run(None, {name: tensor.numpy() for name, tensor in inputs.items()})
+    return {output.name: torch.as_tensor(values) for output, values in zip(session.get_outputs(), found, strict=True)}
 
 
 @pytest.mark.slow
@@ -80,7 +80,9 @@ def test_each_tensor_becomes_an_output_whatever_its_name_and_size() -> None:
     model, x = Model(wrap), torch.randn(5, 2)
     found = answers(to_onnx(model, {"x": x}, "output")[0], x=x)
     assert list(found) == ["x_out", "linear", "same_0", "same_1", "same_2", "is_hidden", "is_logits"]
-    torch.testing.assert_close(list(found.values()), [one for _, one in named_tensors(model(x))], rtol=1e-4, atol=1e-5)
+    torch.testing.assert_close(
+        list(found.values()), [tensor for _, tensor in named_tensors(model(x))], rtol=1e-4, atol=1e-5
+    )
 
 
 @pytest.mark.slow
@@ -97,7 +99,7 @@ def test_a_model_of_transformers_is_exported_as_it_is() -> None:
     )
     model = BertForSequenceClassification(config)
     batch = {"attention_mask": torch.ones(3, 6).tril(2).long(), "input_ids": torch.randint(20, (3, 6))}
-    example = named_inputs(model, {name: one[:1] for name, one in batch.items()})
+    example = named_inputs(model, {name: tensor[:1] for name, tensor in batch.items()})
     found = answers(to_onnx(model, example, "output")[0], **batch)
     torch.testing.assert_close(found, dict(model(**batch)), rtol=1e-4, atol=1e-5)
 

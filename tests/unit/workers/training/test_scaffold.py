@@ -40,7 +40,7 @@ def params(seed: int, scale: float = 1.0) -> Parameters:
 
 
 def update(seed: int) -> Stored:
-    controls = {name: torch.from_numpy(one) for name, one in params(seed + 100).tensors.items()}
+    controls = {name: torch.from_numpy(tensor) for name, tensor in params(seed + 100).tensors.items()}
     return stored(scaffold.with_own(params(seed), controls))
 
 
@@ -48,14 +48,14 @@ def update(seed: int) -> Stored:
 def test_a_step_and_the_control_variate_after_it_are_as_the_paper_says() -> None:
     model = nn.Linear(3, 2)
     like = parameters_of(model, "r/8")
-    own = Parameters("r/8", {name: one * 2 for name, one in like.tensors.items()})
-    mean = {CONTROL + name: one * 5 for name, one in like.tensors.items()}
+    own = Parameters("r/8", {name: tensor * 2 for name, tensor in like.tensors.items()})
+    mean = {CONTROL + name: tensor * 5 for name, tensor in like.tensors.items()}
     left = Parameters("r/8", {**mean, "momentum/w": np.ones(3, np.float32)})
     correction = scaffold.correction(like, left, own)
     weights, bias = correction.gradients(model)
     assert np.allclose(weights.numpy(), like.tensors["weight"] * 3)
     assert np.allclose(bias.numpy(), like.tensors["bias"] * 3)
-    before = Parameters("r/8", {name: one + 1 for name, one in like.tensors.items()})
+    before = Parameters("r/8", {name: tensor + 1 for name, tensor in like.tensors.items()})
     after = correction.after(before, like, steps=4, rate=0.5)
     wanted = like.tensors["weight"] * (2 - 5) + 1 / (4 * 0.5)
     assert np.allclose(after["weight"].numpy(), wanted, atol=1e-6)
@@ -64,14 +64,14 @@ def test_a_step_and_the_control_variate_after_it_are_as_the_paper_says() -> None
 def test_a_site_without_one_takes_the_mean_and_the_first_round_has_none() -> None:
     model = nn.Linear(3, 2)
     like = parameters_of(model, "r/8")
-    left = Parameters("r/8", {CONTROL + name: one for name, one in like.tensors.items()})
-    assert not any(one.any() for one in scaffold.correction(like, left, None).gradients(model))
-    assert not any(one.any() for one in scaffold.correction(like, None, None).gradients(model))
+    left = Parameters("r/8", {CONTROL + name: tensor for name, tensor in like.tensors.items()})
+    assert not any(gradient.any() for gradient in scaffold.correction(like, left, None).gradients(model))
+    assert not any(gradient.any() for gradient in scaffold.correction(like, None, None).gradients(model))
 
 
 def test_control_variates_of_other_parameters_or_no_number_are_refused() -> None:
     like = parameters_of(nn.Linear(3, 2), "r/8")
-    controls = {CONTROL + name: one for name, one in like.tensors.items()}
+    controls = {CONTROL + name: tensor for name, tensor in like.tensors.items()}
     with pytest.raises(Malformed, match="missing"):
         scaffold.correction(like, Parameters("r/8", {}), None)
     bad = {**controls, CONTROL + "bias": np.array([np.nan, 0], np.float32)}
@@ -158,7 +158,10 @@ def test_an_update_without_control_variates_is_refused(tmp_path: Path) -> None:
 
 
 def mean(of: Sequence[Parameters]) -> dict[str, Floats]:
-    return {name: np.mean([one.tensors[name] for one in of], axis=0, dtype=np.float32) for name in of[0].tensors}
+    return {
+        name: np.mean([parameters.tensors[name] for parameters in of], axis=0, dtype=np.float32)
+        for name in of[0].tensors
+    }
 
 
 # --- what it is for ------------------------------------------------------------------------------
@@ -180,13 +183,13 @@ def rounds_of(correction: str, parts: list[Dataset], rounds: int) -> float:
             if correction == "scaffold":
                 now = parameters_of(model, label)
                 after = by.after(base, now, count, job.learning_rate)
-                own[site] = Parameters(label, {name: one.numpy() for name, one in after.items()})
+                own[site] = Parameters(label, {name: tensor.numpy() for name, tensor in after.items()})
             made.append(parameters_of(model, label))
 
         base = Parameters(label, mean(made))
         if correction == "scaffold":
-            whole = mean([one for one in own if one is not None])
-            left = Parameters(label, {CONTROL + name: one for name, one in whole.items()})
+            whole = mean([controls for controls in own if controls is not None])
+            left = Parameters(label, {CONTROL + name: tensor for name, tensor in whole.items()})
     set_parameters(model, base, label)
     return sum(evaluate(model, data)["loss"] for data in parts)
 

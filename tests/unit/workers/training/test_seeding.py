@@ -18,7 +18,7 @@ def test_every_generator_depends_on_the_secret_and_repeats_with_it() -> None:
         seed_secretly(secret, "round", round_)
         found.append(drawn())
     assert found[0] == found[1]
-    assert len({number for one in found[1:] for number in one}) == 9
+    assert len({number for numbers in found[1:] for number in numbers}) == 9
 
 
 def test_no_seed_of_32_bits_gives_the_numbers() -> None:

@@ -33,8 +33,8 @@ class Everything(nn.Module):
 def changed() -> Everything:
     model = Everything()
     with torch.no_grad():
-        for one in model.state_dict().values():
-            one.copy_(one + 1 if one.dtype != torch.bool else ~one)
+        for tensor in model.state_dict().values():
+            tensor.copy_(tensor + 1 if tensor.dtype != torch.bool else ~tensor)
     return model
 
 

@@ -17,11 +17,11 @@ def network() -> nn.Module:
 
 
 def tensors() -> dict[str, torch.Tensor]:
-    return {name: torch.full(one.shape, 2.75) for name, one in network().state_dict().items()}
+    return {name: torch.full(tensor.shape, 2.75) for name, tensor in network().state_dict().items()}
 
 
 def test_tied_weights_need_one_name_and_any_type_is_taken():
-    model, given = network(), {name: one.half() for name, one in tensors().items()}
+    model, given = network(), {name: tensor.half() for name, tensor in tensors().items()}
     del given["2.weight"]
     start_from(save(given), model, ())
     assert model[2].weight.eq(2.75).all()
@@ -39,7 +39,7 @@ def test_tied_weights_need_one_name_and_any_type_is_taken():
     ],
 )
 def test_what_does_not_fit_is_named(changes, share, saying):
-    given = {name: one for name, one in (tensors() | changes).items() if one is not None}
+    given = {name: tensor for name, tensor in (tensors() | changes).items() if tensor is not None}
     with pytest.raises(AttemptFailed) as caught:
         start_from(save(given), network(), share)
     assert (caught.value.why, caught.value.summary) == (saying, START_DIFFERS)

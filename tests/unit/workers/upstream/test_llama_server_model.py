@@ -15,7 +15,7 @@ from tests.unit.workers.tiny_gguf_models import about, generator, picture, proje
 def model(context: int = 4096, *files: str) -> LlamaServerModel:
     """A token takes 1 KiB."""
     settings = {"context_length": context, "block_count": 1, "attention.head_count": 1, "embedding_length": 256}
-    values = {"general.architecture": "x"} | {f"x.{name}": one for name, one in settings.items()}
+    values = {"general.architecture": "x"} | {f"x.{name}": setting for name, setting in settings.items()}
     return LlamaServerModel(dict.fromkeys(("m", *files), 0), GgufHeader(values, ()), "generate")
 
 

@@ -41,7 +41,7 @@ def started(path: Path, *options: str) -> Iterator[tuple[LlamaServerProcess, dic
     with path.open("rb") as file:
         process.start("tiny", read_model([file.fileno()]), lambda: None, has_gpu=True)
         try:
-            (server,) = (one for one in psutil.Process().children() if one.name() == "llama-server")
+            (server,) = (child for child in psutil.Process().children() if child.name() == "llama-server")
             yield process, server.environ()
         finally:
             process.stop()

@@ -29,7 +29,7 @@ def serving(*paths: Path, options: tuple[str, ...] = ()) -> Iterator[ModelServer
     settings = LlamaServerSettings(str(program()), 1 << 20, threads=1, requests=2, options=options)
     process = LlamaServerProcess(settings)
     with ExitStack() as stack:
-        model = read_model([stack.enter_context(one.open("rb")).fileno() for one in paths])
+        model = read_model([stack.enter_context(path.open("rb")).fileno() for path in paths])
         process.start("tiny", model, lambda: None)
         stack.callback(process.stop)
         yield process.server
@@ -55,10 +55,10 @@ def test_a_model_in_parts_writes_what_llama_cpp_writes_with_the_whole_file(archi
 def test_encoders_embed_and_rerank_texts_as_long_as_their_context(tmp_path: Path) -> None:
     with serving(encoder(tmp_path / "e.gguf")) as server:
         _, answer = post(server, "/embeddings", input=["a", "b" * 500])
-        assert [len(one["embedding"]) for one in answer["data"]] == [WIDTH] * 2
+        assert [len(entry["embedding"]) for entry in answer["data"]] == [WIDTH] * 2
     with serving(encoder(tmp_path / "r.gguf", reranks=True)) as server:
         _, answer = post(server, "/rerank", query="a", documents=["b", "c"])
-        assert len({one["relevance_score"] for one in answer["results"]}) == 2
+        assert len({result["relevance_score"] for result in answer["results"]}) == 2
 
 
 def test_it_reads_a_picture_in_the_request_and_neither_a_url_nor_a_file(tmp_path: Path) -> None:
@@ -73,7 +73,7 @@ def test_it_reads_a_picture_in_the_request_and_neither_a_url_nor_a_file(tmp_path
         serving(*files, options=("--media-path", str(tmp_path))) as server,
         socket.create_server(("127.0.0.1", 0)) as web,
     ):
-        red, blue = (look(picture(one))[1]["choices"][0]["logprobs"] for one in ("red", "blue"))
+        red, blue = (look(picture(color))[1]["choices"][0]["logprobs"] for color in ("red", "blue"))
         assert red != blue
         assert look(f"http://127.0.0.1:{web.getsockname()[1]}/a.png")[0] != 200
         assert look("file://own.png")[0] != 200
@@ -84,7 +84,7 @@ def test_it_reads_a_picture_in_the_request_and_neither_a_url_nor_a_file(tmp_path
 
 def test_nothing_of_a_running_server_is_in_the_file_system(tmp_path: Path) -> None:
     with serving(generator(tmp_path / "m.gguf")) as server:
-        (process,) = (one for one in psutil.Process().children() if one.name() == "llama-server")
+        (process,) = (child for child in psutil.Process().children() if child.name() == "llama-server")
         assert not Path(process.cmdline()[-1]).parent.exists()
         assert server.models() == ("tiny",)
 

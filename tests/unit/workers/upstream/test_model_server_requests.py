@@ -76,7 +76,7 @@ class Worker:
     async def answer(self, **request):
         """Status and content of each answer."""
         async with aclosing(self.ask(**request)) as replies:
-            return [(one.status, content(one)) async for one in replies]
+            return [(reply.status, content(reply)) async for reply in replies]
 
 
 def content(reply):
@@ -134,11 +134,11 @@ async def test_the_last_answer_has_the_numbers_of_tokens(small, is_stream, monke
     answer = Handler.do_POST
     monkeypatch.setattr(Handler, "do_POST", lambda handler: (virtual_clock.advance(1.0), answer(handler)))
     async with answering(small) as (worker, _), aclosing(worker.ask(**QUESTION, stream=is_stream)) as replies:
-        found = [one async for one in replies]
+        found = [reply async for reply in replies]
         ran = found[-1].ran
         assert (ran.prompt_tokens, ran.answer_tokens) == (26, 3)
         assert 0 < ran.prompt_us < ran.run_us
-        text = "".join(content(one)["written"] for one in found)
+        text = "".join(content(reply)["written"] for reply in found)
         if is_stream:
             assert text.count("data: ") == 6
             assert text.endswith("\n\ndata: [DONE]\n\n")
@@ -336,7 +336,7 @@ async def test_a_stream_in_the_client_s_api_has_its_own_end_and_numbers(small) -
 
     small.routes["/v1/messages"] = stream
     async with answering(small) as (worker, _), aclosing(worker.ask(**translated(stream=True))) as replies:
-        last = [one async for one in replies][-1]
+        last = [reply async for reply in replies][-1]
     assert (last.status, last.ran.prompt_tokens, last.ran.answer_tokens) == (200, 7, 9)
 
 

@@ -21,8 +21,8 @@ def url(file):
 def test_every_kind_of_file_becomes_a_plain_one():
     large = saved(Image.new("RGB", (2100, 2000), "red"), "JPEG")
     *found, last = (
-        Image.open(io.BytesIO(b64decode(one.partition(",")[2])))
-        for one in converted([*map(url, (*FILES.values(), large))])
+        Image.open(io.BytesIO(b64decode(text.partition(",")[2])))
+        for text in converted([*map(url, (*FILES.values(), large))])
     )
     for kind, image in zip(FILES, found, strict=True):
         assert (image.format, image.mode, dict(image.getexif())) == ("PNG", "RGB", {}), kind

@@ -42,8 +42,8 @@ def addresses(monkeypatch):
     def look_up(host, *more, **options):
         return [
             row
-            for one in (found if host in ("rack.test", "localhost") else [host])
-            for row in real(one, *more, **options)
+            for address in (found if host in ("rack.test", "localhost") else [host])
+            for row in real(address, *more, **options)
         ]
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
@@ -72,7 +72,7 @@ async def told(worker, is_awaited):
 async def with_both(*urls):
     async with answering(None, urls=urls) as (worker, first):
         if first.requests != 2:
-            await told(worker, lambda one: one.requests == 2)
+            await told(worker, lambda message: message.requests == 2)
         yield worker
 
 
@@ -86,7 +86,7 @@ async def test_a_server_that_answers_with_a_fault_is_named_and_fails_no_request(
     two[0].refusal = status, b"secret"
     async with with_both(two[0].url, two[1].url) as worker:
         assert await statuses(worker, stream=is_stream) == {200}
-        found = await told(worker, lambda one: one.servers_down)
+        found = await told(worker, lambda message: message.servers_down)
         why = f"the model server at {two[0].url} answers with status {status}"
         assert (found.requests, found.servers_down) == (1, ((two[0].url, why),))
         two[1].refusal = two[0].refusal
@@ -169,8 +169,8 @@ async def test_a_stream_moves_on_only_before_its_first_token(two) -> None:
         handler.send_response(200)
         handler.send_header("Transfer-Encoding", "chunked")
         handler.end_headers()
-        for one in events:
-            handler.event(one)
+        for event in events:
+            handler.event(event)
 
     two[0].routes["/v1/chat/completions"] = cut_off
     async with with_both(two[0].url, two[1].url) as worker:
@@ -178,7 +178,7 @@ async def test_a_stream_moves_on_only_before_its_first_token(two) -> None:
     events.append(TOKEN)
     async with with_both(two[0].url, two[1].url) as worker:
         assert await statuses(worker, 1, stream=True) == {200, 503}
-    assert [len(one.asked) for one in two] == [2, 1]
+    assert [len(server.asked) for server in two] == [2, 1]
 
 
 @pytest.mark.slow
@@ -216,7 +216,7 @@ async def test_a_server_that_stops_listening_does_not_keep_its_request(two, virt
 async def test_a_server_with_other_models_gets_no_request_and_is_not_down(two) -> None:
     async with with_both(two[0].url, two[1].url) as worker:
         two[0].models = ("qwen",)
-        assert (await told(worker, lambda one: one.requests == 1)).servers_down == ()
+        assert (await told(worker, lambda message: message.requests == 1)).servers_down == ()
         assert (await statuses(worker), two[0].asked) == ({200}, [])
 
 
@@ -224,19 +224,19 @@ async def test_each_address_of_a_name_is_a_server_for_as_long_as_the_name_has_it
     host = f"rack.test:{two[0].port}"
     async with with_both(f"http://{host}/v1") as worker:
         assert await statuses(worker) == {200}
-        assert [headers["Host"] for one in two for _, headers, _ in one.asked] == [host, host]
+        assert [headers["Host"] for server in two for _, headers, _ in server.asked] == [host, host]
         del addresses[0]
-        await told(worker, lambda one: one.requests == 1)
+        await told(worker, lambda message: message.requests == 1)
         assert await statuses(worker) == {200}
-        assert [len(one.asked) for one in two] == [1, 3]
+        assert [len(server.asked) for server in two] == [1, 3]
 
 
 def test_only_private_addresses_of_one_ip_version_are_separate_servers(addresses) -> None:
     addresses.append("192.0.2.1")  # only looked at, never connected to
-    assert [one.address for one in ModelServer("http://rack.test").servers()] == addresses[:2]
-    assert [one.address for one in ModelServer("http://rack.test", is_public=True).servers()] == [""]
+    assert [server.address for server in ModelServer("http://rack.test").servers()] == addresses[:2]
+    assert [server.address for server in ModelServer("http://rack.test", is_public=True).servers()] == [""]
     addresses[:] = "127.0.0.1", "::1"
-    assert [one.address for one in ModelServer("http://rack.test").servers()] == [""]
+    assert [server.address for server in ModelServer("http://rack.test").servers()] == [""]
 
 
 @pytest.mark.usefixtures("addresses")
@@ -244,12 +244,12 @@ def test_the_certificate_of_each_address_must_have_the_name(two, tmp_path, monke
     chain, key = certificate(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(chain, key)
-    for one in two:
-        one.stop()
-        one.start(context)
+    for server in two:
+        server.stop()
+        server.start(context)
     monkeypatch.setattr(model_server_client, "_tls", lambda: ssl.create_default_context(cafile=chain))
     servers = ModelServer(f"https://localhost:{two[0].port}").servers()
-    assert [one.models() for one in servers] == [(MODEL,)] * 2
+    assert [server.models() for server in servers] == [(MODEL,)] * 2
     with pytest.raises(Unreachable, match="mismatch"):
         ModelServer(f"https://rack.test:{two[0].port}").servers()[0].models()
 

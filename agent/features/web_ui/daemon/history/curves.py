@@ -27,24 +27,24 @@ def _percent(part: int, whole: int) -> float | None:
 
 
 _ADDED: dict[str, _Figure] = {
-    "own_per_s": lambda one: _per_s(one.own.count, one.counted_ms),
-    "received_per_s": lambda one: _per_s(one.received.count, one.counted_ms),
-    "sent_bytes_per_s": lambda one: _per_s(one.sent_bytes, one.measured_ms),
-    "received_bytes_per_s": lambda one: _per_s(one.received_bytes, one.measured_ms),
+    "own_per_s": lambda point: _per_s(point.own.count, point.counted_ms),
+    "received_per_s": lambda point: _per_s(point.received.count, point.counted_ms),
+    "sent_bytes_per_s": lambda point: _per_s(point.sent_bytes, point.measured_ms),
+    "received_bytes_per_s": lambda point: _per_s(point.received_bytes, point.measured_ms),
 }
 """Figures that add up across sites."""
 _HIGHEST: dict[str, _Figure] = {
-    "cpu_percent": lambda one: _percent(one.cpu_ms, one.measured_ms),
-    "slots_percent": lambda one: _percent(one.slots_ms, one.measured_ms),
-    "memory_percent": lambda one: one.memory_percent,
-    "temperature_c": lambda one: one.temperature_c,
+    "cpu_percent": lambda point: _percent(point.cpu_ms, point.measured_ms),
+    "slots_percent": lambda point: _percent(point.slots_ms, point.measured_ms),
+    "memory_percent": lambda point: point.memory_percent,
+    "temperature_c": lambda point: point.temperature_c,
 }
 """Figures of which the highest site's is shown: a mean would hide the one that is in trouble."""
 _OF_REQUESTS: dict[str, Callable[[Requests], float | None]] = {
-    "p50_ms": lambda one: one.percentile_ms(50),
-    "p99_ms": lambda one: one.percentile_ms(99),
-    "failed_percent": lambda one: _percent(one.failed, one.count),
-    "rejected_percent": lambda one: _percent(one.rejected, one.count),
+    "p50_ms": lambda requests: requests.percentile_ms(50),
+    "p99_ms": lambda requests: requests.percentile_ms(99),
+    "failed_percent": lambda requests: _percent(requests.failed, requests.count),
+    "rejected_percent": lambda requests: _percent(requests.rejected, requests.count),
 }
 """Figures of the merged requests of all sites."""
 
@@ -80,8 +80,8 @@ class Curves:
                     self._figures[key][at] = (self._figures[key].get(at) or 0) + value
             for key, figure in _HIGHEST.items():
                 self._figures[key][at] = highest(self._figures[key].get(at), figure(point))
-        own = reduce(Requests.plus, (one.own for one in points.values()), NO_REQUESTS)
-        received = sum(one.received.count for one in points.values())
+        own = reduce(Requests.plus, (sample.own for sample in points.values()), NO_REQUESTS)
+        received = sum(sample.received.count for sample in points.values())
         sums = {"received": received} | _sums(own)
         self._totals.append({"name": name, "clock_ahead_s": ahead_s} | (dict.fromkeys(sums) if is_withheld else sums))
 
@@ -94,14 +94,14 @@ class Curves:
         figures: dict[str, Mapping[int, float | None]] = {**self._figures, "sites": self._recording}
         for origin, requests in (("own", self._own), ("received", self._received)):
             for key, figure in _OF_REQUESTS.items():
-                figures[f"{origin}_{key}"] = {at: figure(one) for at, one in requests.items()}
+                figures[f"{origin}_{key}"] = {at: figure(counts) for at, counts in requests.items()}
         shown = self._starts[:-1] if self._is_early and len(self._totals) > 1 else self._starts
         return {
             "first_at": self._starts[0],
             "step_s": self._period.step_s,
-            "curves": {key: [_short(one.get(at)) for at in shown] for key, one in figures.items()},
+            "curves": {key: [_short(series.get(at)) for at in shown] for key, series in figures.items()},
             "total": _sums(reduce(Requests.plus, self._own.values(), NO_REQUESTS)),
-            "by_site": sorted(self._totals, key=lambda one: one["name"]),
+            "by_site": sorted(self._totals, key=lambda row: row["name"]),
         }
 
 

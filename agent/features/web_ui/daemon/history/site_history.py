@@ -134,7 +134,7 @@ class SiteHistory:
         period, model = read_selection(arguments)
         if len(self._waiting) >= WAITING_MAX:
             raise Busy("the history's disk is busy", mend="try again later")
-        now, unwritten = self._now(), {at: {**one} for at, one in self._unwritten.items()}
+        now, unwritten = self._now(), {at: {**points} for at, points in self._unwritten.items()}
         recipient, origins = RECIPIENT.get(), {*self._origins()}
 
         def read() -> History:

@@ -212,22 +212,24 @@ class PageAuthentication:
     def kept(self, now: float, wall: float) -> tuple[KeptSession, ...]:
         """The sessions, for ``resume`` after a restart; ``wall``: Unix time."""
         return tuple(
-            KeptSession(digest, one.address, wall + one.until - now, one.admin, one.link_of, one.dataset)
-            for digest, one in self._sessions.items()
-            if one.until > now
+            KeptSession(
+                digest, session.address, wall + session.until - now, session.admin, session.link_of, session.dataset
+            )
+            for digest, session in self._sessions.items()
+            if session.until > now
         )
 
     def resume(self, kept: Sequence[KeptSession], now: float, wall: float) -> bool:
         """Go on with these sessions; returns whether one began with a link."""
-        for one in kept:
-            left_s = one.ends_at - wall
+        for session in kept:
+            left_s = session.ends_at - wall
             if 0 < left_s <= SESSION_S:  # more: the clock was set back meanwhile
                 _add(
                     self._sessions,
-                    one.digest,
-                    Session(one.address, now + left_s, one.admin, None, one.link_of, one.dataset),
+                    session.digest,
+                    Session(session.address, now + left_s, session.admin, None, session.link_of, session.dataset),
                 )
-        return any(one.is_local or one.admin in (READ_ONLY, LABELLER) for one in self._sessions.values())
+        return any(session.is_local or session.admin in (READ_ONLY, LABELLER) for session in self._sessions.values())
 
     def _begin(self, session: Session) -> str:
         secret = self._entropy(SECRET_BYTES).hex()

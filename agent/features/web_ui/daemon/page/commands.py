@@ -71,7 +71,9 @@ def arguments_of(order: Mapping[str, Any]) -> list[str]:
     command, names, options = order.get("command"), order.get("names", []), order.get("options", {})
     if not isinstance(command, str) or command not in COMMANDS:
         raise UsageError(f"the web UI does not run the command {command!r:.80}", mend="run it in a terminal")
-    if not isinstance(names, list) or not all(isinstance(one, str) and not one.startswith("-") for one in names):
+    if not isinstance(names, list) or not all(
+        isinstance(argument, str) and not argument.startswith("-") for argument in names
+    ):
         raise UsageError("a name must be text that does not begin with a dash")
     if not isinstance(options, dict) or not options.keys() <= set(COMMANDS[command].split()):
         raise UsageError(f"in the web UI, the options of {command} are: {COMMANDS[command] or 'none'}")

@@ -65,4 +65,4 @@ def _packed(host: str) -> bytes:
 def _format_endpoint(packed: bytes, port: int) -> str:
     """An end of a connection as the kernel prints it: words of 32 bits in the machine's byte order."""
     words = [packed[at : at + 4] for at in range(0, len(packed), 4)]
-    return f"{''.join(f'{int.from_bytes(one, sys.byteorder):08X}' for one in words)}:{port:04X}"
+    return f"{''.join(f'{int.from_bytes(word, sys.byteorder):08X}' for word in words)}:{port:04X}"

@@ -108,7 +108,7 @@ def _all_matching(body: Mapping[str, Any], key: str, pattern: re.Pattern[str], w
     given = body.get(key, [])
     if not isinstance(given, list) or len(given) > MEMBERS_MAX:
         raise UsageError(f"{key}: expected a list of at most {MEMBERS_MAX:,}")
-    return tuple(_matching(one, pattern, what, form) for one in given)
+    return tuple(_matching(text, pattern, what, form) for text in given)
 
 
 def _files(given: object) -> dict[str, int]:

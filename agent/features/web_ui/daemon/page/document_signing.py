@@ -78,7 +78,7 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
         bodies = _listed(given, "bodies", _for_browser)
         author = read_hex(given.get("admin"), ID_BYTES, "admin")
         unsigned = [Unsigned(stamp, author, body) for stamp, body in zip(stamps(len(bodies)), bodies, strict=True)]
-        return answer({"unsigned": [base64.b64encode(pack(one)).decode() for one in unsigned]})
+        return answer({"unsigned": [base64.b64encode(pack(draft)).decode() for draft in unsigned]})
 
     async def submit(request: web.Request) -> web.Response:
         return await submitted(_listed(await read_object(request), "documents", _signed))
@@ -88,7 +88,7 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
         return [Stamp(first.wall_ms, first.count + index) for index in range(count)]
 
     async def submitted(documents: Sequence[Document]) -> web.Response:
-        results: list[Json] = await operations.submit([pack(one) for one in documents])
+        results: list[Json] = await operations.submit([pack(document) for document in documents])
         for row in results:
             if not row["accepted"]:
                 raise Refused(
@@ -109,7 +109,7 @@ def _listed(body: Mapping[str, Any], key: str, read: Callable[[object], T]) -> l
     given = body.get(key)
     if not isinstance(given, list) or not 0 < len(given) <= DOCUMENTS_MAX:
         raise UsageError(f"{key}: expected a list of 1 to {DOCUMENTS_MAX}")
-    return [read(one) for one in given]
+    return [read(text) for text in given]
 
 
 def _decoded(given: object) -> bytes:

@@ -49,8 +49,8 @@ def _others(core: Core) -> dict[bytes, tuple[Ed25519PublicKey, Role]]:
     """Who may sign in besides admins, by the id of their key."""
     roles: dict[bytes, Role] = dict.fromkeys(core.settings.page.viewers_by_key, "viewer")
     counting = core.site.state_sync.review_keys().counting()
-    for one in core.site.catalog.of_kind(Reviewer):
-        if bytes.fromhex(one.name) in counting:
-            roles[one.key] = "reviewer"
+    for reviewer in core.site.catalog.of_kind(Reviewer):
+        if bytes.fromhex(reviewer.name) in counting:
+            roles[reviewer.key] = "reviewer"
     keys = ((Ed25519PublicKey.from_public_bytes(raw), role) for raw, role in roles.items())
     return {key_id(key): (key, role) for key, role in keys}

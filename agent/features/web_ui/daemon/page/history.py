@@ -94,7 +94,7 @@ class PageHistory:
 
     def _selection(self, key: tuple[Period, str, str]) -> _Selection:
         if key not in self._kept and len(self._kept) >= KEPT_MAX:
-            oldest = next((one for one, kept in self._kept.items() if kept.asking is None), None)
+            oldest = next((other for other, kept in self._kept.items() if kept.asking is None), None)
             if oldest is None:
                 raise Busy("too many curves are being asked for", mend="wait a moment")
             del self._kept[oldest]

@@ -73,17 +73,17 @@ class PageModels:
     def _overview(self, find: str) -> Json:
         site = self._site
         unit, places = self._places()
-        known = [one for one in known_models(site) if find in one.name]
+        known = [model for model in known_models(site) if find in model.name]
         shown, versions = known[:VERSIONS_SHOWN_MAX], site.versions.all_versions()
         terms = site.placement.surroundings.terms
         width = len(places)
-        starts = {one.key: number * width for number, one in enumerate(shown)}
+        starts = {model.key: number * width for number, model in enumerate(shown)}
         letters = bytearray(b"." * (width * len(shown)))
         """A line for each version, with a letter for each site."""
         for column, (_, there) in enumerate(places):
             # Most sites have the same models. The last letter counts.
-            marks = {one for member in there for one in self._marks(member)}
-            for keys, letter in sorted(marks, key=lambda one: _LETTER_ORDER.index(one[1])):
+            marks = {mark for member in there for mark in self._marks(member)}
+            for keys, letter in sorted(marks, key=lambda mark: _LETTER_ORDER.index(mark[1])):
                 for key in keys:
                     if (start := starts.get(key)) is not None:
                         letters[start + column] = letter
@@ -101,21 +101,21 @@ class PageModels:
             ],
             "models": [
                 {
-                    "name": one.name,
-                    "version": one.version,
+                    "name": model.name,
+                    "version": model.version,
                     "kind": version.kind.name,
                     "bytes": version.bytes,
                     "residency": list(version.residency),
-                    "is_default": one.is_default,
+                    "is_default": model.is_default,
                     "is_retired": version.is_retired,
-                    **({"is_on_request": True} if one.loads_in and not terms[one.name].replicas_min else {}),
-                    "sites": letters[starts[one.key] : starts[one.key] + width].decode(),
+                    **({"is_on_request": True} if model.loads_in and not terms[model.name].replicas_min else {}),
+                    "sites": letters[starts[model.key] : starts[model.key] + width].decode(),
                 }
-                for one in shown
-                for version in (versions[one.name, one.version],)
+                for model in shown
+                for version in (versions[model.name, model.version],)
             ],
             "left_out": max(0, len(known) - VERSIONS_SHOWN_MAX),
-            "rollouts": [_in_short(one) for one in self._rollouts.rollouts("")],
+            "rollouts": [_in_short(rollout) for rollout in self._rollouts.rollouts("")],
         }
 
     def _places(self) -> tuple[str, list[tuple[_Place, list[Member | None]]]]:
@@ -128,14 +128,14 @@ class PageModels:
             if member.state != "left" and (identity := site.identities.get(member.site))
         ]
         if len(sites) <= LISTED_MAX:
-            each = [((folded(one.jurisdiction), one.region, one.name), [it]) for one, it in sites]
+            each = [((folded(claims.jurisdiction), claims.region, claims.name), [it]) for claims, it in sites]
             return "site", sorted(each, key=itemgetter(0))
-        regions = {(one.jurisdiction, one.region) for one, _ in sites}
+        regions = {(claims.jurisdiction, claims.region) for claims, _ in sites}
         unit = "region" if len(regions) <= LISTED_MAX else "jurisdiction"
         groups: dict[_Place, list[Member | None]] = {}
-        for one, it in sites:
-            land = folded(one.jurisdiction)
-            place = (land, one.region, one.region) if unit == "region" else (land, "", land)
+        for claims, it in sites:
+            land = folded(claims.jurisdiction)
+            place = (land, claims.region, claims.region) if unit == "region" else (land, "", land)
             groups.setdefault(place, []).append(it)
         return unit, sorted(groups.items(), key=itemgetter(0))
 
@@ -144,11 +144,11 @@ class PageModels:
         if member is None:
             site = self._site
             unloaded = [
-                model_key(one.name, one.version)
-                for one in site.versions.planned()
-                if site.site_blobs.overrides.is_unloaded(one.name, one.version)
+                model_key(version.name, version.version)
+                for version in site.versions.planned()
+                if site.site_blobs.overrides.is_unloaded(version.name, version.version)
             ]
-            items = [one for one in site.site_models.items.items() if one[0] not in site.versions.candidates]
+            items = [entry for entry in site.site_models.items.items() if entry[0] not in site.versions.candidates]
             return [(frozenset(unloaded), ord("u")), *((frozenset([key]), _letter(item)) for key, item in items)]
         if member.state != "alive":
             return [(member.ready, ord("a"))]
@@ -191,8 +191,8 @@ class PageModels:
                 place["figures"] = by_site.answers.get(place["name"], {}).get(key)
                 place["is_silent"] = place["name"] not in by_site.answers
         rollouts = [
-            shortened(one, islice((site for site in by_attention(one) if find in site), LISTED_MAX))
-            for one in self._rollouts.rollouts(name)
+            shortened(rollout, islice((site for site in by_attention(rollout) if find in site), LISTED_MAX))
+            for rollout in self._rollouts.rollouts(name)
         ]
         return {
             "window_s": SAMPLE_S * SAMPLES,

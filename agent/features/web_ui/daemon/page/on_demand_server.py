@@ -219,7 +219,7 @@ class AdminPage:
             host,
             port,
             [
-                *(one for one in self._admin_routes if isinstance(one, PageRoute)),
+                *(route for route in self._admin_routes if isinstance(route, PageRoute)),
                 *self._site_routes(),
                 *view_routes,
                 *document_signing.routes(self._commands, admin_key),
@@ -259,9 +259,9 @@ class AdminPage:
         }
         known[self._site.me] = swim.coordinate
         return {
-            site.hex(): tuple(round(1000 * part, 1) for part in (*one.place, one.height_s))
-            for site, one in known.items()
-            if one is not None
+            site.hex(): tuple(round(1000 * part, 1) for part in (*coordinate.place, coordinate.height_s))
+            for site, coordinate in known.items()
+            if coordinate is not None
         }
 
     def routes(self) -> list[web.RouteDef]:

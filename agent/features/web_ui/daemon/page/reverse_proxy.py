@@ -25,7 +25,7 @@ class ReverseProxy:
         self.path = f"{url.raw_path.rstrip('/')}/"
         self.roles: Sequence[str] = settings.roles
         self._settings = settings
-        self._networks = [ip_network(one) for one in settings.proxies]
+        self._networks = [ip_network(proxy) for proxy in settings.proxies]
         try:
             self._account_id = str(pwd.getpwnam(settings.proxy_account).pw_uid)
         except (KeyError, ValueError):
@@ -81,7 +81,7 @@ class ReverseProxy:
         sender = ip_address(host)
         sender = getattr(sender, "ipv4_mapped", None) or sender
         what = "company accounts sign in only through the proxy"
-        if not any(sender in one for one in self._networks):
+        if not any(sender in network for network in self._networks):
             raise Refused(what, why=f"{sender} is not among [page] proxies", mend=f"open {self._settings.url}")
         # Every program of this machine has its addresses, so here the address alone proves nothing.
         is_here = account_id or sender.is_loopback or host == own_host

@@ -23,7 +23,7 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
     curves = history.PageHistory(
         core.questions.ask,
         lambda: (
-            {name_of(site, one) for one in (site.me, *site.swim.members())}
+            {name_of(site, site_id) for site_id in (site.me, *site.swim.members())}
             | {identity.claims.name for identity, _ in core.away()}
         ),
         lambda: {name for name, _ in site.versions.all_versions()},

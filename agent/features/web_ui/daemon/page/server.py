@@ -267,7 +267,7 @@ class PageServer:
             PageRoute("viewer", web.get("/events", itemized(self._events))),
             *routes,
         ]
-        self._roles = {f"{one.method} {one.path}": one.role for one in routes if isinstance(one, PageRoute)}
+        self._roles = {f"{route.method} {route.path}": route.role for route in routes if isinstance(route, PageRoute)}
         self._closed_to_logins = {
             f"{route.method} {route.path}" for route in routes if isinstance(route, PageRoute) and not route.logins
         }

@@ -118,7 +118,7 @@ class SiteReports:
         """A watched site without a report, else the one whose report is the oldest, if that is due."""
         now, reports = _now(), self._reports
         self._watched = {name: until for name, until in self._watched.items() if now < until}
-        for name in [one for one in reports if one not in self._watched]:
+        for name in [site for site in reports if site not in self._watched]:
             if now - reports[name].at >= REPORT_FRESH_S:
                 del reports[name]
         ages = {name: now - reports[name].at if name in reports else inf for name in self._watched}
@@ -179,23 +179,26 @@ class SiteViews:
         """
         everybody, reports = self._members.briefs(), self._reports.known
         found = wanted.apply(everybody)
-        kinds = {one["site"]: self._kind(one) for one in found}
-        regions = by_region(found, lambda one: kinds[one["site"]])
-        regions.sort(key=lambda one: one["states"]["good"] + one["states"]["unknown"] - one["sites"])
-        matching = [one for one in found if kind in ("", kinds[one["site"]])]
+        kinds = {site["site"]: self._kind(site) for site in found}
+        regions = by_region(found, lambda site: kinds[site["site"]])
+        regions.sort(key=lambda region: region["states"]["good"] + region["states"]["unknown"] - region["sites"])
+        matching = [site for site in found if kind in ("", kinds[site["site"]])]
         page = min(page, max(0, len(matching) - 1) // LISTED_MAX)
         if len(matching) > LISTED_MAX:
             # Reports do not count: a site would leave the page because of what is learned while it is there.
             ranks = {name: rank - len(first) for rank, name in enumerate(first)}
-            matching.sort(key=lambda one: ranks.get(one["name"]) or _TROUBLE.index(_kind_by_gossip(one)))
+            matching.sort(key=lambda site: ranks.get(site["name"]) or _TROUBLE.index(_kind_by_gossip(site)))
         members = self._members.members(matching[page * LISTED_MAX : (page + 1) * LISTED_MAX])
-        coordinates = self._coordinates([one["site"] for one in members])
-        self._reports.watch([one["name"] for one in members if is_present(one)])
+        coordinates = self._coordinates([member["site"] for member in members])
+        self._reports.watch([member["name"] for member in members if is_present(member)])
         rows = [
-            site_row(one, reports.get(one["name"]), coordinates.get(one["site"])) | self._heard(one) for one in members
+            site_row(member, reports.get(member["name"]), coordinates.get(member["site"])) | self._heard(member)
+            for member in members
         ]
         machines = {
-            name: read_report(name, one.body.get("hardware")) for name, one in reports.items() if one.body is not None
+            name: read_report(name, report.body.get("hardware"))
+            for name, report in reports.items()
+            if report.body is not None
         }
         notes = differences([*machines.values()])
         for row in rows:
@@ -206,9 +209,9 @@ class SiteViews:
                     "versions": machine.versions,
                     "differences": notes[machine.site],
                 }
-        bodies = (one.body for one in reports.values() if one.body is not None)
+        bodies = (report.body for report in reports.values() if report.body is not None)
         return {
-            "fleet_problems": sorted({str(one) for body in bodies for one in body.get("fleet_problems", ())})[
+            "fleet_problems": sorted({str(problem) for body in bodies for problem in body.get("fleet_problems", ())})[
                 :REASONS_MAX
             ],
             "total": len(everybody),
@@ -224,7 +227,7 @@ class SiteViews:
 
     def names(self) -> list[str]:
         """The names of all sites."""
-        return [one["name"] for one in self._members.briefs()]
+        return [brief["name"] for brief in self._members.briefs()]
 
     def _kind(self, brief: Json) -> str:
         report = self._reports.known.get(brief["name"])
@@ -238,7 +241,7 @@ class SiteViews:
         Raises:
             NotFound: there is no such site.
         """
-        found = [one for one in self._members.briefs() if one["name"] == name]
+        found = [brief for brief in self._members.briefs() if brief["name"] == name]
         if not found:
             raise NotFound(f"there is no site {name[:80]!r}")
         (member,) = self._members.members(found[:1])
@@ -298,7 +301,7 @@ def health(member: Json, report: Mapping[str, Any]) -> tuple[str, str, list[str]
         return "bad", "away", [away or "no site reaches it: it is off, hangs, or has no network"]
     if status == "left":
         return "off", "left", [away or "its agent was stopped"]
-    causes = [one for one in (member["unreachable"], *report.get("reasons", ())) if one]
+    causes = [reason for reason in (member["unreachable"], *report.get("reasons", ())) if reason]
     if status == "suspect":
         return ("warning", "silent", ["it does not respond; if that continues, it is marked as unreachable", *causes])
     if status == "draining":

@@ -25,7 +25,7 @@ def routes(upgrade: Callable[[], Json], views: SiteViews) -> list[web.RouteDef]:
     async def show(request: web.Request) -> web.Response:
         release = upgrade()["release"]
         found = views.sites(SiteFilter.of_query(request.query), first=by_attention(release) if release else ())
-        names = (one["name"] for one in found["sites"])
+        names = (site["name"] for site in found["sites"])
         listed = {key: found[key] for key in ("sites", "matching", "total")}
         return answer({"release": release and shortened(release, names), **listed})
 

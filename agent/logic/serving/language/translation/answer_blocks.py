@@ -104,7 +104,7 @@ class AnswerBlocks(ABC):
     def add_events(self, events: str) -> None:
         """Take whole events of an upstream's stream; raises as ``add_piece``."""
         for event in events.split("\n\n"):
-            lines = [one[5:] for one in event.split("\n") if one.startswith("data:")]
+            lines = [line[5:] for line in event.split("\n") if line.startswith("data:")]
             if (data := "\n".join(lines).strip()) and data != "[DONE]":
                 self.add_completion(data)
 
@@ -179,7 +179,7 @@ class AnswerBlocks(ABC):
     def _write(self, block: Block, text: object, logprobs: list[Json]) -> None:
         if not isinstance(text, str):
             raise TypeError
-        self._count(len(text) + ENTRY_CHARS * sum(1 + len(one["top_logprobs"]) for one in logprobs))
+        self._count(len(text) + ENTRY_CHARS * sum(1 + len(logprob["top_logprobs"]) for logprob in logprobs))
         block.pieces.append(text)
         block.logprobs += logprobs
         self._block_grown(block, text, logprobs)

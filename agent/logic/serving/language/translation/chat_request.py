@@ -38,9 +38,9 @@ class _Message:
 
     def build_message(self) -> Json:
         found: Json = {"role": self.role, "content": self.parts}
-        if all(one["type"] == "text" for one in self.parts):  # not every server takes a list
+        if all(part["type"] == "text" for part in self.parts):  # not every server takes a list
             between = {"assistant": "", "system": "\n\n"}.get(self.role, "\n")
-            found["content"] = between.join(one["text"] for one in self.parts)
+            found["content"] = between.join(part["text"] for part in self.parts)
         if self.thoughts:
             found["reasoning_content"] = "".join(self.thoughts)
         if self.calls:
@@ -82,11 +82,11 @@ class Conversation:
     @property
     def ends_with_answer(self) -> bool:
         """Whether the last message is a text of the model."""
-        return any(one.role == "assistant" and not one.calls for one in self._messages[-1:])
+        return any(message.role == "assistant" and not message.calls for message in self._messages[-1:])
 
     def messages(self) -> list[Json]:
         """Return the messages of the chat completion."""
-        return [one.build_message() for one in self._messages]
+        return [message.build_message() for message in self._messages]
 
     def _message(self, role: str) -> _Message:
         if not self._messages or self._messages[-1].role != role:
@@ -141,7 +141,7 @@ def listed(value: Any, where: str) -> list[tuple[str, Any]]:
     """Return the elements of a list, each paired with its path for error messages."""
     if not isinstance(value, list):
         raise UsageError(f"{where} is not a list", why=f"given {value!r:.40}")
-    return [(f"{where}[{index}]", one) for index, one in enumerate(value)]
+    return [(f"{where}[{index}]", entry) for index, entry in enumerate(value)]
 
 
 def token_limit(given: Mapping[str, Any], name: str) -> int | None:

@@ -84,7 +84,7 @@ class MessagesAnswer(AnswerBlocks):
             reason = "max_tokens"
         elif self._finish == "content_filter":
             reason = "refusal"
-        elif any(one.kind == "call" for one in self._blocks):  # vLLM says stop if a call was required
+        elif any(block.kind == "call" for block in self._blocks):  # vLLM says stop if a call was required
             reason = "tool_use"
         else:
             reason = "stop_sequence" if self._stop_text else "end_turn"

@@ -128,7 +128,7 @@ def _add_message(conversation: Conversation, role: str, content: Any, where: str
 def _parts(content: Any, where: str) -> list[Json]:
     if isinstance(content, str):
         return [text_part(content)]
-    return [_part(one, place) for place, one in listed(content, where)]
+    return [_part(part, place) for place, part in listed(content, where)]
 
 
 def _part(block: Any, where: str) -> Json:
@@ -147,7 +147,7 @@ def _part(block: Any, where: str) -> Json:
 
 
 def _tools(given: Mapping[str, Any]) -> Json:
-    tools = [_tool(one, where) for where, one in listed(given.get("tools", []), "tools")]
+    tools = [_tool(tool, where) for where, tool in listed(given.get("tools", []), "tools")]
     wanted = given.get("tool_choice", {"type": "auto"})
     choice: str | Json
     match wanted:

@@ -60,7 +60,7 @@ class RecentItems:
         own.bytes += len(text) + ITEM_OVERHEAD_BYTES
         self._bytes += len(text) + ITEM_OVERHEAD_BYTES
         while self._bytes > self._bytes_max:
-            largest, held = max(self._callers.items(), key=lambda one: one[1].bytes)
+            largest, held = max(self._callers.items(), key=lambda pair: pair[1].bytes)
             self._forget(largest, next(iter(held.by_id)))
 
     def resolved(self, caller: bytes, given: list[Any], now: float, bytes_max: int) -> list[Any]:
@@ -87,7 +87,7 @@ class RecentItems:
                 f"the items that input refers to have more than {bytes_max} bytes", mend="leave out former messages"
             )
         check_json_size(*texts.values())
-        return [orjson.loads(texts[at]) if at in texts else one for at, one in enumerate(given)]
+        return [orjson.loads(texts[at]) if at in texts else entry for at, entry in enumerate(given)]
 
     def expire(self, now: float) -> None:
         """Forget what has not been used for ``UNUSED_S_MAX``."""

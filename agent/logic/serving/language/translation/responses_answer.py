@@ -159,4 +159,4 @@ def _without_bytes(logprobs: list[Json]) -> list[Json]:
     def short(one: Json) -> Json:
         return {"token": one["token"], "logprob": one["logprob"]}
 
-    return [short(one) | {"top_logprobs": [*map(short, one["top_logprobs"])]} for one in logprobs]
+    return [short(logprob) | {"top_logprobs": [*map(short, logprob["top_logprobs"])]} for logprob in logprobs]

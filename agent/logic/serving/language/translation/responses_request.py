@@ -97,7 +97,7 @@ def chat_of_response_request(content: Mapping[str, Any]) -> Json:
     check_known(given, _READ | _WITHOUT_EFFECT | SAMPLING)
     conversation = _conversation(given)
     reasoning = object_of(given, "reasoning", ("effort", "summary", "generate_summary", "context"))
-    included = [one for _, one in listed(given.get("include", []), "include")]
+    included = [name for _, name in listed(given.get("include", []), "include")]
     has_logprobs = "message.output_text.logprobs" in included
     return without_nulls(
         {
@@ -130,7 +130,7 @@ def _conversation(given: Mapping[str, Any]) -> Conversation:
                 found.add_result(call, _parts(output, f"{where}.output"))
             case {"type": "reasoning"}:
                 parts = _parts(item.get("content") or item.get("summary") or [], f"{where}.content")
-                found.add_thoughts("".join(one.get("text", "") for one in parts))
+                found.add_thoughts("".join(part.get("text", "") for part in parts))
             case {"role": "user" | "assistant" | "system" | "developer" as role, "content": said}:
                 found.add(role.replace("developer", "system"), _parts(said, f"{where}.content"))
             case _:
@@ -142,7 +142,7 @@ def _conversation(given: Mapping[str, Any]) -> Conversation:
 def _parts(content: Any, where: str) -> list[Json]:
     if isinstance(content, str):
         return [text_part(content)]
-    return [_part(one, place) for place, one in listed(content, where)]
+    return [_part(part, place) for place, part in listed(content, where)]
 
 
 def _part(part: Any, where: str) -> Json:
@@ -156,7 +156,7 @@ def _part(part: Any, where: str) -> Json:
 
 
 def _tools(given: Mapping[str, Any]) -> Json:
-    tools = [_tool(one, where) for where, one in listed(given.get("tools", []), "tools")]
+    tools = [_tool(tool, where) for where, tool in listed(given.get("tools", []), "tools")]
     choice = given.get("tool_choice")
     match choice:
         case None | "auto" | "none" if not tools:  # some servers refuse a choice among no tools
@@ -166,8 +166,8 @@ def _tools(given: Mapping[str, Any]) -> Json:
         case {"type": "function", "name": str(name)}:
             choice = {"type": "function", "function": {"name": name}}
         case {"type": "allowed_tools", "mode": "auto" | "required" as mode, "tools": list(allowed)}:
-            names = {str(one.get("name")) for one in allowed if isinstance(one, dict)}
-            tools, choice = [one for one in tools if one["function"]["name"] in names], mode
+            names = {str(tool.get("name")) for tool in allowed if isinstance(tool, dict)}
+            tools, choice = [tool for tool in tools if tool["function"]["name"] in names], mode
         case _:
             wanted = "none, auto, required, a function or allowed_tools"
             raise unreadable("tool_choice", choice, wanted)

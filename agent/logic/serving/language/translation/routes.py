@@ -69,8 +69,8 @@ _MESSAGES: Final = Route(
     "/messages", chat_of_message_request, MessagesAnswer, defaults={"thinking": {"type": "disabled"}}, names_stop=True
 )
 ROUTES: Final = {
-    one.path: one
-    for one in (
+    route.path: route
+    for route in (
         _RESPONSES,
         replace(_RESPONSES, path="/responses/input_tokens", count={"object": "response.input_tokens"}),
         _MESSAGES,

@@ -27,7 +27,7 @@ def bundle_of(trees: Trees) -> CodeBundle:
     return CodeBundle(
         "",
         (),
-        classes=tuple(Classes(*one) for one in classes.items()),
+        classes=tuple(Classes(*pair) for pair in classes.items()),
         types=tuple(types.items()),
         time_column=trees.time_column,
         group_column=trees.group_column,
@@ -53,8 +53,8 @@ def rows_of(table: ColumnTable, trees: Trees) -> Rows:
         )
     columns = [table[name] for name in names]
     pairs = zip(names, columns, strict=True)
-    if unfit := [name for name, one in pairs if not isinstance(one, Tensor) or one.dim() != 1]:
-        are_texts = all(one.kind == TEXT for one in table.infos if one.name in unfit)
+    if unfit := [name for name, column in pairs if not isinstance(column, Tensor) or column.dim() != 1]:
+        are_texts = all(info.kind == TEXT for info in table.infos if info.name in unfit)
         mend = "list their values under classes in the job file" if are_texts else "leave them out"
         what = f"there are no numbers in the {listed_columns(unfit)}; {mend}"
         raise AttemptFailed(what, summary=what, cause="code")
@@ -62,7 +62,7 @@ def rows_of(table: ColumnTable, trees: Trees) -> Rows:
     is_known = np.abs(targets) <= np.finfo(np.float32).max
     if trees.target_classes:
         is_known = targets < len(trees.target_classes)
-    features = np.stack([one[is_known] for one in inputs], dtype=np.float64)
+    features = np.stack([array[is_known] for array in inputs], dtype=np.float64)
     return Rows(features, targets[is_known].astype(np.float64))
 
 
@@ -80,5 +80,5 @@ def separators_of(alarms: Sequence[TaughtAlarm], trees: Trees) -> dict[str, list
 
 def dates_of(table: ColumnTable, trees: Trees) -> NDArray[np.bool_]:
     """Return which features are dates."""
-    kinds = {one.name: one.kind for one in table.infos}
+    kinds = {info.name: info.kind for info in table.infos}
     return np.array([kinds.get(name) == DATES for name in trees.features])

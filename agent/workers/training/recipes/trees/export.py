@@ -57,7 +57,7 @@ def _names(forest: Forest) -> ModelNames:
         else Column(name, DATE if is_date else NUMBER, may_be_missing=True)
         for name, is_date in zip(trees.features, forest.whole("dates"), strict=True)
     )
-    terms = tuple(Term(one.name, by_class=tuple(range(len(one.classes)))) for one in columns)
+    terms = tuple(Term(column.name, by_class=tuple(range(len(column.classes)))) for column in columns)
     prediction = Prediction(0, trees.target_classes, is_logits=True)
     if not trees.target_classes:
         prediction = Prediction(0, values=(Term(trees.target),))
@@ -88,7 +88,7 @@ class _Ensemble:
 
     def attributes(self) -> dict[str, Any]:
         """Return the attributes of the ONNX operator."""
-        lists = {f"nodes_{name}": [one[name] for one in self._nodes] for name in self._nodes[0]}
+        lists = {f"nodes_{name}": [node[name] for node in self._nodes] for name in self._nodes[0]}
         real = self._forest.input_type
         outputs, values = zip(*self._leaves, strict=True)
         tensors: dict[str, Any] = {
@@ -100,7 +100,7 @@ class _Ensemble:
             tensors["membership_values"] = np.concatenate(self._members, dtype=real)
         return {
             **lists,
-            **{name: numpy_helper.from_array(one) for name, one in tensors.items()},
+            **{name: numpy_helper.from_array(tensor) for name, tensor in tensors.items()},
             "leaf_targetids": outputs,
             "tree_roots": self._roots,
             "n_targets": self._forest.trees.outputs,

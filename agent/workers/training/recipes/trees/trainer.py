@@ -163,8 +163,8 @@ class TreesTrainer:
         is_infinite = np.isinf(cells).sum(0) > 0  # requests cannot have such a row
         answers = zip(unpacked(memoryview(served))[1][0], shortened(wanted), is_infinite, strict=True)
         agrees = all(
-            is_left_out or (one.numbers is not None and np.allclose(one.numbers, right, 0, room))
-            for one, right, is_left_out in answers
+            is_left_out or (answer.numbers is not None and np.allclose(answer.numbers, right, 0, room))
+            for answer, right, is_left_out in answers
         )
         rows = SOME_HELD_OUT if is_infinite.any() else HELD_OUT
         return CheckReply(agrees, rows=rows if agrees else "")

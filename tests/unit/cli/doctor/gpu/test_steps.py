@@ -8,7 +8,7 @@ from agent.cli.doctor.gpu.steps import device_finding, logprob_difference, outpu
 
 
 def token(text: str, **alternatives: float) -> dict:
-    top = [{"token": one, "logprob": logprob} for one, logprob in alternatives.items()]
+    top = [{"token": token, "logprob": logprob} for token, logprob in alternatives.items()]
     return {"token": text, "logprob": alternatives[text], "top_logprobs": top}
 
 

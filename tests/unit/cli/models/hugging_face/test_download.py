@@ -107,4 +107,4 @@ def test_no_part_is_downloaded_if_one_is_too_large(monkeypatch, tmp_path) -> Non
         with pytest.raises(UsageError, match=r"hf:a/b/m-00002-of-00002\.gguf is too large"), downloaded("hf:a/b"):
             pass
         hub.shutdown()
-    assert "/api/models/a/b?blobs=true" in [one.lower() for one in asked]
+    assert "/api/models/a/b?blobs=true" in [name.lower() for name in asked]

@@ -49,4 +49,4 @@ def test_no_weights_are_fetched_that_cannot_be_converted_here(tmp_path, monkeypa
 def test_only_files_that_could_be_published_pass(tmp_path, use, gigabytes, config, fits):
     (tmp_path / "config.json").write_text(json.dumps(config))
     with nullcontext() if fits else pytest.raises(UsageError, match=r"too large|too many parts"):
-        use.check({tmp_path / name: one * 10**9 for name, one in gigabytes.items()}, tmp_path)
+        use.check({tmp_path / name: size * 10**9 for name, size in gigabytes.items()}, tmp_path)

@@ -39,7 +39,7 @@ def fetched(folder: Path, files: dict[str, Any], wanted: str = "", choose=fetch_
             (folder / name).write_text(json.dumps(files[name] or {}))
 
     path = choose(files.keys(), wanted, fetch, folder)
-    there = {str(one.relative_to(folder)) for one in folder.rglob("*") if one.is_file()}
+    there = {str(entry.relative_to(folder)) for entry in folder.rglob("*") if entry.is_file()}
     return str(path.relative_to(folder)), there
 
 
@@ -129,4 +129,4 @@ def test_one_projector_is_chosen_for_a_gguf_model(tmp_path: Path) -> None:
 def test_no_weights_are_fetched_for_what_cannot_be_pushed(tmp_path: Path, files: dict, wanted: str, told: str) -> None:
     with pytest.raises(UsageError, match=told):
         fetched(tmp_path, files, wanted)
-    assert {one.name for one in tmp_path.iterdir()} <= {"config.json"}
+    assert {path.name for path in tmp_path.iterdir()} <= {"config.json"}

@@ -39,18 +39,18 @@ class Mesh:
 
     def site(self, name: str) -> Any:
         def named(key: SiteId) -> Any:
-            found = next(one for one, site in IDS.items() if site == key)
+            found = next(known for known, site in IDS.items() if site == key)
             return SimpleNamespace(claims=SimpleNamespace(name=found, jurisdiction=PLACES[found], cluster=bytes(32)))
 
         def members() -> dict[SiteId, Any]:
             return {
-                IDS[one]: SimpleNamespace(
-                    site=IDS[one],
-                    state="dead" if one in self.away else "alive",
-                    record=SimpleNamespace(sends_alerts=one in self.sends),
+                IDS[known]: SimpleNamespace(
+                    site=IDS[known],
+                    state="dead" if known in self.away else "alive",
+                    record=SimpleNamespace(sends_alerts=known in self.sends),
                 )
-                for one in IDS
-                if one != name
+                for known in IDS
+                if known != name
             }
 
         identities = SimpleNamespace(get=named, known=named, groups=())
@@ -82,7 +82,7 @@ async def store(tmp_path):
 
 
 def waiting(site: Alerting) -> list[str]:
-    return [one.title for one in site._outbox.waiting]
+    return [message.title for message in site._outbox.waiting]
 
 
 async def test_what_was_told_and_what_waits_survives_a_restart(store):
@@ -124,8 +124,8 @@ async def test_one_site_tells_that_another_is_gone_and_the_next_takes_over(tmp_p
     wrong.append(Cause("members", "none is heard", ""))
     await sites["oslo"].look()
     assert len(waiting(sites["oslo"])) == 1, "that is no news"
-    for one in stores:
-        await one.close()
+    for store in stores:
+        await store.close()
 
 
 async def test_a_site_that_is_cut_off_says_so_and_not_that_all_others_are_gone(store):
@@ -165,7 +165,7 @@ async def test_messages_are_sent_until_the_server_takes_them(store, monkeypatch)
     told = [{"text": "the disk fills up", "fix": "free some"}]
     assert sorted(sent) == [("mail", "begun", told), ("webhook", "begun", told)]
     assert site.check().evidence == "1 wait: it is full"
-    assert [one["is_delivered"] for one in await site.test()] == [True, False]
+    assert [result["is_delivered"] for result in await site.test()] == [True, False]
 
 
 async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path, monkeypatch):
@@ -199,8 +199,8 @@ async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path,
     await module.asyncio.gather(running, return_exceptions=True)
     assert waiting(berlin) == ["paris: the disk fills up"]
     assert berlin._outbox.waiting[0].to == ("webhook", "mail")
-    for one in stores:
-        await one.close()
+    for store in stores:
+        await store.close()
 
 
 async def test_one_site_cannot_flood_the_operator(store):
@@ -213,8 +213,8 @@ async def test_one_site_cannot_flood_the_operator(store):
     with pytest.raises(Busy, match="too many messages"):
         await site._relay(given, short(IDS["paris"]))
     await site._relay(given, short(IDS["oslo"]))
-    assert {one.site for one in site._outbox.waiting} == {"paris", "oslo"}
-    assert max(one.at_s for one in site._outbox.waiting) < 9e9
+    assert {queued.site for queued in site._outbox.waiting} == {"paris", "oslo"}
+    assert max(queued.at_s for queued in site._outbox.waiting) < 9e9
     for nonsense in ("xx", "", "90", 7):
         with pytest.raises(Malformed):
             await site._relay({"message": nonsense}, "another")
@@ -263,7 +263,7 @@ async def test_a_message_that_waits_goes_to_the_receiver_of_new_settings(store, 
     await until(lambda: site.check().severity == "problem")
     site.reconfigure(AlertsPart(receivers={"chat": ReceiverPart("slack")}))
     await until(lambda: not waiting(site))
-    assert sent == [(one, "berlin: the disk fills up") for one in ("webhook", "receiver chat")]
+    assert sent == [(channel, "berlin: the disk fills up") for channel in ("webhook", "receiver chat")]
     assert (site.check().severity, site.check().evidence) == ("ok", "sent to chat (slack)")
     running.cancel()
     await module.asyncio.gather(running, return_exceptions=True)
@@ -274,7 +274,7 @@ async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took
     to_alertmanager = AlertsPart(after_s=0.0, receivers={"am": ReceiverPart("alertmanager")})
 
     async def send(_settings, _channel, _message, events, _proxy):
-        repeats.append([(one["site"], one["key"], one["state"]) for one in events])
+        repeats.append([(event["site"], event["key"], event["state"]) for event in events])
         return {"is_delivered": len(repeats) == 1, "problem": "it is down", "mend": ""}
 
     async def causes():
@@ -302,15 +302,15 @@ async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took
     oslo._repeat_at.clear()
     await oslo._repeat("receiver am")
     assert (oslo.check().severity, oslo.check().evidence) == ("problem", "open alerts cannot be repeated: it is down")
-    for one in stores:
-        await one.close()
+    for store in stores:
+        await store.close()
 
 
 async def test_a_site_cannot_resolve_an_alert_about_another(store, monkeypatch):
     sent = []
 
     async def send(_settings, _channel, _message, events, _proxy):
-        sent.extend(one["site"] for one in events)
+        sent.extend(event["site"] for event in events)
 
     monkeypatch.setattr(module, "send", send)
     mesh = Mesh("berlin")

@@ -31,7 +31,7 @@ def test_the_key_of_an_alert_is_the_name_of_its_check_and_for_several_also_the_f
             "model-servers", "advice", ["model a:1 is not served here: slow", "model b:1 waits, as usual"], "wait"
         ),
     ]
-    assert [(one.key, one.text, one.fix) for one in map(cause_of, findings)] == [
+    assert [(cause.key, cause.text, cause.fix) for cause in map(cause_of, findings)] == [
         ("trust log", "trust log: it is older", "do this"),
         ("model servers model a:1 is not served here", "model a:1 is not served here: slow", "wait"),
         ("model servers model b:1 waits", "model b:1 waits, as usual", "wait"),
@@ -45,31 +45,33 @@ def site(since: float = float("inf")) -> Any:
         site_blobs=SimpleNamespace(rollouts=SimpleNamespace(rollback_reasons=lambda _=(): [], parts={})),
         swim=SimpleNamespace(
             members=lambda: {
-                one: SimpleNamespace(site=one, state=state, changed_at=since, refused=frozenset())
-                for one, state in states.items()
+                site_id: SimpleNamespace(site=site_id, state=state, changed_at=since, refused=frozenset())
+                for site_id, state in states.items()
             }
         ),
-        identities=SimpleNamespace(known=lambda _: None, is_gone=lambda one: one == OSLO),
+        identities=SimpleNamespace(known=lambda _: None, is_gone=lambda site_id: site_id == OSLO),
     )
 
 
 def test_a_site_is_gone_if_it_does_not_answer_or_stays_away_after_its_goodbye() -> None:
-    assert [one.key for one in gone_sites(site(0.0), [], REBOOT_S - 1)] == [PARIS.hex()]
-    assert [one.key for one in gone_sites(site(0.0), [], REBOOT_S)] == [PARIS.hex(), ROME.hex()]
+    assert [cause.key for cause in gone_sites(site(0.0), [], REBOOT_S - 1)] == [PARIS.hex()]
+    assert [cause.key for cause in gone_sites(site(0.0), [], REBOOT_S)] == [PARIS.hex(), ROME.hex()]
     assert len(gone_sites(site(), [ROME, PARIS], 0.0)) == 2
     assert REBOOT_S < SETTLE_S
 
 
 def test_what_all_sites_see_is_marked_so_that_one_tells_it() -> None:
     findings = [Finding("identity", "problem", "x", scope="cluster"), Finding("clock", "problem", "x")]
-    assert [cause_of(one).group for one in findings] == [MESH, ""]
+    assert [cause_of(finding).group for finding in findings] == [MESH, ""]
 
 
 def test_an_issuer_tells_itself_that_its_key_is_damaged_because_no_other_site_knows() -> None:
     here = World().add().site
     parts: Any = SimpleNamespace(site=here, trouble="the key cannot be read")
     (found,) = (
-        one for one in AdminTrust(here.trust, parts, parts, parts, parts, list).checks() if one.severity != "ok"
+        finding
+        for finding in AdminTrust(here.trust, parts, parts, parts, parts, list).checks()
+        if finding.severity != "ok"
     )
     assert (cause_of(found).key, cause_of(found).group) == ("issuer key", "")
 
@@ -80,9 +82,9 @@ def test_the_first_site_that_refuses_a_model_tells_it() -> None:
         me=PARIS, swim=SimpleNamespace(members=lambda: {first.site: first}), site_blobs=site().site_blobs
     )
     troubles = {"m:1": "it is broken", "m:2": "it is broken, too"}
-    assert [cause_of(one).group for one in refused_models(here, troubles)] == [ELSEWHERE, "models"]
+    assert [cause_of(finding).group for finding in refused_models(here, troubles)] == [ELSEWHERE, "models"]
     first.state = "dead"
-    assert [cause_of(one).group for one in refused_models(here, troubles)] == ["models", "models"]
+    assert [cause_of(finding).group for finding in refused_models(here, troubles)] == ["models", "models"]
 
 
 @pytest.fixture
@@ -96,7 +98,7 @@ async def causes(tmp_path):
             *refused_models(here, {"double:2": "it crashes"}),
             *rollout_checks(here),
         ]
-        return [one for one in found if reader in one.readers]
+        return [finding for finding in found if reader in finding.readers]
 
     core: Any = SimpleNamespace(
         settings=SiteSettings(site=SitePart(state_dir=tmp_path)),
@@ -116,7 +118,7 @@ async def test_machine_and_models_are_looked_at(causes, monkeypatch):
         monkeypatch.setattr(module, "read_nvml", lambda _: NvmlReading("580", gpus, problem))
 
     async def found(at: Causes) -> list[str]:
-        return [one.text for one in await at.find() if one.group != SITES]
+        return [cause.text for cause in await at.find() if cause.group != SITES]
 
     usage = shutil.disk_usage("/")
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage.__class__(4 << 40, 0, 30 << 30))
@@ -137,14 +139,14 @@ async def test_machine_and_models_are_looked_at(causes, monkeypatch):
     here.site_blobs.rollouts.parts["double"] = SimpleNamespace(
         version="double:2", state=SimpleNamespace(stage=Stage.FAILED)
     )
-    assert [one for one in await found(restarted) if "double" in one] == taken_back
+    assert [text for text in await found(restarted) if "double" in text] == taken_back
     readings("L4", problem="GPU 1: GPU is lost")
     assert "a GPU is lost: GPU 1: GPU is lost" in await found(restarted)
     readings("L4", "L4")
-    assert not any("GPU" in one for one in await found(restarted))
+    assert not any("GPU" in text for text in await found(restarted))
 
 
 async def test_no_gpu_is_lost_where_none_was_ever_counted(causes, monkeypatch):
     reading = NvmlReading("", (), "NVML Shared Library Not Found")
     monkeypatch.setattr(module, "read_nvml", lambda _: reading)
-    assert "gpu" not in [one.key for one in await causes().find()]
+    assert "gpu" not in [cause.key for cause in await causes().find()]

@@ -39,7 +39,7 @@ class Operator:
             self.alerts.observe(causes, self.now)
             due = self.alerts.due(self.now, is_first=self.is_first)
             changed = self.alerts.tell(due, 1e9 + self.now)
-            self.told += [(one.cause.key, one.is_open) for one in changed]
+            self.told += [(alert.cause.key, alert.is_open) for alert in changed]
         return self.told
 
 

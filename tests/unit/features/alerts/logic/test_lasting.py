@@ -10,7 +10,7 @@ def alert(key: str, *, is_open: bool = True) -> Alert:
 
 
 def current(lasting: LastingAlerts, now: float) -> list[tuple[str, str, bool]]:
-    return [(site, one.cause.key, one.is_open) for site, one in lasting.current(now)]
+    return [(site, alert.cause.key, alert.is_open) for site, alert in lasting.current(now)]
 
 
 def test_an_alert_lasts_until_it_is_over_or_no_longer_confirmed() -> None:
@@ -35,6 +35,6 @@ def test_one_site_cannot_fill_the_memory() -> None:
 def test_a_receiver_that_follows_each_cause_gets_all_and_a_chat_one_message() -> None:
     alerts = [alert(str(number)) for number in range(120)]
     messages = compose(alerts, "berlin", ["chat", "pager"], ["pager"])
-    assert [one.more for one in messages if "chat" in one.to] == [70]
-    assert [one for message in messages if "pager" in message.to for one in message.alerts] == alerts
-    assert len({one.id for one in messages}) == 3
+    assert [message.more for message in messages if "chat" in message.to] == [70]
+    assert [told for message in messages if "pager" in message.to for told in message.alerts] == alerts
+    assert len({message.id for message in messages}) == 3

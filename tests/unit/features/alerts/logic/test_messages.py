@@ -26,9 +26,12 @@ def test_a_message_has_cause_and_fix() -> None:
 
 
 def test_sites_that_are_gone_share_a_message() -> None:
-    sites = [Cause(str(one), f"site {one} does not respond", "look there", SITES) for one in range(60)]
-    found = compose([Alert(one, is_open=True, at_s=1.0) for one in (*sites, DISK)], "berlin", BOTH)
-    assert [one.title for one in found] == ["berlin: site 0 does not respond, and 59 more", "berlin: the disk fills up"]
+    sites = [Cause(str(number), f"site {number} does not respond", "look there", SITES) for number in range(60)]
+    found = compose([Alert(cause, is_open=True, at_s=1.0) for cause in (*sites, DISK)], "berlin", BOTH)
+    assert [message.title for message in found] == [
+        "berlin: site 0 does not respond, and 59 more",
+        "berlin: the disk fills up",
+    ]
     assert found[0].text.count("look there") == 1
     assert "and 10 more" in found[0].text
 

@@ -113,8 +113,8 @@ def test_pagerduty_gets_a_request_for_each_cause(hook, monkeypatch) -> None:
     events = [asdict(Event("c1", "berlin", key, "text", "", "begun", 1e9)) for key in "ab"]
     assert received(events, format="pagerduty", url=f"{hook}/202", key_variable="KEY").is_delivered
     bodies = [json.loads(body) for _, _, body in Hook.got]
-    assert [one["routing_key"] for one in bodies] == ["k" * 32] * 2
-    assert len({one["dedup_key"] for one in bodies}) == 2
+    assert [body["routing_key"] for body in bodies] == ["k" * 32] * 2
+    assert len({body["dedup_key"] for body in bodies}) == 2
 
 
 def test_a_webhook_gets_json_with_a_signature(hook: str, tmp_path: Path) -> None:

@@ -42,7 +42,7 @@ def test_no_text_leaves_discords_code_block(text: str) -> None:
     body = chat("discord", text)
     assert body["allowed_mentions"] == {"parse": []}
     assert body["content"].count("```") == 2
-    kinds = [one.type for one in MarkdownIt().parse(body["content"])]
+    kinds = [token.type for token in MarkdownIt().parse(body["content"])]
     assert kinds == ["paragraph_open", "inline", "paragraph_close", "fence"]
 
 
@@ -51,16 +51,16 @@ def test_teams_gets_a_card_without_markdown_dates_or_mentions() -> None:
     card = attachment["content"]
     assert set(card) == {"$schema", "type", "version", "body"}, "mentions need msteams.entities"
     runs = [run for block in card["body"] for run in block["inlines"]]
-    assert {one["type"] for one in runs} == {"TextRun"}
+    assert {run["type"] for run in runs} == {"TextRun"}
     assert "{{" not in runs[1]["text"]
-    shown = [one["text"].replace("\u200b", "") for one in runs]
+    shown = [run["text"].replace("\u200b", "") for run in runs]
     assert shown == ["Atoll, berlin: problem", f"{MARKUP[:-1]} ", "Try: this"]
 
 
 def test_pagerduty_resolves_the_alert_that_it_has_triggered_and_no_other() -> None:
     events = [event("begun"), event("over", text="other words"), event("begun", "paris"), event("test")]
     sent = bodies("pagerduty", {}, events, "key", 0.0)
-    actions = [one["event_action"] for one in sent]
+    actions = [body["event_action"] for body in sent]
     assert actions == ["trigger", "resolve", "trigger", "trigger", "resolve"]
     assert sent[0]["dedup_key"] == sent[1]["dedup_key"] != sent[2]["dedup_key"]
     assert sent[0]["payload"]["summary"] == "berlin: the disk fills up"

@@ -51,11 +51,11 @@ class Shop:
     def apply(self) -> None:
         if self.in_effect != (documents := self.machine.state.in_effect()):
             self.in_effect, self.settings = documents, layered(self.own, documents).settings
-            self.ran_with |= {one.values for one in documents}
+            self.ran_with |= {document.values for document in documents}
 
     @property
     def stage(self) -> str:
-        return " ".join(stage_word(one.stage, one.gate) for one in self.machine.state.outcomes)
+        return " ".join(stage_word(outcome.stage, outcome.gate) for outcome in self.machine.state.outcomes)
 
 
 class Fleet:
@@ -74,15 +74,15 @@ class Fleet:
         return site.is_off or (site.settings.network.proxy is not None and self.is_harmed(site))
 
     def run(self, seconds: int, until: Callable[[], object] = lambda: False) -> None:
-        identities = {one.id: SimpleNamespace(claims=one.claims) for one in self.sites}
+        identities = {other.id: SimpleNamespace(claims=other.claims) for other in self.sites}
         for _ in range(seconds):
             self.now += 1
-            away = {one.id for one in self.sites if self.is_away(one)}
-            alive = {one.id: member(one, "dead" if one.id in away else "alive") for one in self.sites}
-            for site in (one for one in self.sites if not one.is_off):
-                members = {key: one for key, one in alive.items() if key != site.id}
+            away = {other.id for other in self.sites if self.is_away(other)}
+            alive = {other.id: member(other, "dead" if other.id in away else "alive") for other in self.sites}
+            for site in (other for other in self.sites if not other.is_off):
+                members = {key: peer for key, peer in alive.items() if key != site.id}
                 if site.id in away:
-                    members = {key: replace(one, state="dead") for key, one in members.items()}
+                    members = {key: replace(peer, state="dead") for key, peer in members.items()}
                 view = SiteView(
                     site.claims,
                     site.own.settings.fleet.labels,
@@ -104,13 +104,13 @@ class Fleet:
                 return
 
     def stages(self) -> list[str]:
-        return sorted(one.stage for one in self.sites)
+        return sorted(site.stage for site in self.sites)
 
     def having(self, stage: str) -> list[Shop]:
-        return [one for one in self.sites if one.stage == stage]
+        return [site for site in self.sites if site.stage == stage]
 
     def slots(self) -> set[int]:
-        return {one.settings.serving.slots for one in self.sites}
+        return {site.settings.serving.slots for site in self.sites}
 
 
 def member(site: Shop, state: str) -> Member:
@@ -143,7 +143,7 @@ def rolled_out(count: int = 3) -> Fleet:
 def test_a_change_goes_through_the_waves() -> None:
     fleet, seen = Fleet(*[SHOP] * 6), []
     fleet.publish(FEW_SLOTS)
-    fleet.run(60, lambda: seen.append(sum(bool(one.ran_with) for one in fleet.sites)))
+    fleet.run(60, lambda: seen.append(sum(bool(site.ran_with) for site in fleet.sites)))
     assert sorted(set(seen)) == [0, 1, 3, 6]
     assert (set(fleet.stages()), fleet.slots()) == ({"ended"}, {2})
 
@@ -163,7 +163,7 @@ def test_a_change_that_cuts_off_the_first_site_is_taken_back_and_reaches_no_othe
     body = fleet.publish(f"{selector}\nserving.slots = 3\n{CUTS_OFF}", terms=TERMS.replace("}", ", patience_s = 1}"))
     fleet.run(90)
     assert fleet.stages() == ["failed", "stopped", "stopped", "stopped"]
-    assert [one for one in fleet.sites if body.values in one.ran_with] == fleet.having("failed")
+    assert [other for other in fleet.sites if body.values in other.ran_with] == fleet.having("failed")
     assert "hears 0 of 3" in fleet.having("failed")[0].machine.state.outcomes[0].reason
     for site in fleet.sites:
         site.restart()
@@ -219,9 +219,9 @@ def test_what_a_failed_change_tightens_stays_until_an_admin_loosens_it() -> None
     fleet = Fleet(SHOP, SHOP)
 
     def trains() -> set[bool]:
-        states = (one.machine.state for one in fleet.sites)
-        layers = (protected(parse_own(SHOP), one.in_effect(), one) for one in states)
-        return {one.settings.training.enabled for one in layers}
+        states = (site.machine.state for site in fleet.sites)
+        layers = (protected(parse_own(SHOP), state.in_effect(), state) for state in states)
+        return {layer.settings.training.enabled for layer in layers}
 
     fleet.publish(f"{CUTS_OFF}\ntraining.enabled = false")
     fleet.run(1)
@@ -246,7 +246,7 @@ def test_a_site_tries_one_change_at_a_time_and_takes_back_only_the_bad_one() -> 
     fleet.publish(CUTS_OFF, "bad")
     fleet.publish(FEW_SLOTS, "good")
     fleet.run(130)
-    assert {(one.settings.serving.slots, one.settings.network.proxy) for one in fleet.sites} == {(2, None)}
+    assert {(site.settings.serving.slots, site.settings.network.proxy) for site in fleet.sites} == {(2, None)}
 
 
 def test_a_newer_document_ends_the_trial_and_a_pause_begins_none() -> None:
@@ -270,7 +270,7 @@ def test_settings_are_removed_in_waves_also_those_of_a_removed_admin(text: str |
     assert len(fleet.having("trying")) == 1
     fleet.run(90)
     assert fleet.slots() == {0}
-    assert {replace(one.machine.state, with_orphans=None) for one in fleet.sites} == {SettingsState(newest=())}
+    assert {replace(site.machine.state, with_orphans=None) for site in fleet.sites} == {SettingsState(newest=())}
 
 
 def test_a_removed_admin_has_no_say_in_how_their_settings_are_removed() -> None:

@@ -24,7 +24,7 @@ def minute(**requests: int) -> dict[str, Point]:
 
 def counts(file: HistoryFile, period=HOUR, model=WHOLE_SITE, unwritten=None) -> dict[int, int | None]:
     points = file.read(period, model, NOW + 300, unwritten or {})
-    return {at - NOW: one.own.count if one.counted_ms else None for at, one in points.items()}
+    return {at - NOW: point.own.count if point.counted_ms else None for at, point in points.items()}
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ def test_written_and_unwritten_minutes_add_up_in_every_period(file: HistoryFile,
 def test_the_file_stops_growing_and_keeps_whole_periods(file: HistoryFile, path: Path) -> None:
     sizes = []
     for end in range(NOW - 8 * 200 * MONTH.step_s, NOW + 1, 200 * MONTH.step_s):
-        file.add({at: minute(a=1) for one in PERIODS.values() for at in one.starts(end)}, end)
+        file.add({at: minute(a=1) for length in PERIODS.values() for at in length.starts(end)}, end)
         sizes.append(path.stat().st_size)
     assert max(sizes[5:]) <= 1.1 * max(sizes[:5]) < 200_000
     for period in PERIODS.values():
@@ -87,7 +87,7 @@ def test_a_damaged_file_is_moved_aside(file: HistoryFile, path: Path, damage: st
         path.write_bytes(b"no database" * 999 if damage == "text" else path.read_bytes()[:3000])
     file.add({NOW: minute(a=2)}, NOW)
     assert counts(file) == {0: 2}
-    assert sorted(one.name for one in path.parent.iterdir()) == ["history.db", "history.db.damaged"]
+    assert sorted(entry.name for entry in path.parent.iterdir()) == ["history.db", "history.db.damaged"]
 
 
 def test_changed_bytes_give_gaps_and_never_higher_figures(file: HistoryFile, path: Path) -> None:

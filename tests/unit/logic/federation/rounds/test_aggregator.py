@@ -120,7 +120,7 @@ class Bench:
 
 
 def means(effects: list[Any]) -> list[list[Digest]]:
-    return [[one.part for one in work.updates] for work in of(effects, Aggregate)]
+    return [[update.part for update in work.updates] for work in of(effects, Aggregate)]
 
 
 def test_every_living_site_is_invited_once() -> None:
@@ -177,7 +177,7 @@ def test_who_is_awaited_is_told_to_people_at_other_sites() -> None:
     bench = Bench()
     bench.aggregation.withdrawn(ANNA, Withdraw(JOB, 1, 1, "AttemptFailed"), 1.0)
     told = bench.aggregation.report()
-    assert [(one.site, one.state, one.reason) for one in told.members[:2]] == [
+    assert [(member.site, member.state, member.reason) for member in told.members[:2]] == [
         (ANNA, "withdrawn", "AttemptFailed"),
         (ME, "training", ""),
     ]
@@ -214,7 +214,7 @@ def test_a_late_update_counts_for_less_and_only_once_and_only_where_the_job_allo
     bench.offer(ME, "u-me-2", round_=2)
     bench.close_at()
     work = of(bench.outbox.take(), Aggregate)[-1]
-    weights = {one.part: (one.weight, one.started_from) for one in work.updates}
+    weights = {update.part: (update.weight, update.started_from) for update in work.updates}
     assert weights == {digest("u-anna-1"): (3, digest("p0")), digest("u-me-2"): (5, None)}
 
 
@@ -320,7 +320,7 @@ def test_what_is_averaged_is_what_is_counted_whatever_happens_meanwhile() -> Non
     bench.aggregation.work_done(work.token, digest("p1"), 9, 31.0)
     assert bench.aggregation._made is not None
     counted = {entry.update for entry in bench.aggregation._made[1].entries}
-    assert counted == {one.part for one in work.updates}
+    assert counted == {update.part for update in work.updates}
     assert digest("u-bert") not in counted
 
 
@@ -331,7 +331,7 @@ def test_culprits_are_dropped_and_the_rest_averaged_again() -> None:
     assert bad is not None
     bench.aggregation.work_failed(work.token, "NaN", (bad.update,), 20.0)
     (again,) = of(bench.outbox.take(), Aggregate)
-    assert bad.update not in [one.part for one in again.updates]
+    assert bad.update not in [update.part for update in again.updates]
     assert "NaN" in bench.aggregation.entries[ANNA].reason
     assert bench.aggregation.collect(ANNA, bad, 21.0) == OfferReply("collected")
     assert bench.aggregation.entries[ANNA].state == "withdrawn"

@@ -34,7 +34,7 @@ def answer_all(bench: Bench, *replies: Reply | None, times: int = SEARCHES_MAX) 
     for _ in range(times):
         assert not bench.machine.is_over
         questions = asked(bench.effects, TakeOver)[-2:]
-        assert {one.site for one in questions} == {ANNA, BERT}
+        assert {ask.site for ask in questions} == {ANNA, BERT}
         for question, reply in zip(questions, replies, strict=True):
             bench.reply(question, reply)
         bench.run_to(bench.now + SEARCH_PAUSE_S)

@@ -66,7 +66,7 @@ def test_later_rounds_keep_the_columns_of_the_first_until_a_site_has_them() -> N
     assert rounds.offer(CARL, AGE) == {CARL}
     check = rounds.commit()
     assert check.misfits == (BERT,)
-    assert [(one.site, "'years'" in one.text) for one in check.warnings] == [(BERT, True)]
+    assert [(warning.site, "'years'" in warning.text) for warning in check.warnings] == [(BERT, True)]
 
 
 def test_older_sites_count_and_every_warning_names_its_site() -> None:
@@ -75,7 +75,7 @@ def test_older_sites_count_and_every_warning_names_its_site() -> None:
     rounds.offer(BERT, DataReport(AGE.columns, "unused"))
     merged = DataReport((ColumnInfo("age", NUMBERS, DIGITS), AGE.columns[1]))
     assert rounds.offer(CARL, merged) == {ANNA, BERT, CARL}
-    told = {one.site: one.text for one in rounds.commit().warnings}
+    told = {warning.site: warning.text for warning in rounds.commit().warnings}
     assert "older version" in told[ANNA]
     assert "trains on the CPU" in told[BERT]
     assert told[CARL].startswith("column 'age': different whole numbers become equal")

@@ -184,11 +184,11 @@ def test_without_the_counts_of_an_older_site_there_are_only_means() -> None:
     ],
 )
 def test_a_model_is_exported_again_only_with_fewer_names(wanted, before, fallback) -> None:
-    replies = [NoticeReply(True, verdict="differs", fallback=one) for one in wanted]
+    replies = [NoticeReply(True, verdict="differs", fallback=reason) for reason in wanted]
     assert fallback_of([NoticeReply(True, verdict="agrees"), *replies], before) == fallback
 
 
 def test_only_sites_that_have_checked_answers_on_their_rows_count_for_that() -> None:
-    replies = [NoticeReply(True, verdict="agrees", rows=one) for one in ("", "generated", "held-out")]
+    replies = [NoticeReply(True, verdict="agrees", rows=rows) for rows in ("", "generated", "held-out")]
     findings, why = judged(replies, Findings())
     assert (why, findings.checked_by, findings.rows, findings.answered_by) == ("", 3, "held-out", 1)

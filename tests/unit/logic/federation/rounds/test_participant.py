@@ -356,10 +356,10 @@ def test_the_parts_of_a_cut_update_are_offered_labelled_and_forgotten_with_it() 
     (offer,) = [ask.message for ask in asked(effects, Offer)]
     assert isinstance(offer, Offer)
     assert (offer.update, offer.parts) == (digest("u1"), trained.parts)
-    assert {one.digest for one in of(effects, Label)} >= {digest("u1"), *trained.parts}
+    assert {effect.digest for effect in of(effects, Label)} >= {digest("u1"), *trained.parts}
     assert bench.participant.kept == {digest("u1"), *trained.parts}
     bench.settled(contributions(1)[2])
-    gone = {one.digest for one in of(bench.outbox.take(), ForgetBlob)}
+    gone = {effect.digest for effect in of(bench.outbox.take(), ForgetBlob)}
     assert gone == {digest("u1"), *trained.parts}
 
 
@@ -371,7 +371,7 @@ def test_an_update_whose_parts_are_lost_or_unknown_is_made_anew() -> None:
         bench.participant.follow(value(), 0.0)
         effects = bench.outbox.take()
         assert asked(effects, Offer) == []
-        assert [one.round for one in of(effects, Train)] == [1]
+        assert [effect.round for effect in of(effects, Train)] == [1]
 
 
 def test_control_variates_are_fetched_with_the_parameters_and_kept_while_they_are_read() -> None:
@@ -379,7 +379,7 @@ def test_control_variates_are_fetched_with_the_parameters_and_kept_while_they_ar
     second = value(round=1, parameters=digest("p1"), carried=digest("c1"))
     bench.around.held.add(digest("p1"))
     bench.participant.follow(second, 0.0)
-    assert [one.digest for one in of(bench.outbox.take(), FetchBlob)] == [digest("c1")]
+    assert [effect.digest for effect in of(bench.outbox.take(), FetchBlob)] == [digest("c1")]
     bench.around.held.add(digest("c1"))
     bench.participant.blob_arrived(digest("c1"), 1.0)
     (train,) = of(bench.outbox.take(), Train)
@@ -421,7 +421,7 @@ def test_the_columns_of_an_update_are_stored_and_offered_after_a_restart() -> No
 
 
 def readers(effects: list[JobEffect]) -> list[tuple[object, object]]:
-    return [(one.digest, one.readers) for one in of(effects, Label)]
+    return [(effect.digest, effect.readers) for effect in of(effects, Label)]
 
 
 def test_an_update_is_given_to_each_aggregator_before_it_is_offered_and_to_no_other_site() -> None:
@@ -457,4 +457,4 @@ def test_what_rounding_has_left_over_is_carried_only_if_the_update_was_counted()
         bench.participant.follow(value(), 0.0)
         assert not of(bench.trained(), CarryRemainder)
         bench.settled(contributions(1, None, *counted)[2])
-        assert [one.round for one in of(bench.outbox.take(), CarryRemainder)] == [1] * len(counted)
+        assert [effect.round for effect in of(bench.outbox.take(), CarryRemainder)] == [1] * len(counted)

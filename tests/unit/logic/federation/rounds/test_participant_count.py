@@ -26,8 +26,8 @@ class Asking:
         self.count.survivors_min(self.cohort, 1, BASE, enough, now)
         while asks := self.outbox.take():
             self.calls.append(len(asks))
-            for one in asks:
-                self.outbox.replied(one.call, reply, now)
+            for ask in asks:
+                self.outbox.replied(ask.call, reply, now)
         return self.count.survivors_min(self.cohort, 1, BASE, enough, now)
 
 

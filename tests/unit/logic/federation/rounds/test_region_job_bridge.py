@@ -248,4 +248,4 @@ def test_each_aggregator_is_told_until_it_knows_that_the_region_has_given_up() -
     assert not asked(bench.outbox.take(), Withdraw)
     delegate.follow(whole_value(0, aggregator=ME, epoch=2), 61.0)
     delegate.follow(whole_value(3, aggregator=ME, epoch=2), 62.0)  # the region starts anew
-    assert [(one.epoch, one.round) for one in bench.withdrawn_here] == [(2, 1)]
+    assert [(withdrawal.epoch, withdrawal.round) for withdrawal in bench.withdrawn_here] == [(2, 1)]

@@ -80,7 +80,7 @@ class Site:
     def ask(self, message: SumRange) -> list[Digest]:
         """Ask the site for a range; the blobs that it fetches."""
         self.range_worker.sum(self.aggregator, message, lambda reply, _: self.replies.append(reply), 0.0)
-        return [one.digest for one in of(self.outbox.take(), FetchBlob)]
+        return [effect.digest for effect in of(self.outbox.take(), FetchBlob)]
 
     def serve(self, *blobs: Digest) -> None:
         for blob in blobs:
@@ -92,7 +92,7 @@ class Site:
         return work
 
     def forgotten(self) -> set[Digest]:
-        return {one.digest for one in of(self.outbox.take(), ForgetBlob)}
+        return {effect.digest for effect in of(self.outbox.take(), ForgetBlob)}
 
 
 # --- who makes a range ---------------------------------------------------------------------------
@@ -102,10 +102,10 @@ def test_a_range_is_fetched_from_whoever_made_it_summed_and_told() -> None:
     site.serve(parts_of("anna")[1], parts_of("bert")[1])
     work = site.work()
     assert (work.part, work.round, work.base) == ((1, PARTS), 1, digest("p0"))
-    assert [one.part for one in work.updates] == [parts_of("anna")[1], parts_of("bert")[1]]
+    assert [update.part for update in work.updates] == [parts_of("anna")[1], parts_of("bert")[1]]
     assert site.range_worker.work_done(work.token, digest("range"), 2.0)
     assert site.replies == [RangeSummed(digest("range"))]
-    assert [one.digest for one in of(site.outbox.take(), Label)] == [digest("range")]
+    assert [effect.digest for effect in of(site.outbox.take(), Label)] == [digest("range")]
     assert not site.range_worker.work_done(work.token, digest("range"), 2.0), "once"
 
 
@@ -129,7 +129,7 @@ def test_few_are_fetched_at_a_time() -> None:
     message = SumRange(JOB, 1, 1, digest("p0"), 0, PARTS, many)
     assert len(site.ask(message)) == FETCHES_MAX
     site.serve(digest("x0"))
-    assert [one.digest for one in of(site.outbox.take(), FetchBlob)] == [digest(f"x{FETCHES_MAX}")]
+    assert [effect.digest for effect in of(site.outbox.take(), FetchBlob)] == [digest(f"x{FETCHES_MAX}")]
 
 
 def test_what_cannot_be_had_or_counted_is_named() -> None:
@@ -157,7 +157,7 @@ def test_older_parameters_and_the_rounds_own_are_fetched_too() -> None:
     late = Summand(parts_of("bert")[0], BERT, 3, digest("old"))
     message = SumRange(JOB, 1, 1, digest("p0"), 0, PARTS, (late,))
     site.range_worker.sum(CARL, message, lambda reply, _: site.replies.append(reply), 0.0)
-    fetches = {one.digest: one.sources for one in of(site.outbox.take(), FetchBlob)}
+    fetches = {effect.digest: effect.sources for effect in of(site.outbox.take(), FetchBlob)}
     assert fetches == {digest("p0"): (CARL,), digest("old"): (BERT,), parts_of("bert")[0]: (BERT,)}
     site.serve(parts_of("bert")[0], digest("old"))
     site.range_worker.blob_missing(digest("p0"), 1.0)
@@ -236,7 +236,7 @@ class Aggregator:
             JobEnv(wanted_job, ME, self.outbox, self.around),
             self.range_worker,
             self.borrowed.append,
-            lambda one, _: self.ended.append(one),
+            lambda outcome, _: self.ended.append(outcome),
         )
         sites = {"anna": ANNA, "bert": BERT, "me": ME}
         self.counted = [CountedUpdate(offer(name), sites[name]) for name in names or ("anna", "bert", "me")]
@@ -256,7 +256,7 @@ class Aggregator:
     def messages(self) -> list[SumRange]:
         """The last requests for ranges."""
         found = [ask.message for ask in self.calls.values()]
-        return [one for one in found if isinstance(one, SumRange)]
+        return [message for message in found if isinstance(message, SumRange)]
 
     def answer(self, part: int, reply: Reply | None, now: float = 1.0) -> None:
         self.now = now
@@ -272,13 +272,13 @@ def test_each_range_is_made_by_another_site_and_all_come_here() -> None:
     first, second = sorted((ANNA, BERT))
     assert bench.begin() == {0: first, 1: second}, "the third is this site's own"
     for message in bench.messages():
-        assert {one.site for one in message.summands} == {ANNA, BERT, ME}
+        assert {summand.site for summand in message.summands} == {ANNA, BERT, ME}
         updates = [blob_digest(pack(UpdateParts(parts_of(name)))) for name in ("anna", "bert", "me")]
         sites = dict(zip(updates, (ANNA, BERT, ME), strict=True))
-        assert [one.site for one in message.summands] == [sites[one] for one in sorted(updates)]
+        assert [summand.site for summand in message.summands] == [sites[update] for update in sorted(updates)]
     bench.answer(0, RangeSummed(digest("r0")))
     bench.answer(1, RangeSummed(digest("r1")))
-    assert [one.digest for one in of(bench.outbox.take(), FetchBlob)] == [digest("r0"), digest("r1")]
+    assert [effect.digest for effect in of(bench.outbox.take(), FetchBlob)] == [digest("r0"), digest("r1")]
     bench.arrive(digest("r1"))
     bench.arrive(digest("r0"))
     assert bench.ended == []
@@ -299,13 +299,13 @@ def test_a_helper_is_asked_only_when_the_sites_know_that_it_may_fetch_their_upda
     bench.sharing.begin(2, 1, digest("p0"), bench.counted, 0.0)
     effects, helpers = bench.outbox.take(), {ANNA, BERT, CARL}
     told = asked(effects, LetFetch)
-    assert [{one.site, *one.message.sites} for one in told] == [helpers] * 3, "one call for each"
-    own = {one.digest: set(one.readers) for one in of(effects, Label)}
+    assert [{call.site, *call.message.sites} for call in told] == [helpers] * 3, "one call for each"
+    own = {effect.digest: set(effect.readers) for effect in of(effects, Label)}
     assert own == dict.fromkeys(parts_of("me"), helpers)
     for ask, reply in zip(told, (Done(), None, Declined("no")), strict=True):
         assert not asked([*effects, *bench.outbox.take()], SumRange)
         bench.outbox.replied(ask.call, reply, 1.0)
-    assert {one.site for one in asked(bench.outbox.take(), SumRange)} == helpers
+    assert {call.site for call in asked(bench.outbox.take(), SumRange)} == helpers
     bench.sharing.begin(2, 1, digest("p0"), bench.counted, 2.0)
     bench.sharing.stop()
     assert not asked(after_introductions(bench.outbox, 3.0), SumRange)
@@ -314,12 +314,12 @@ def test_a_helper_is_asked_only_when_the_sites_know_that_it_may_fetch_their_upda
 def test_a_helper_passes_no_update_on_and_gives_its_range_to_the_aggregator_alone() -> None:
     site = Site()
     site.range_worker.sum(CARL, wanted(0), lambda *_: None, 0.0)
-    assert [one.readers for one in of(site.outbox.take(), Label)] == [(), ()]
+    assert [effect.readers for effect in of(site.outbox.take(), Label)] == [(), ()]
     site.serve(parts_of("anna")[0], parts_of("bert")[0])
     site.range_worker.work_done(site.work().token, digest("range"), 2.0)
     site.range_worker.moved(value(epoch=2, aggregator=BERT), 3.0)
     site.range_worker.sum(BERT, wanted(0, epoch=2), lambda *_: None, 3.0)
-    assert [one.readers for one in of(site.outbox.take(), Label)] == [(CARL,), (BERT,)]
+    assert [effect.readers for effect in of(site.outbox.take(), Label)] == [(CARL,), (BERT,)]
 
 
 def test_other_sites_begin_in_the_next_round() -> None:

@@ -95,7 +95,7 @@ def helper_without_link(ask: Any) -> Any:
     """BERT and ANNA cannot reach each other; each reaches the aggregator."""
     other = "anna" if ask.site == BERT else "bert"
     part = parts_of(other)[ask.message.part]
-    if any(one.part == part for one in ask.message.summands):
+    if any(summand.part == part for summand in ask.message.summands):
         return RangeNotSummed((part,), (), "parts of updates could not be fetched")
     return RangeSummed(digest(f"good {ask.message.part} {ask.site.hex()}"))
 
@@ -124,7 +124,7 @@ def test_one_helper_that_names_what_nobody_asked_for_is_passed_over() -> None:
 def test_one_helper_that_blames_an_update_wrongly_does_not_have_it_left_out() -> None:
     def answer(ask: Any) -> Any:
         part = parts_of("anna")[ask.message.part]
-        if ask.site == BERT and any(one.part == part for one in ask.message.summands):
+        if ask.site == BERT and any(summand.part == part for summand in ask.message.summands):
             return RangeNotSummed((), (part,), "not finite")
         return RangeSummed(digest(f"good {ask.message.part}"))
 
@@ -175,7 +175,7 @@ def test_ranges_of_strangers_do_not_push_out_those_of_the_aggregator() -> None:
     made = []
     for n in range(WORKS_MAX):
         made += bench.step(Called(100 + n, CARL, wanted(0, round=1000 + n)))
-    assert [one for one in of(made, SendReply) if one.call == 1] == []
+    assert [effect for effect in of(made, SendReply) if effect.call == 1] == []
 
 
 def test_a_job_that_was_over_before_the_restart_makes_no_ranges() -> None:
@@ -205,9 +205,9 @@ def test_a_range_of_one_foreign_blob_does_not_open_it_to_everybody() -> None:
         CARL, SumRange(JOB, 1, 1, digest("p0"), 1, PARTS, (Summand(secret, ME, 1, None),)), lambda _, __: None, 0.0
     )
     (work,) = of(outbox.take(), AggregateRange)
-    assert [one.part for one in work.updates] == [secret]
+    assert [update.part for update in work.updates] == [secret]
     range_worker.work_done(work.token, secret, 1.0)  # the mean of a single part is that part, bit for bit
-    assert not [one for one in of(outbox.take(), Label) if one.digest == secret and one.residency == ()]
+    assert not [effect for effect in of(outbox.take(), Label) if effect.digest == secret and effect.residency == ()]
 
 
 # --- custody -------------------------------------------------------------------------------------
@@ -243,7 +243,7 @@ def test_older_parameters_that_several_sites_have_are_asked_of_more_than_one() -
     site.range_worker.sum(
         CARL, SumRange(JOB, 1, 1, digest("p0"), 0, PARTS, late), lambda r, _: site.replies.append(r), 0.0
     )
-    fetches = {one.digest: one.sources for one in of(site.outbox.take(), FetchBlob)}
+    fetches = {effect.digest: effect.sources for effect in of(site.outbox.take(), FetchBlob)}
     assert set(fetches[digest("old")]) == {ANNA, BERT}, "ANNA's update is left out for BERT's sake"
 
 
@@ -271,7 +271,7 @@ def test_a_range_that_is_here_is_wanted_until_all_are() -> None:
 def test_a_range_that_came_does_not_stay_when_the_epoch_is_over() -> None:
     bench = with_a_range_here()
     bench.aggregation.close()
-    assert digest("r0") in {one.digest for one in of(bench.outbox.take(), ForgetBlob)}
+    assert digest("r0") in {effect.digest for effect in of(bench.outbox.take(), ForgetBlob)}
 
 
 def test_a_mean_that_fails_without_a_culprit_does_not_stop_the_job_for_ever() -> None:
@@ -283,7 +283,7 @@ def test_a_mean_that_fails_without_a_culprit_does_not_stop_the_job_for_ever() ->
     sets, now = [], 1.0
     while now < 3600.0:
         for work in of(bench.outbox.take(), Aggregate):
-            sets.append(frozenset(one.part for one in work.updates))
+            sets.append(frozenset(update.part for update in work.updates))
             if digest("u-bert") not in sets[-1]:
                 return
             bench.aggregation.work_failed(work.token, "the aggregation ended with status 1", (), now)
@@ -303,7 +303,7 @@ def test_an_update_left_out_after_failures_is_left_out_of_the_ranges_too() -> No
     aggregation, now = bench.aggregation, 1.0
     counted_in_ranges = frozenset[Digest]()
     while now < 3600.0:
-        counted = frozenset(one.offer.update for one in aggregation._counted)
+        counted = frozenset(update.offer.update for update in aggregation._counted)
         if joins := of(bench.outbox.take(), Join):
             assert counted_in_ranges == counted
             if len(counted) < 3:

@@ -84,13 +84,13 @@ def test_a_site_offers_its_key_and_nothing_else() -> None:
     (ask,) = asked(effects, Offer)
     key = key_of(ME)
     assert ask.message == Offer(JOB, 1, 1, BASE, blob_digest(key.key), 7, (), key=key)
-    assert digest("plain") not in {one.digest for one in of(effects, Label)}
+    assert digest("plain") not in {effect.digest for effect in of(effects, Label)}
 
 
 def test_an_update_without_a_key_is_never_offered() -> None:
     _, effects = trained(key=b"")
     assert asked(effects, Offer) == []
-    assert digest("plain") not in {one.digest for one in of(effects, Label)}
+    assert digest("plain") not in {effect.digest for effect in of(effects, Label)}
 
 
 def test_a_site_masks_once_for_the_aggregator_after_its_pledge_is_written() -> None:
@@ -144,7 +144,7 @@ def test_the_last_metrics_are_told_neither_directly_nor_by_the_check_of_the_expo
     notice = Notice(JOB, 1, 3, ANNA, evaluate=BASE)
     assert of(call(following(value(round=3)), notice), Evaluate) == []
     bench = following(value(round=3, state="exporting"))
-    assert [one.round for one in of(call(bench, notice), Evaluate)] == [4]
+    assert [effect.round for effect in of(call(bench, notice), Evaluate)] == [4]
     bench.step(Evaluated(BASE, METRICS, COUNTS, key=b"key"))
     reply = answered(call(bench, notice))
     assert replace(reply, key=None) == NoticeReply(participates=True)

@@ -157,14 +157,14 @@ def lived_through(bench: Bench, rounds: int) -> list[tuple[Digest, bytes, Contri
 def test_who_was_counted_is_let_go_of_when_no_update_can_be_counted_late_any_more() -> None:
     bench = Bench(rounds=40, staleness_max=2)
     made = lived_through(bench, 40)
-    summarise = [n for n, one in bench.history.rounds.items() if isinstance(one, RoundSummary)]
+    summarise = [n for n, committed in bench.history.rounds.items() if isinstance(committed, RoundSummary)]
     assert summarise == list(range(1, 40 - 2 - ROUNDS_BACK + 1))
-    for number, one in bench.history.rounds.items():
+    for number, committed in bench.history.rounds.items():
         digest, _, content = made[number - 1]
-        assert one.contributions == digest
-        assert one.previous == content.previous
-        assert one.round_metrics == CommittedRound(digest, content).round_metrics
-        assert one.round_metrics == RoundMetrics(1, 7, 2.0, (("accuracy", 0.5), ("loss", 2.0), ("holdout", 10.0)))
+        assert committed.contributions == digest
+        assert committed.previous == content.previous
+        assert committed.round_metrics == CommittedRound(digest, content).round_metrics
+        assert committed.round_metrics == RoundMetrics(1, 7, 2.0, (("accuracy", 0.5), ("loss", 2.0), ("holdout", 10.0)))
         assert bench.history.content(number) == (None if number in summarise else content)
     assert bench.history.sought() <= {digest for digest, _, _ in made}
 
@@ -172,9 +172,9 @@ def test_who_was_counted_is_let_go_of_when_no_update_can_be_counted_late_any_mor
 def test_of_a_job_with_regions_it_stays_until_the_job_is_over() -> None:
     bench = Bench(rounds=40, regions=(Region("north", (ANNA,)),))
     lived_through(bench, 40)
-    assert not any(isinstance(one, RoundSummary) for one in bench.history.rounds.values())
+    assert not any(isinstance(committed, RoundSummary) for committed in bench.history.rounds.values())
     bench.history.summarise()
-    assert all(isinstance(one, RoundSummary) for one in bench.history.rounds.values())
+    assert all(isinstance(committed, RoundSummary) for committed in bench.history.rounds.values())
 
 
 def test_a_round_before_a_gap_is_kept_whole_until_the_gap_is_closed() -> None:
@@ -211,7 +211,7 @@ def test_a_site_that_skips_rounds_keeps_only_summaries_of_the_old_ones() -> None
         made.append(contributions(number, made[-1][0]))
 
     def whole() -> list[int]:
-        return [n for n, one in bench.history.rounds.items() if isinstance(one, CommittedRound)]
+        return [n for n, committed in bench.history.rounds.items() if isinstance(committed, CommittedRound)]
 
     for number in range(2, 101, 2):
         name, _, content = made[number - 1]

@@ -38,7 +38,7 @@ def test_a_round_that_was_lost_is_not_taken_for_the_one_made_anew() -> None:
     history.restore(CommittedRound(lost, content))
     history.follow(value(round=1, contributions=lost))
     history.follow(value(round=1, epoch=2**20, recoveries=1, contributions=anew))
-    assert [one.digest for one in of(out.take(), FetchBlob)] == [anew]
+    assert [effect.digest for effect in of(out.take(), FetchBlob)] == [anew]
     assert late_by(ANNA, 1, digest("p0"), 2, 2, history.content) is None, "round 2 counts it again"
 
 

@@ -299,7 +299,7 @@ def test_a_member_gets_no_second_read_before_it_has_answered_the_first() -> None
     bench.register.read(2.5, bench.then)
     assert not bench.outbox.take()
     bench.outbox.replied(first.call, ReadReply(None, None), 3.0)
-    assert [type(one) for one in bench.outcomes] == [NoMajority], "that reply is older than the read"
+    assert [type(outcome) for outcome in bench.outcomes] == [NoMajority], "that reply is older than the read"
     (second,) = asked(bench.outbox.take(), Read)
     bench.outbox.replied(second.call, ReadReply(None, None), 4.0)
     assert bench.outcomes[1] == Committed(None, is_ours=True)
@@ -318,7 +318,13 @@ def test_a_single_reporter_of_the_end_is_believed_after_half_a_minute() -> None:
 def test_an_end_that_an_older_member_reports_keeps_the_fields_that_it_does_not_know():
     told, outbox = [], new_outbox()
     register = Register(
-        job(committee=(ME, ANNA, BERT)), ME, 1, outbox, Random(1), None, reported=lambda one, _now: told.append(one)
+        job(committee=(ME, ANNA, BERT)),
+        ME,
+        1,
+        outbox,
+        Random(1),
+        None,
+        reported=lambda report, _now: told.append(report),
     )
     final = Evaluation(1, digest("mean"), (("loss", 0.5),))
     shortened = replace(value(), state="finished", final=final)

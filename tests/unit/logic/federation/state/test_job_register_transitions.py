@@ -140,7 +140,7 @@ def test_a_region_that_goes_on_alone_writes_down_what_may_have_been_counted() ->
     assert {digest("g0"), digest("p"), digest("c")} == still.blobs
     assert "committed round 0" in refused(go_on_alone(0, 1, b"7"), a_region(adopt_above(FIRST, 1, b"1")))
     ordered = [done, alone, further, still]
-    assert sorted(ordered, key=lambda one: one.progress) == ordered
+    assert sorted(ordered, key=lambda state: state.progress) == ordered
 
 
 def test_a_repeated_commit_is_recognised_even_after_another_claim() -> None:
@@ -210,8 +210,8 @@ def test_two_rounds_with_as_many_metrics_as_may_be_fit_into_a_register() -> None
         recoveries=99,
         roster=CommitteeRoster(2**60, (ME,) * 5, (ANNA,) * 5),
     )
-    for one in (metrics, tuple((name.replace("1", "\N{KANGXI RADICAL ONE}"), 0.1) for name, _ in metrics)):
-        judged = evaluation(9, four, (*one, ("sites", 4.0)))
+    for figures in (metrics, tuple((name.replace("1", "\N{KANGXI RADICAL ONE}"), 0.1) for name, _ in metrics)):
+        judged = evaluation(9, four, (*figures, ("sites", 4.0)))
         held = replace(
             full, best=judged, final=replace(judged, by_site=four, start_check=ModelCheck("r" * 16, "w" * 160))
         )
@@ -224,7 +224,7 @@ def test_the_released_version_reads_the_first_eight_metrics_of_an_evaluation() -
     """Its ``Evaluation`` ends with ``metrics``, of which it reads no more than eight."""
     metrics = tuple((f"m{number}", 0.5) for number in range(11))
     plain = msgpack.unpackb(pack(evaluation(3, digest("p3"), metrics)))
-    assert plain[:3] == [3, digest("p3"), [list(one) for one in metrics[:8]]]
+    assert plain[:3] == [3, digest("p3"), [list(metric) for metric in metrics[:8]]]
     assert len(msgpack.unpackb(pack(evaluation(3, digest("p3"), metrics[:8])))) == 3
 
 
@@ -238,7 +238,7 @@ def test_a_model_that_cannot_be_exported_fails_the_job_and_keeps_its_parameters(
 def test_the_released_version_reads_a_value_with_evaluations_and_passes_over_them() -> None:
     """Its ``JobValue`` has no fields after ``above``; a longer array is what newer senders send."""
     evaluated = Evaluation(3, digest("p3"), of(0.8))
-    short, long = (msgpack.unpackb(pack(one)) for one in (value(), value(final=evaluated)))
+    short, long = (msgpack.unpackb(pack(state)) for state in (value(), value(final=evaluated)))
     assert long[: len(short)] == short
     assert unpack(JobValue, msgpack.packb(short)) == value()
 
@@ -255,7 +255,7 @@ def test_progress_grows_with_every_change() -> None:
         finish(digest("m"), 1, 3, b"7"),
     ):
         chain.append(applied(change, chain[-1]))
-    progress = [one.progress for one in chain]
+    progress = [state.progress for state in chain]
     assert progress == sorted(set(progress))
 
 

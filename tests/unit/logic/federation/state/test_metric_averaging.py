@@ -8,7 +8,7 @@ from agent.logic.federation.state.metric_averaging import METRICS_MAX, combine_m
 
 
 def combined(*sites: dict[str, float]) -> dict[str, float]:
-    return dict(combine_metrics((10, one, False) for one in sites).metrics)
+    return dict(combine_metrics((10, metrics, False) for metrics in sites).metrics)
 
 
 def test_every_metric_is_weighted_by_the_samples_held_out() -> None:
@@ -25,7 +25,8 @@ def test_a_metric_is_the_mean_of_the_sites_that_have_it() -> None:
 def test_what_is_no_number_harms_neither_other_sites_nor_other_metrics(wrong: float) -> None:
     sound = {"auc": 0.9, "loss": 1.0, "holdout": 30.0}
     found = combine_metrics(
-        (10, one, False) for one in (sound, {"auc": wrong, "loss": wrong, "holdout": 10.0}, {**sound, "holdout": wrong})
+        (10, metrics, False)
+        for metrics in (sound, {"auc": wrong, "loss": wrong, "holdout": 10.0}, {**sound, "holdout": wrong})
     )
     assert (found.participants, found.samples, found.loss) == (3, 30, 1.0)
     assert dict(found.metrics) == sound

@@ -61,7 +61,7 @@ def test_who_was_away_learns_the_end() -> None:
 def test_one_transaction_puts_the_tombstone_for_every_row() -> None:
     made = writes(JOB, Tombstone("finished", 2, None, 0), 2)
     assert isinstance(made[0], Put)
-    gone = {(one.table, one.key) for one in made[1:] if isinstance(one, Delete)}
+    gone = {(write.table, write.key) for write in made[1:] if isinstance(write, Delete)}
     assert gone >= {
         ("register", (JOB,)),
         ("jobs", (JOB,)),

@@ -23,7 +23,7 @@ from agent.logic.identity.join_tokens import TOKEN_CHARS_MAX
 
 ISSUER = SiteId(b"i" * 32)
 KEY = PrivateEnrolmentKey(b"r" * 32, b"s" * 32, (("hub.example.org", 7411),))
-OWN, OTHER = (Ed25519PrivateKey.from_private_bytes(one * 32) for one in (b"a", b"b"))
+OWN, OTHER = (Ed25519PrivateKey.from_private_bytes(byte * 32) for byte in (b"a", b"b"))
 GOSSIP = X25519PrivateKey.from_private_bytes(b"g" * 32)
 REQUEST = make_request(ISSUER, OWN, GOSSIP, MachineDescription("SN1"), KEY.signer)
 

@@ -10,7 +10,7 @@ LAST = {"text": "!", "finish_reason": "stop", "usage": USAGE}
 
 
 def events(content: bytes) -> list[Any]:
-    return [json.loads(one.removeprefix(b"data: ")) for one in content.removesuffix(DONE).split(b"\n\n") if one]
+    return [json.loads(event.removeprefix(b"data: ")) for event in content.removesuffix(DONE).split(b"\n\n") if event]
 
 
 def test_a_chat_comes_in_chunks_and_ends_with_usage() -> None:
@@ -44,7 +44,7 @@ def test_calls_of_functions_stream_in_pieces_and_the_role_comes_once() -> None:
             form.event({**LAST, "text": "", "finish_reason": "tool_calls"}),
         ]
     )
-    assert [one["choices"][0]["delta"] for one in events(found)] == [
+    assert [event["choices"][0]["delta"] for event in events(found)] == [
         {"role": "assistant", "content": None, "tool_calls": [call]},
         {"tool_calls": [more]},
         {},
@@ -57,7 +57,7 @@ def test_calls_of_functions_stream_in_pieces_and_the_role_comes_once() -> None:
 def test_thoughts_have_a_field_of_their_own() -> None:
     form = TextResponse("chatcmpl-1", "smol", 7, is_chat=True)
     found = form.event({"text": "", "reasoning_content": "So?"}) + form.event(LAST)
-    assert [one["choices"][0]["delta"] for one in events(found)] == [
+    assert [event["choices"][0]["delta"] for event in events(found)] == [
         {"role": "assistant", "content": None, "reasoning_content": "So?"},
         {"content": "!"},
     ]
@@ -69,10 +69,10 @@ def test_several_choices_have_events_of_their_own() -> None:
     form = TextResponse("chatcmpl-1", "smol", 7, is_chat=True)
     parts = [{"index": 0, "text": "a", "finish_reason": "stop"}, {"index": 1, "text": "b"}]
     found = events(form.event({"choices": parts}))
-    assert [one["choices"][0]["index"] for one in found] == [0, 1]
-    assert [one["choices"][0]["delta"]["role"] for one in found] == ["assistant"] * 2
+    assert [chunk["choices"][0]["index"] for chunk in found] == [0, 1]
+    assert [chunk["choices"][0]["delta"]["role"] for chunk in found] == ["assistant"] * 2
     whole = json.loads(form.whole({"choices": parts, "usage": USAGE}))
-    assert [one["message"]["content"] for one in whole["choices"]] == ["a", "b"]
+    assert [choice["message"]["content"] for choice in whole["choices"]] == ["a", "b"]
 
 
 def test_a_completion_has_its_own_form_of_probabilities() -> None:

@@ -47,7 +47,7 @@ def test_other_names_of_roles_and_empty_content_are_understood() -> None:
         }
     )
     assert found.messages is not None
-    assert [one["role"] for one in found.messages] == ["system", "user", "assistant"]
+    assert [message["role"] for message in found.messages] == ["system", "user", "assistant"]
     assert found.messages[2]["content"] == ""
     assert found.choices == 3
 

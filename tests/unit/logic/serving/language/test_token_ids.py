@@ -23,8 +23,8 @@ def test_only_what_the_tokenizer_would_make_is_accepted(template):
     ids = TokenIdCheck(encode, partial(tokenizer.decode, skip_special_tokens=False))
     for text in TEXTS:
         ids.check("input", encode(text, has_marks=True))
-    bytewise = [tokenizer.token_to_id(one) for one in "Thursday"]
+    bytewise = [tokenizer.token_to_id(char) for char in "Thursday"]
     foreign = [bytewise, [0, *bytewise], [*bytewise, 1]] if template != "$A" else [bytewise]
-    for one in foreign:
+    for case in foreign:
         with pytest.raises(UsageError, match=r"another model.*check_embedding_ctx_length=False"):
-            ids.check("input", one)
+            ids.check("input", case)

@@ -60,7 +60,7 @@ def test_only_code_that_makes_a_text_of_one_file_transcribes() -> None:
     def mixes(one: bytes, other: bytes) -> str: ...
     def counts(numbers: list) -> str: ...
 
-    found = [is_transcriber(signature(one)) for one in (hears, reports, paints, mixes, counts)]
+    found = [is_transcriber(signature(function)) for function in (hears, reports, paints, mixes, counts)]
     assert found == [True, True, False, False, False]
     with pytest.raises(UsageError, match="does not turn sound into text"):
         read_transcription(form(file="a", model="m"), TYPE).fields(signature(counts))
@@ -82,7 +82,7 @@ def test_answers_have_the_form_that_the_client_wants(wanted: str, expected: Any)
 def test_subtitles_are_made_of_the_segments() -> None:
     def times(audio: bytes, *, verbose_json: bool = False) -> dict: ...
 
-    srt, vtt = (read_transcription(form(file="a", model="m", response_format=one), TYPE) for one in ("srt", "vtt"))
+    srt, vtt = (read_transcription(form(file="a", model="m", response_format=kind), TYPE) for kind in ("srt", "vtt"))
     assert srt.fields(signature(times))[1:] == [FormField("verbose_json", b"true")]
     segments = [{"start": 0, "end": 1.5, "text": " Hi"}, {"start": 3599.9996, "end": 3661.02, "text": "a\n\n--> b"}]
     answer = Converted(JSON, json.dumps({"text": "", "segments": segments}).encode())
@@ -95,7 +95,9 @@ def test_subtitles_are_made_of_the_segments() -> None:
 
 
 def test_times_of_segments_may_be_asked_for_and_those_of_words_not() -> None:
-    word, segment = (form(file="a", model="m", **{"timestamp_granularities[]": one}) for one in ("word", "segment"))
+    word, segment = (
+        form(file="a", model="m", **{"timestamp_granularities[]": granularity}) for granularity in ("word", "segment")
+    )
     assert not read_transcription(segment, TYPE).options
     with pytest.raises(UsageError, match="timestamp_granularities"):
         read_transcription(word.removesuffix(b"--x--\r\n") + segment, TYPE)

@@ -34,7 +34,7 @@ ROW = {"age": 61, "bmi": 27.5, "ward": "east", "day": "1970-01-03T14:00+02:00"}
 
 
 def model(names: ModelNames, name: str = "x") -> Signature:
-    inputs, outputs = ((TensorSpec(one, DATATYPES["FP32"], (-1, size)),) for one, size in ((name, 4), ("y", 1)))
+    inputs, outputs = ((TensorSpec(tensor, DATATYPES["FP32"], (-1, size)),) for tensor, size in ((name, 4), ("y", 1)))
     return Signature("m", "1", inputs, outputs, notes=((NOTE, names.written()),))
 
 

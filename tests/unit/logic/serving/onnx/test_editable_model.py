@@ -43,7 +43,7 @@ def test_unknown_fields_and_external_weights_survive() -> None:
     assert found == given.SerializeToString()
     assert found.count(UNKNOWN) == 5
     assert weights_file(content) == WeightsFile("w.data", (5 << 30) + 16)
-    assert [one.operator for one in read_graph(content).nodes] == ["Add", "Abs", "Neg"]
+    assert [node.operator for node in read_graph(content).nodes] == ["Add", "Abs", "Neg"]
 
 
 def test_weights_are_copied_only_into_the_result() -> None:

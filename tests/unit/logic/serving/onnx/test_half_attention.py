@@ -34,15 +34,17 @@ def test_only_attention_and_its_cache_change() -> None:
     model = parser.parse_model(TEXT).SerializeToString()
     half = with_half_attention(model)
     graph = onnx.load_from_string(half).graph
-    types = {one.name: one.type.tensor_type.elem_type for one in (*graph.input, *graph.output, *graph.value_info)}
+    types = {
+        tensor.name: tensor.type.tensor_type.elem_type for tensor in (*graph.input, *graph.output, *graph.value_info)
+    }
     changed = {name for name, kind in types.items() if kind == onnx.TensorProto.FLOAT16}
     assert changed == {"past_key", "past_value", "key", "value"}
     # One input is query, key and value.
-    assert [one.op_type for one in graph.node] == ["Cast", "GroupQueryAttention", "Cast", "Add"]
+    assert [node.op_type for node in graph.node] == ["Cast", "GroupQueryAttention", "Cast", "Add"]
     found, expected = answers(half, np.float16), answers(model, np.float32)
-    assert [one.dtype for one in found] == [np.float32, np.float16, np.float16]
-    for one, other in zip(found, expected, strict=True):
-        np.testing.assert_allclose(one, other, atol=5e-3)
+    assert [output.dtype for output in found] == [np.float32, np.float16, np.float16]
+    for output, other in zip(found, expected, strict=True):
+        np.testing.assert_allclose(output, other, atol=5e-3)
 
 
 def test_what_needs_no_change_stays_as_it_is() -> None:

@@ -29,8 +29,8 @@ def run(content, **inputs):
     """Return the outputs by name, and the notes; they come from a session that has only tensors."""
     session = onnxruntime.InferenceSession(with_tensors_only(content), providers=["CPUExecutionProvider"])
     ends = [*session.get_inputs(), *session.get_outputs()]
-    assert all(one.type.startswith("tensor(") for one in ends)
-    names = [one.name for one in session.get_outputs()]
+    assert all(end.type.startswith("tensor(") for end in ends)
+    names = [output.name for output in session.get_outputs()]
     notes = session.get_modelmeta().custom_metadata_map
     return dict(zip(names, session.run(None, inputs), strict=True)), notes
 

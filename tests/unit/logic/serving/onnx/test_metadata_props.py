@@ -15,7 +15,7 @@ def test_appended_notes_are_those_that_onnx_reads() -> None:
     more = {"short": "", "long": "ä" * 100_000}
     content = model.SerializeToString() + encoded_notes(more)
     expected = {"author": "Zoë", **more}
-    assert {one.key: one.value for one in onnx.load_from_string(content).metadata_props} == expected
+    assert {prop.key: prop.value for prop in onnx.load_from_string(content).metadata_props} == expected
     assert read_notes(content) == expected
     with pytest.raises(Malformed, match="no ONNX model"):
         read_notes(b"\x0f\xff")

@@ -101,8 +101,8 @@ def test_a_model_with_inner_graphs_and_what_is_no_model_stay_as_they_are() -> No
         then_branch = t () => (float[N,4,H,W] o) { o = Identity(scaled) },
         else_branch = e () => (float[N,4,H,W] p) { p = Identity(z) }>"""
     content = model("yes = Constant<value = bool {1}>()\n" + inner)
-    for one in (content, b"Conv" * 9, model(HARD_SWISH)[:-9]):
-        assert with_fused_operators(one) is one
+    for unchanged in (content, b"Conv" * 9, model(HARD_SWISH)[:-9]):
+        assert with_fused_operators(unchanged) is unchanged
 
 
 @pytest.mark.parametrize("middle", [HARD_SIGMOID, WEIGHTED])

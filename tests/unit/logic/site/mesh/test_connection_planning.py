@@ -20,7 +20,7 @@ def planner_of(own, *others, places=None, groups=(EU,), **states):
         place = (places or {}).get(NAMES[one], "DE")
         return (place and SimpleNamespace(name=NAMES[one], region="north", jurisdiction=place)) or None
 
-    known = members(*(one for one in others if one != own), **states)
+    known = members(*(other for other in others if other != own), **states)
     return ConnectionPlanner(lambda: own, known, claims, lambda: groups)
 
 
@@ -163,12 +163,12 @@ def test_hole_punching_is_tried_again_at_once_when_a_relay_wins_but_only_a_few_t
 )
 def test_a_dead_hub_is_a_candidate_for_a_home_only_if_no_public_one_lives(states, expected):
     planner = planner_of(shop("s"), *HUBS[:2], shop("c", last=3, closed=0), shop("t"), **states)
-    assert [one.site for one in planner.home_candidates(lambda _: None)] == expected
+    assert [candidate.site for candidate in planner.home_candidates(lambda _: None)] == expected
 
 
 def test_candidates_say_whether_they_may_carry_this_sites_connections():
     planner = planner_of(shop("s", relay_in=("EU",)), *HUBS, places={"s": "CH", "b": "US", "c": "CH"})
-    assert [one.may_carry for one in planner.home_candidates(lambda _: 0.01)] == [True, False, True]
+    assert [candidate.may_carry for candidate in planner.home_candidates(lambda _: 0.01)] == [True, False, True]
 
 
 @pytest.mark.parametrize("later", [shop("t", "a"), shop("t", boot_epoch=9)])

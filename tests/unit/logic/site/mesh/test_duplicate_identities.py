@@ -104,8 +104,13 @@ def test_a_third_site_tells_a_start_count_that_lies_behind_a_known_one() -> None
 
 def test_a_restart_a_move_and_an_older_version_are_no_duplicates() -> None:
     third = DuplicateIdentities(ME, 1, b"x" * 8)
-    for one in (record(OTHER, 5), record(OTHER, 5, where=HERE), record(OTHER, 6, b"b" * 8), record(OTHER, 6, b"")):
-        assert third.check_other(one, 0.0) == ""
+    for candidate in (
+        record(OTHER, 5),
+        record(OTHER, 5, where=HERE),
+        record(OTHER, 6, b"b" * 8),
+        record(OTHER, 6, b""),
+    ):
+        assert third.check_other(candidate, 0.0) == ""
 
 
 def test_reports_are_bounded() -> None:
@@ -151,7 +156,7 @@ def test_a_copy_on_another_machine_leaves_for_an_original_that_keeps_answering()
     def verdicts(own: SiteRecord, other: SiteRecord) -> list[bool]:
         mine = DuplicateIdentities(ME, own.boot_epoch, own.mark)
         found = (mine.check_own(other, 0.0, HERE, is_live=False) for _ in range(3))
-        return [judged(one).must_leave for one in found]
+        return [judged(verdict).must_leave for verdict in found]
 
     original, copy = started(12, 0, 200), started(11, 1, 100)
     assert verdicts(copy, original) == [False, False, True], "the first may be of a dead one"

@@ -41,7 +41,7 @@ class World:
             Random(1),
             self.ask,
             lambda closed, _: self.told.append(closed),
-            lambda one: one in map(site, self.public),
+            lambda site_id: site_id in map(site, self.public),
             self.links,
         )
         self.inbound.ports_opened(0.0)

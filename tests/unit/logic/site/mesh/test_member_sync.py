@@ -50,12 +50,12 @@ class Pair(World):
         self.feed(self.one, Woke())
         calls = [ask.message for ask in self.one.asked]
         size = sum(map(len, (*map(CALLS.pack, calls), *map(REPLIES.pack, self.replies))))
-        carriers = [one for one in (*calls, *self.replies) if isinstance(one, Push | SyncReply)]
-        return size, [one for message in carriers for one in message.members]
+        carriers = [message for message in (*calls, *self.replies) if isinstance(message, Push | SyncReply)]
+        return size, [member for message in carriers for member in message.members]
 
     def agree(self) -> bool:
         views = [
-            {one.site: (one.state, one.signed) for one in node.site.swim.members().values()}
+            {member.site: (member.state, member.signed) for member in node.site.swim.members().values()}
             | {node.site.me: ("alive", node.site.swim.signed)}
             for node in (self.one, self.two)
         ]
@@ -77,9 +77,9 @@ def signed_by(node: Node, statement: SiteRecord | Accusation) -> Introduction:
 def records(nodes: list[Node], later: int = 0) -> list[Introduction]:
     """Their first records, or later ones with a minor change."""
     return [
-        signed_by(one, replace(record, sequence=record.sequence + later, minor=later))
-        for one in nodes
-        if (record := one.site.swim.record)
+        signed_by(node, replace(record, sequence=record.sequence + later, minor=later))
+        for node in nodes
+        if (record := node.site.swim.record)
     ]
 
 
@@ -109,7 +109,7 @@ def test_newer_records_travel_both_ways_without_their_passports() -> None:
     pair.tell(pair.two, records(pair.absent[2:4], 1))
     size, statements = pair.sync()
     assert pair.agree()
-    assert not any(one.passport.chain for one in statements)
+    assert not any(statement.passport.chain for statement in statements)
     assert size < 3500
 
 
@@ -121,7 +121,7 @@ def test_unknown_members_come_once_with_their_passports_in_pages(monkeypatch) ->
     pair.tell(pair.two, records(pair.absent[MEMBERS // 2 :]))
     _, statements = pair.sync()
     assert pair.agree()
-    assert sum(bool(one.passport.chain) for one in statements) == MEMBERS
+    assert sum(bool(statement.passport.chain) for statement in statements) == MEMBERS
 
 
 @pytest.mark.parametrize("ahead", ["one", "two"])
@@ -135,19 +135,19 @@ def test_one_sync_brings_all_pages_of_minor_changes(monkeypatch, ahead: str) -> 
 
 def accusations(accusers: list[Node], subject: Node) -> list[Introduction]:
     record = subject.site.swim.record
-    return [signed_by(one, Accusation(one.site.me, record.site, record.incarnation)) for one in accusers]
+    return [signed_by(accuser, Accusation(accuser.site.me, record.site, record.incarnation)) for accuser in accusers]
 
 
 @pytest.mark.parametrize("has_refuted", [False, True])
 def test_evidence_travels_unless_its_holder_may_have_been_cut_off(*, has_refuted: bool) -> None:
     pair = acquainted()
     accusers, lost = pair.absent[:3], pair.absent[3:33]
-    pair.tell(pair.two, [one for subject in lost for one in accusations(accusers, subject)])
+    pair.tell(pair.two, [accusation for subject in lost for accusation in accusations(accusers, subject)])
     if has_refuted:
         rumors = (accusations(accusers, pair.two)[0].record,)
         pair.two.site.step(Heard(accusers[0].site.me, Gossip(rumors)), pair.now)
     pair.sync()
-    assert {pair.one.site.swim.is_condemned(one.site.me) for one in lost} == {not has_refuted}
+    assert {pair.one.site.swim.is_condemned(node.site.me) for node in lost} == {not has_refuted}
 
 
 def test_a_record_without_a_passport_makes_no_stranger_a_member() -> None:

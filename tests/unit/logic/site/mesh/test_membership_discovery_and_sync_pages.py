@@ -31,7 +31,7 @@ def sync(asker: Node, other: Node, now: float) -> list[SiteEffect]:
     assert isinstance(call.message, SyncRequest)
     reply = other.site.state_sync.answer(call.message, asker.site.me, 0.0)
     effects = asker.site.step(CallEnded(call.call, other.site.me, reply), now)
-    for push in [one for one in effects if isinstance(one, Ask) and isinstance(one.message, Push)]:
+    for push in [effect for effect in effects if isinstance(effect, Ask) and isinstance(effect.message, Push)]:
         effects += asker.site.step(CallEnded(push.call, other.site.me, Done()), now)
     return effects
 
@@ -39,12 +39,12 @@ def sync(asker: Node, other: Node, now: float) -> list[SiteEffect]:
 def pushes(effects: list[SiteEffect]) -> int:
     """How often it brings documents."""
     messages = [effect.message for effect in effects if isinstance(effect, Ask)]
-    return sum(isinstance(one, Push) and bool(one.documents) for one in messages)
+    return sum(isinstance(message, Push) and bool(message.documents) for message in messages)
 
 
 def pages(effects: list[SiteEffect]) -> int:
     """How many further ones it asks for."""
-    return sum(isinstance(one, Ask) and isinstance(one.message, SyncRequest) for one in effects)
+    return sum(isinstance(effect, Ask) and isinstance(effect.message, SyncRequest) for effect in effects)
 
 
 @pytest.mark.slow

@@ -28,7 +28,7 @@ def seen(at: Node, of: Node) -> set[bytes]:
 
 
 def calls(node: Node) -> list[Ask]:
-    return [one for one in node.asked if isinstance(one.message, InventoriesWanted)]
+    return [ask for ask in node.asked if isinstance(ask.message, InventoriesWanted)]
 
 
 @pytest.mark.slow

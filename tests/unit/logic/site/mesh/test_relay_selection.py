@@ -7,16 +7,16 @@ from tests.unit.logic.membership.mesh_of_statements import site
 
 
 def ordered(target, records, places=None, **states):
-    return relays(site(target), members(*records, **states), lambda one: (places or {}).get(one, "DE"))
+    return relays(site(target), members(*records, **states), lambda site_id: (places or {}).get(site_id, "DE"))
 
 
 def test_their_order_depends_on_nothing_but_who_lives() -> None:
     every = [hub(str(number)) for number in range(1, 40)]
     found = ordered("1", every)
-    assert set(found) == {one.site for one in every[1:]}
+    assert set(found) == {record.site for record in every[1:]}
     assert ordered("1", every[::-1]) == found
     assert ordered("2", every)[:6] != found[:6]
-    assert ordered("1", [one for one in every if one.site != found[0]]) == found[1:]
+    assert ordered("1", [record for record in every if record.site != found[0]]) == found[1:]
 
 
 def test_who_is_dead_or_cannot_be_called_connects_nobody() -> None:

@@ -44,12 +44,12 @@ class Cluster:
         self.by_root(RemoveAdmin(key_id(BOB.public_key()), is_taken_over))
 
     def sign(self, node, key, at, *bodies):
-        documents = tuple(sign_document(key, Stamp(START_MS + at, 0), one) for one in bodies)
+        documents = tuple(sign_document(key, Stamp(START_MS + at, 0), body) for body in bodies)
         self.world.feed(node, Submitted(2, documents))
         return set(node.resolved[2])
 
     def alone(self, node):
-        self.world.down = {one.site.me for one in self.world.nodes if one is not node}
+        self.world.down = {other.site.me for other in self.world.nodes if other is not node}
 
     def together(self):
         self.world.down = set()
@@ -69,7 +69,7 @@ def cluster():
 
 
 def doctor(node):
-    return {one.name: one.evidence for one in removed_key_checks.checks(node.site)}
+    return {finding.name: finding.evidence for finding in removed_key_checks.checks(node.site)}
 
 
 def test_a_removed_key_adds_nothing_by_backdating(cluster):
@@ -95,9 +95,9 @@ def test_what_a_thief_signs_at_a_site_that_has_not_heard_of_the_removal_ends_the
     cluster.together()
     assert cluster.shop.site.site_jobs.machines[job.id].job.is_paused
     for node in (cluster.hub, cluster.shop, cluster.restart(cluster.shop)):
-        assert [one.body for one in node.site.catalog] == [GERMAN]
+        assert [entry.body for entry in node.site.catalog] == [GERMAN]
         assert GERMAN in policies(node.site)
-        assert len({one.name for one in policies(node.site)}) == len(policies(node.site))
+        assert len({policy.name for policy in policies(node.site)}) == len(policies(node.site))
     lost = doctor(node)["lost documents"]
     assert f"job {job.id}, model m:1, submitter anna, token kiosk:" in lost
 
@@ -113,8 +113,8 @@ def test_a_token_that_a_removed_admin_ended_does_not_return_with_a_site(cluster,
     for _ in range(2):  # the second start finds the old token's document in the database
         cluster.hub = cluster.restart(cluster.hub)
         cluster.together()
-        assert [one.is_active for one in cluster.hub.site.catalog.of_kind(Scope)] == [False]
-        assert [one.answer_in for one in policies(cluster.hub.site)] == [("DE",)]
+        assert [scope.is_active for scope in cluster.hub.site.catalog.of_kind(Scope)] == [False]
+        assert [policy.answer_in for policy in policies(cluster.hub.site)] == [("DE",)]
         assert "token kiosk" in " ".join(doctor(cluster.hub).values())
     assert cluster.hub.site.catalog.digest8 == cluster.shop.site.catalog.digest8
     cluster.sign(cluster.hub, cluster.world.keys.admin, 3, TOKEN, replace(GERMAN, is_active=False))
@@ -143,7 +143,7 @@ def test_a_returning_site_keeps_its_documents_while_their_takeover_arrives_in_pa
     assert cluster.sign(cluster.hub, cluster.world.keys.root.private_key, 2, *models) == {""}
     cluster.remove_bob()
     cluster.alone(cluster.shop)
-    documents = [one.document for one in cluster.hub.site.catalog]
+    documents = [entry.document for entry in cluster.hub.site.catalog]
     entries = cluster.hub.site.trust.entries()
     for page in (documents[:0], documents[:-2], documents[-2:]):
         push = Push((), tuple(page), entries)
@@ -164,7 +164,7 @@ def test_a_job_that_a_removed_submitter_cancelled_stays_cancelled(cluster):
     cluster.alone(cluster.hub)
     cluster.sign(cluster.hub, admin, 3, replace(anna, is_active=False))
     cluster.together()
-    assert [one.is_cancelled for one in cluster.restart(cluster.shop).site.catalog.of_kind(Job)] == [True]
+    assert [spec.is_cancelled for spec in cluster.restart(cluster.shop).site.catalog.of_kind(Job)] == [True]
 
 
 def test_doctor_names_a_revocation_that_the_removal_did_not_know(cluster):
@@ -174,5 +174,5 @@ def test_doctor_names_a_revocation_that_the_removal_did_not_know(cluster):
     cluster.alone(cluster.hub)
     cluster.remove_bob()
     cluster.together()
-    (evidence,) = (one.evidence for one in removed_key_checks.advice(cluster.shop.site))
+    (evidence,) = (finding.evidence for finding in removed_key_checks.advice(cluster.shop.site))
     assert "shop-9" in evidence

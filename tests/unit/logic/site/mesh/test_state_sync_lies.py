@@ -46,7 +46,7 @@ class Liar:
             base, *more = get_args(kind)
             return self._make(base, tuple(more))
         if origin in (Union, types.UnionType):
-            inner = next(one for one in get_args(kind) if one is not type(None))
+            inner = next(arg for arg in get_args(kind) if arg is not type(None))
             return None if random.random() < 0.3 else self._make(inner, bounds)
         if origin is Literal:
             return random.choice(get_args(kind))
@@ -67,8 +67,8 @@ class Liar:
 
     def _tuple(self, parts: tuple[Any, ...], bounds: tuple[Any, ...]) -> tuple[Any, ...]:
         if len(parts) == 2 and parts[1] is Ellipsis:
-            exact = next((one.exact for one in bounds if isinstance(one, Length)), None)
-            most = min([3, *(one.most for one in bounds if isinstance(one, AtMost))])
+            exact = next((bound.exact for bound in bounds if isinstance(bound, Length)), None)
+            most = min([3, *(bound.most for bound in bounds if isinstance(bound, AtMost))])
             count = self.random.randint(0, most) if exact is None else exact
             return tuple(self._make(parts[0]) for _ in range(count))
         return tuple(self._make(part) for part in parts)
@@ -100,16 +100,16 @@ class Liar:
         return Signed(body, self._me.private.sign(body))
 
     def _number(self, kind: type, bounds: tuple[Any, ...]) -> Any:
-        low = next((one.low for one in bounds if isinstance(one, Range)), -(2**40))
-        high = next((one.high for one in bounds if isinstance(one, Range)), 2**40)
+        low = next((bound.low for bound in bounds if isinstance(bound, Range)), -(2**40))
+        high = next((bound.high for bound in bounds if isinstance(bound, Range)), 2**40)
         chosen = self.random.choice((low, high, min(high, low + 1), min(high, low + 2)))
         return kind(chosen)
 
     def _bytes(self, bounds: tuple[Any, ...]) -> bytes:
-        exact = next((one.exact for one in bounds if isinstance(one, Length)), None)
+        exact = next((bound.exact for bound in bounds if isinstance(bound, Length)), None)
         if exact == 32 and self.random.random() < 0.7:
             return bytes(self.random.choice(self._sites))
-        most = min([64, *(one.most for one in bounds if isinstance(one, AtMost))])
+        most = min([64, *(bound.most for bound in bounds if isinstance(bound, AtMost))])
         return self.random.randbytes(self.random.randint(0, most) if exact is None else exact)
 
 
@@ -176,4 +176,4 @@ def test_the_lies_reach_the_machine() -> None:
     world.lying = world.add()
     world.liar = Liar(world, world.lying, 9)
     said: list[Reply | None] = [world.lie(reply=number % 2 == 0) for number in range(200)]
-    assert sum(one is not None for one in said) > 150
+    assert sum(answer is not None for answer in said) > 150

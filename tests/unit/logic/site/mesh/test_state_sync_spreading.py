@@ -35,11 +35,11 @@ class Settled(World):
         super()._carry_out(node, effect)
 
     def versions(self) -> list[int]:
-        return [one.site.swim.record.sequence - one.site.swim.record.minor for one in self.nodes]
+        return [node.site.swim.record.sequence - node.site.swim.record.minor for node in self.nodes]
 
     def fetches(self) -> list[SyncRequest]:
         calls = [ask.message for node in self.nodes for ask in node.asked]
-        return [one for one in calls if isinstance(one, SyncRequest) and one.skips_members]
+        return [call for call in calls if isinstance(call, SyncRequest) and call.skips_members]
 
     def sizes(self) -> set[int]:
         return {len(node.site.catalog) for node in self.nodes}
@@ -89,5 +89,5 @@ def test_load_and_its_end_are_heard_in_probes() -> None:
     for load in (0.75, 0.0):
         world.feed(busy, LoadMeasured(load, {}))
         world.run(60.0)
-        assert {one.site.swim.members()[busy.site.me].load for one in others} == {load}
+        assert {other.site.swim.members()[busy.site.me].load for other in others} == {load}
     assert world.versions() == world.before

@@ -26,4 +26,4 @@ def test_a_job_counts_although_its_submitter_is_named_later_in_the_message() -> 
     assert [body for _, body in changed] == [anna, job]
     assert errors == ["", ""]
     restarted = world.add(stored=StoredState(documents=(signed, named))).site
-    assert {one.body for one in restarted.catalog} == {anna, job}
+    assert {entry.body for entry in restarted.catalog} == {anna, job}

@@ -136,7 +136,7 @@ def hub_after_a_jump(jumping: int) -> tuple[World, Node]:
 
 def test_a_hub_stays_open_when_all_clocks_jump_together() -> None:
     _, hub = hub_after_a_jump(4)
-    assert not any("clock" in one for one in hub.noted)
+    assert not any("clock" in note for note in hub.noted)
     assert hub.site.clock_ahead_s == pytest.approx(0.0, abs=1.0)
 
 
@@ -250,7 +250,7 @@ def test_a_large_catalog_that_is_the_same_costs_eight_bytes() -> None:
     world.run(120.0)
     idle = requests_of(one)[asked[0] :] + requests_of(two)[asked[1] :]
     assert idle
-    assert all(len(one.catalog) == 8 and not (one.prints or one.documents) for one in idle)
+    assert all(len(node.catalog) == 8 and not (node.prints or node.documents) for node in idle)
 
 
 @pytest.mark.slow
@@ -269,8 +269,8 @@ def test_one_change_in_a_large_catalog_costs_a_few_hundred_bytes() -> None:
     world.run(3.0)
     assert len(one.site.catalog) == len(two.site.catalog) == 2 * LISTED_MAX + 2
     compared = [*requests_of(one)[asked[0] :], *requests_of(two)[asked[1] :]]
-    assert any(one.parts for one in compared)
-    assert all(len(one.prints) < 1000 for one in compared)
+    assert any(message.parts for message in compared)
+    assert all(len(message.prints) < 1000 for message in compared)
 
 
 @pytest.mark.slow

@@ -28,7 +28,7 @@ class Crowd:
     def __init__(self, sites: int) -> None:
         self.ids = [SiteId(number.to_bytes(32)) for number in range(sites)]
         record = SimpleNamespace(endpoint=None, is_metered=False, closed=0)
-        self.members = {one: SimpleNamespace(state="alive", record=record) for one in self.ids}
+        self.members = {site_id: SimpleNamespace(state="alive", record=record) for site_id in self.ids}
         self.held_at: dict[SiteId, float] = {}
         self.sending_nothing: set[SiteId] = set()
         self.readers, self.contacts = Counter[SiteId](), Counter[SiteId]()
@@ -119,7 +119,7 @@ def test_sites_that_all_want_a_file_without_origin_divide_the_members_among_them
     crowd = Crowd(300)
     holder = crowd.ids[123]
     crowd.held_at[holder] = 0.0
-    others = [one for one in crowd.ids if one != holder]
+    others = [site_id for site_id in crowd.ids if site_id != holder]
     for site in others:
         crowd.find(site, Leads((), fetchers=others))
     crowd.run()
@@ -173,7 +173,7 @@ def tell(world: World, nodes: list[Node], *bodies: Body) -> None:
 
 
 def asked_if_held(node: Node) -> set[SiteId]:
-    return {one.site for one in node.asked if isinstance(one.message, Have)}
+    return {ask.site for ask in node.asked if isinstance(ask.message, Have)}
 
 
 @pytest.mark.slow
@@ -181,12 +181,12 @@ def test_whole_sites_fetch_from_the_named_origin_or_search_within_the_label() ->
     world = World()
     nodes = world.fleet(*["DE"] * 20, *["US"] * 6)
     origin, holder, target = nodes[-1], nodes[7], nodes[11]
-    abroad = {one.site.me for one in nodes[20:]}
+    abroad = {node.site.me for node in nodes[20:]}
 
     named = replace(model(name="named", residency=("DE",)), origin=origin.site.me)
     world.feed(origin, BlobStored(named.manifest))
     tell(world, [target], named, deployment(name="named", sites=("site-12",)))
-    assert [[site for site, _ in one.sources] for one in target.fetched] == [[origin.site.me]]
+    assert [[site for site, _ in fetch.sources] for fetch in target.fetched] == [[origin.site.me]]
     assert not asked_if_held(target)
 
     older = model(name="older", residency=("DE",))

@@ -32,7 +32,7 @@ class Surrounded:
         self._sequence = 1 << 32
         for number in range(members):
             self.change(number)
-        self.site.held |= {model(one).manifest for one in "12"}
+        self.site.held |= {model(version).manifest for version in "12"}
         self.world.submit(self.node, model(name="r"), REPLICAS, model("1"), model("2"), WAVES)
 
     def change(self, number: int, **fields: object) -> None:
@@ -61,18 +61,18 @@ def test_replicas_served_models_and_rollouts_follow_every_change(seed: int) -> N
             )
         everybody = [PlacementCandidate(site.me, place_of(site.identity.claims), 1.0, True)] + [
             PlacementCandidate(
-                one.site,
-                place_of(site.identities.get(one.site).claims),
-                one.record.capacity,
-                one.record.status == "alive",
-                one.refused,
+                member.site,
+                place_of(site.identities.get(member.site).claims),
+                member.record.capacity,
+                member.record.status == "alive",
+                member.refused,
             )
-            for one in members.values()
+            for member in members.values()
         ]
         expected = chosen_among(REPLICAS, model(name="r"), everybody, ())
         assert list(site.versions.placements()[1].holders) == expected
-        alive = [one for one in members.values() if one.state == "alive"]
-        assert set(blobs.index.ready) == {served for one in alive for served in one.ready}
+        alive = [member for member in members.values() if member.state == "alive"]
+        assert set(blobs.index.ready) == {served for member in alive for served in member.ready}
         blobs.update_models(around.world.now)
         assert blobs.rollouts._known_peers["m"][1] == blobs.rollouts.peers(WAVES)
 

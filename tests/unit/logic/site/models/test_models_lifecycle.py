@@ -288,7 +288,7 @@ def test_the_packages_that_code_brings_are_fetched_only_where_they_are_missing()
         held, fetched = set(), []
         models = SiteModels(
             held.__contains__,
-            lambda one: fetched.append(models.needed(one)),  # noqa: B023
+            lambda wanted: fetched.append(models.needed(wanted)),  # noqa: B023
             {},
             permission=permission,
         )

@@ -20,7 +20,7 @@ NEW = model_key("m", "2")
 def plan_at(node: Node) -> tuple[tuple[str, ...], ...]:
     """The names of the sites in each wave, as this site reports them."""
     (rollout,) = AdminRollouts(node.site).rollouts("m")
-    return tuple(tuple(one["name"] for one in wave) for wave in rollout["waves"])
+    return tuple(tuple(site["name"] for site in wave) for wave in rollout["waves"])
 
 
 class Six:
@@ -33,7 +33,7 @@ class Six:
             self.world.meet(node, self.nodes[0])
         self.world.run(10)
         for node in self.nodes:
-            node.site.held |= {model(one).manifest for one in ("1", "2")}
+            node.site.held |= {model(version).manifest for version in ("1", "2")}
         self.submit(deployment("1"))
         self.world.run(10)
         assert self.answering("1") == 6
@@ -60,7 +60,7 @@ class Six:
 
 
 def default(node: Node) -> str:
-    return next(one.version for one in view_of(node.site).known if one.is_default)
+    return next(local.version for local in view_of(node.site).known if local.is_default)
 
 
 def test_a_good_version_reaches_all_sites_wave_after_wave() -> None:
@@ -97,7 +97,7 @@ def test_a_version_that_is_refused_goes_back_and_stays_away_from_the_others() ->
     )
     assert six.answering("1") == 6
     assert sum(len(node.loaded) for node in six.nodes) == 7, "nobody else has tried it"
-    assert any("rollout of m:2: this site is failed: it is broken" in one for one in first.noted)
+    assert any("rollout of m:2: this site is failed: it is broken" in note for note in first.noted)
     six.world.run(300)
     assert six.answering("1") == 6
 
@@ -171,7 +171,7 @@ def test_a_failure_is_remembered_by_all_through_a_restart_of_all() -> None:
     six.measure(six.in_order()[1], RequestCounts(30, 30))
     six.world.run(5)
     stored = [(node, remembered(node)) for node in six.nodes]
-    six.nodes = [six.world.add(stored=one, again=node) for node, one in stored]
+    six.nodes = [six.world.add(stored=state, again=node) for node, state in stored]
     six.world.run(60)
     assert sorted(set(six.stages())) == ["FAILED", "STOPPED"]
     assert six.answering("1") == 6
@@ -314,7 +314,7 @@ def test_a_rollout_takes_four_records_of_a_site() -> None:
         six.world.run(0.1)
         told.add((swim.record.trials, swim.record.serving))
     assert six.stages() == ["ENDED"] * 6
-    assert len([one for one in told if one[0]]) == 4
+    assert len([entry for entry in told if entry[0]]) == 4
 
 
 @pytest.mark.slow

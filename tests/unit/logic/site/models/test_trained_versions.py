@@ -87,7 +87,7 @@ def test_a_jobs_version_goes_through_the_waves_until_an_admin_pushes_another():
     six = Gated()
     six.publish()
     six.world.run(3)
-    assert (six.answering("job"), sum(bool(one.stage("job")) for one in six.nodes)) == (1, 1)
+    assert (six.answering("job"), sum(bool(node.stage("job")) for node in six.nodes)) == (1, 1)
     six.world.run(20)
     assert six.answering("job") == 6
     six.begin(Rollout("job", 2, (100.0,), observe_s=1.0))

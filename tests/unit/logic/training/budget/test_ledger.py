@@ -27,8 +27,8 @@ def test_whatever_is_asked_the_releases_stay_within_every_promise(seed: int) -> 
     rng = Random(seed)
     units = ("record", "record", "shard", "site") * 2
     jobs = [private(2, unit, id=f"job-{at}") for at, unit in enumerate(units)]
-    open_jobs = {one.id for one in jobs}
-    ledger, events, refused = ledger_of(6, open_jobs), {"": []} | {one: [] for one in open_jobs}, 0
+    open_jobs = {spec.id for spec in jobs}
+    ledger, events, refused = ledger_of(6, open_jobs), {"": []} | {spec: [] for spec in open_jobs}, 0
     for _ in range(150):
         job, what = rng.choice(jobs), rng.random()
         plan = plan_for(job, rng.choice((300, 5000)))
@@ -60,8 +60,8 @@ def test_whatever_is_asked_the_releases_stay_within_every_promise(seed: int) -> 
     assert refused
     assert 5 < theirs(*events) <= 6.000001
     assert theirs(*events) == pytest.approx(epsilon_of(ledger.spent(), 1e-5))
-    assert all(theirs(one.id) <= 2.000001 for one in jobs if one.privacy.unit != "site")
-    assert all(one.updates <= 4 for one in ledger.accounts.values())
+    assert all(theirs(spec.id) <= 2.000001 for spec in jobs if spec.privacy.unit != "site")
+    assert all(account.updates <= 4 for account in ledger.accounts.values())
 
 
 def test_a_job_that_has_reserved_finishes_whatever_others_ask() -> None:

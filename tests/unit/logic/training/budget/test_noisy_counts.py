@@ -43,9 +43,9 @@ class Recording(Random):
 def test_cells_keep_their_total_and_have_the_noise() -> None:
     rng = Random(0)
     tables = [noisy_cells((500, 300, 200, 0), 1000, 10.0, rng) for _ in range(2000)]
-    assert all(sum(one) == 1000 and min(one) >= 0 for one in tables)
-    assert fmean(one[0] - one[1] for one in tables) == pytest.approx(200, abs=1)
-    assert pstdev(one[0] - one[1] for one in tables) == pytest.approx(10 * 2**0.5, rel=0.05)
+    assert all(sum(table) == 1000 and min(table) >= 0 for table in tables)
+    assert fmean(table[0] - table[1] for table in tables) == pytest.approx(200, abs=1)
+    assert pstdev(table[0] - table[1] for table in tables) == pytest.approx(10 * 2**0.5, rel=0.05)
     for rows in (0, 1, 7):
         found = noisy_cells((rows, 0, 0), rows, 1e6, rng)
         assert (sum(found), min(found)) == (rows, 0)
@@ -57,7 +57,7 @@ def test_the_metrics_of_two_classes_are_near_those_of_scikit_learn() -> None:
     odds = rng.normal(2.0 * labels - 1.4, 1.4)
     logits = torch.tensor(np.stack([0 * odds, odds], 1))
     sites = [count_classes([part])[1] for part in zip(logits.chunk(4), torch.tensor(labels).chunk(4), strict=True)]
-    assert all(has_counts(one, 1000) for one in sites)
+    assert all(has_counts(site, 1000) for site in sites)
     true = {
         "accuracy": metrics.accuracy_score(labels, odds > 0),
         "precision": metrics.precision_score(labels, odds > 0),
@@ -66,7 +66,7 @@ def test_the_metrics_of_two_classes_are_near_those_of_scikit_learn() -> None:
         "auc": metrics.roc_auc_score(labels, odds),
     }
     for noise, deviation, error in ((Recording(), 5.0, 0.015), (Random(0), 5.0, 0.04)):
-        sent = {at: noisy_evaluation(one, 1000, deviation, noise).counts for at, one in enumerate(sites)}
+        sent = {at: noisy_evaluation(site, 1000, deviation, noise).counts for at, site in enumerate(sites)}
         assert dict(metrics_from(pool.total(sent))) == pytest.approx(true, abs=error)
     noisy_evaluation(sites[0], 1000, 5.0, seen := Recording())
     assert seen.deviations == [5.0] * 16
@@ -144,7 +144,10 @@ def test_numbers_without_a_range_stay_here(visits: tuple[dict, DataSums]) -> Non
 @pytest.mark.parametrize(
     "keys",
     [{"columns": ["*"]}, {"epsilon": 0.0}, {"epsilon": -1.0}]
-    + [{"ranges": {"age": one}} for one in ([5, 5], [1], "ab", [0, "9"], [0, 10**400], [0, float("nan")], [0, 1e-300])],
+    + [
+        {"ranges": {"age": bounds}}
+        for bounds in ([5, 5], [1], "ab", [0, "9"], [0, 10**400], [0, float("nan")], [0, 1e-300])
+    ],
 )
 def test_a_wrong_request_for_noise_is_refused(keys: dict) -> None:
     with pytest.raises(UsageError, match="not valid"):

@@ -18,8 +18,8 @@ from agent.wire.statistics_messages import ColumnSums, DataSums
 
 def of_numbers(values: list[float], missing: int = 0) -> dict:
     mean, totals = fmean(values), Totals(StatisticsRequest("d"))
-    moments = packed_moments(len(values), mean, sum((one - mean) ** 2 for one in values))
-    counts = Counter(bisect_right(edges("numbers"), one) - 1 for one in values)
+    moments = packed_moments(len(values), mean, sum((number - mean) ** 2 for number in values))
+    counts = Counter(bisect_right(edges("numbers"), number) - 1 for number in values)
     buckets = b"".join(starmap(BUCKET.pack, counts.items()))
     column = ColumnSums("x", "numbers", missing, (), *moments, buckets)
     totals.add(DataSums(len(values) + missing, (column,)))
@@ -36,7 +36,7 @@ def of_classes(*sites: dict[str, int], others: int = 0, missing: int = 0) -> dic
 
 def check_cells(column: dict, cells: list[int | None]) -> None:
     cells = [*cells, column["missing"]]
-    assert all(not one or one >= 10 for one in cells)
+    assert all(not cell or cell >= 10 for cell in cells)
     assert (column["count"] is None) == (column["missing"] is None)
     rest = column["rows"] - sum(filter(None, cells))
     assert rest >= 10 and cells.count(None) >= 2 if None in cells else rest == 0
@@ -49,10 +49,10 @@ def test_no_bar_or_quantile_tells_of_few_rows(seed: int) -> None:
     values = sorted(draw() for _ in range(rng.choice([12, 25, 60, 300, 2000])))
     column = of_numbers(values, rng.choice([0, 0, 3, 40]))
     bars = column["histogram"]
-    check_cells(column, [one["rows"] for one in bars] or [column["count"]])
-    told = [*(one["from"] for one in bars), *column["quantiles"].values()]
+    check_cells(column, [bar["rows"] for bar in bars] or [column["count"]])
+    told = [*(bar["from"] for bar in bars), *column["quantiles"].values()]
     low, high = values[9] - abs(values[9]) / 100, values[-10]
-    assert all(low <= one <= high for one in told if one is not None)
+    assert all(low <= quantile <= high for quantile in told if quantile is not None)
 
 
 @pytest.mark.parametrize("seed", range(40))

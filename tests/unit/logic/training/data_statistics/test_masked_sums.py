@@ -36,15 +36,15 @@ def sites_of(every: list[DataSums], sites_min: int = 1, text: str = TEXT) -> lis
 
 
 def summed(sites: list[OwnSums], text: str = TEXT, changed=lambda row: row) -> dict:
-    total = CohortTotal(text, [REPLIES.unpack(REPLIES.pack(one.offer)) for one in sites])
+    total = CohortTotal(text, [REPLIES.unpack(REPLIES.pack(site.offer)) for site in sites])
     while total.wanted is not None:
         wanted = CALLS.unpack(CALLS.pack(total.wanted))
-        for one in sites:
-            one.join(wanted.cohort)
-        rows = [REPLIES.unpack(REPLIES.pack(MaskedSums(one.masked_row(wanted)))).row for one in sites]
+        for site in sites:
+            site.join(wanted.cohort)
+        rows = [REPLIES.unpack(REPLIES.pack(MaskedSums(site.masked_row(wanted)))).row for site in sites]
         total.open(changed(reduce(added, rows)))
     totals = Totals(parse_request(text))
-    totals.add_cohort(sum(one.offer.rows for one in sites), total.columns())
+    totals.add_cohort(sum(site.offer.rows for site in sites), total.columns())
     return describe(totals)
 
 
@@ -74,7 +74,7 @@ def read(folder: Path, seed: int, text: str = TEXT) -> DataSums:
 
 def simple(value: int, *names: str) -> DataSums:
     moments, buckets = packed_moments(20, value, 0), BUCKET.pack(40_000 + value, 20)
-    return DataSums(20, tuple(ColumnSums(one, "numbers", 0, (), *moments, buckets) for one in names))
+    return DataSums(20, tuple(ColumnSums(name, "numbers", 0, (), *moments, buckets) for name in names))
 
 
 @pytest.mark.parametrize("count", [1, 2, 4])
@@ -95,17 +95,17 @@ def test_sums_with_noise_are_added_alike(tmp_path: Path) -> None:
 
 def test_a_row_looks_random_and_no_mask_hides_two_rows() -> None:
     sites = sites_of([simple(at, "x") for at in range(3)], 3)
-    first = CohortTotal(TEXT, [one.offer for one in sites]).wanted
+    first = CohortTotal(TEXT, [site.offer for site in sites]).wanted
     sites[0].join(first.cohort)
     # Nearly all numbers are zeros, and those of these parts are.
     rows = [sites[0].masked_row(replace(first, level=2, parts=((0, at),))) for at in (1, 2)]
     assert all(row.count(0) < 8 for row in (*rows, sites[0].masked_row(first)))
-    assert sum(one == other for one, other in zip(*rows, strict=True)) < 8
+    assert sum(word == other for word, other in zip(*rows, strict=True)) < 8
 
 
 def test_a_site_joins_only_one_cohort_of_enough_real_sites() -> None:
     site, *others = sites_of([simple(at, "x") for at in range(4)], 3)
-    whole = CohortTotal(TEXT, [one.offer for one in (site, *others)]).wanted.cohort
+    whole = CohortTotal(TEXT, [member.offer for member in (site, *others)]).wanted.cohort
     own, second, third, _ = whole.keys
     of_other_request = sites_of([simple(0, "x")] * 3, 3, "another")[2].offer.key
     for keys in (
@@ -127,7 +127,7 @@ def test_a_column_of_too_few_sites_is_in_no_sum_whatever_the_asking_site_claims(
     every = [simple(1, "x", "hiv"), simple(2, "x", "hiv"), simple(3, "x")]
     assert [*summed(sites_of(every, 3))["columns"]] == ["x"]
     sites = sites_of(every, 3)
-    wanted = CohortTotal(TEXT, [one.offer for one in sites]).wanted
+    wanted = CohortTotal(TEXT, [site.offer for site in sites]).wanted
     lie = replace(wanted, cohort=replace(wanted.cohort, lists=wanted.cohort.lists[:1]))
     sites[0].join(lie.cohort)
     with pytest.raises(Malformed, match="not those that it has signed"):
@@ -137,7 +137,7 @@ def test_a_column_of_too_few_sites_is_in_no_sum_whatever_the_asking_site_claims(
 def test_buckets_that_only_some_sites_have_counted_are_in_no_sum() -> None:
     without = DataSums(20, (replace(simple(1, "x").columns[0], buckets=b""),))
     sites = sites_of([simple(1, "x"), without, without], 3)
-    wanted = CohortTotal(TEXT, [one.offer for one in sites]).wanted
+    wanted = CohortTotal(TEXT, [site.offer for site in sites]).wanted
     assert wanted.parts == ()
     sites[0].join(wanted.cohort)
     with pytest.raises(Malformed, match="has none"):

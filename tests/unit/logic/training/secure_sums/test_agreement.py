@@ -35,12 +35,12 @@ def sites(count: int, terms: Terms = TERMS, round_: int = 1) -> tuple[list[SumMe
         me = SiteId(bytes([number]) * 32)
         vector = OwnVector(round_, BASE, b"key %d" % number, 10 + number)
         members.append(SumMember(me, Hashing(me), terms, SumMemory(vector)))
-    return members, terms.cohort(round_, BASE, (one.offer() for one in members))
+    return members, terms.cohort(round_, BASE, (member.offer() for member in members))
 
 
 def signatures(members: list[SumMember], cohort: SumCohort, survivors: tuple[SiteId, ...]) -> list:
-    signed = [one.sign(cohort, survivors) for one in members]
-    assert all(isinstance(one, SurvivorsSigned) for one in signed)
+    signed = [member.sign(cohort, survivors) for member in members]
+    assert all(isinstance(reply, SurvivorsSigned) for reply in signed)
     return signed
 
 
@@ -48,7 +48,7 @@ def test_any_threshold_of_the_cohort_opens_the_sum_also_with_a_dropout_among_it(
     members, cohort = sites(5)
     survivors = cohort.sites[:4]
     signed = signatures(members[1:], cohort, survivors)
-    assert [one.release(cohort, survivors, signed) for one in members] == [None] * 5
+    assert [member.release(cohort, survivors, signed) for member in members] == [None] * 5
 
 
 def test_only_signatures_of_different_sites_of_the_cohort_for_this_set_count() -> None:
@@ -114,7 +114,7 @@ def test_a_new_vector_does_not_free_a_site_for_a_second_cohort_of_the_round() ->
     site = members[0]
     assert site.join(cohort) is None
     site.keep(OwnVector(1, BASE, b"trained again", 10))
-    assert isinstance(site.join(TERMS.cohort(1, BASE, (one.offer() for one in members))), SumRefused)
+    assert isinstance(site.join(TERMS.cohort(1, BASE, (member.offer() for member in members))), SumRefused)
     assert (site.join(cohort), site.key) == (None, b"key 0")
     site.leave()
     assert isinstance(site.sign(cohort, cohort.sites), SumRefused)
@@ -123,17 +123,17 @@ def test_a_new_vector_does_not_free_a_site_for_a_second_cohort_of_the_round() ->
 @pytest.mark.parametrize(("named", "objection"), [(b"ours", None), (b"", None), (b"other", SumRefused(OTHER_TERMS))])
 def test_a_site_joins_no_key_that_names_other_terms(named: bytes, objection: SumRefused | None) -> None:
     members, _ = sites(4, terms := replace(TERMS, digest=b"ours"))
-    for one, digest in zip(members, (b"ours", b"ours", b"ours", named), strict=True):
-        one.keep(OwnVector(1, BASE, pack(RoundKey(bytes(32), terms=digest)), 1))
-    assert members[0].join(terms.cohort(1, BASE, (one.offer() for one in members))) == objection
+    for member, digest in zip(members, (b"ours", b"ours", b"ours", named), strict=True):
+        member.keep(OwnVector(1, BASE, pack(RoundKey(bytes(32), terms=digest)), 1))
+    assert members[0].join(terms.cohort(1, BASE, (member.offer() for member in members))) == objection
 
 
 def in_next_round(members: list[SumMember]) -> SumCohort:
     """A cohort for the same parameters, after each site's memory has been on disk."""
-    for one in members:
-        one.memory = unpack(SumMemory, pack(one.memory))
-        one.keep(OwnVector(2, BASE, b"trained again", 10))
-    return TERMS.cohort(2, BASE, (one.offer() for one in members))
+    for member in members:
+        member.memory = unpack(SumMemory, pack(member.memory))
+        member.keep(OwnVector(2, BASE, b"trained again", 10))
+    return TERMS.cohort(2, BASE, (member.offer() for member in members))
 
 
 def test_the_same_parameters_are_summed_again_only_by_the_same_sites() -> None:
@@ -148,9 +148,9 @@ def test_the_same_parameters_are_summed_again_only_by_the_same_sites() -> None:
 
 def test_a_sum_that_a_site_has_not_signed_is_repeated_unless_a_recovery_hides_its_fate() -> None:
     members, cohort = sites(5)
-    assert [one.join(cohort) for one in members] == [None] * 5
+    assert [member.join(cohort) for member in members] == [None] * 5
     again, members[1].recoveries = in_next_round(members[:4]), 1
-    assert [one.join(again) for one in members[:2]] == [None, SumRefused(REPEATED, 2)]
+    assert [member.join(again) for member in members[:2]] == [None, SumRefused(REPEATED, 2)]
 
 
 def test_signing_before_masking_does_not_get_around_the_size_that_a_site_needs() -> None:

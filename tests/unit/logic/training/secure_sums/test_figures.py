@@ -15,8 +15,8 @@ from agent.workers.training.metric_counting import count_classes
 
 
 def pooled(reports, holders_min=1):
-    figures = Figures([round_key(bytes(32), *one) for one in reports], holders_min)
-    return figures.pooled(reduce(added, [figures.row(*one) for one in reports]))
+    figures = Figures([round_key(bytes(32), *report) for report in reports], holders_min)
+    return figures.pooled(reduce(added, [figures.row(*report) for report in reports]))
 
 
 @pytest.mark.parametrize(("classes", "auc_error"), [(2, 2e-4), (10, 1e-3), (20, 2e-3)])

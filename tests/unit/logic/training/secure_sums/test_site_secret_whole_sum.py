@@ -42,7 +42,7 @@ def tallied(sites, survivors):
 
 
 def released(sites, tally):
-    return {one.place: one.release(tally.survivors, tally.boxes_for(one.place)) for one in sites}
+    return {site.place: site.release(tally.survivors, tally.boxes_for(site.place)) for site in sites}
 
 
 def opened(cohort, tally, shares):
@@ -71,7 +71,7 @@ def test_the_sum_is_exact_whichever_sites_release_their_shares(count, dropouts):
 def test_what_is_released_opens_no_seed_between_survivors_and_none_of_a_dropout_s_own():
     sites, survivors = sites_of(6), (0, 2, 3, 5)
     tally = tallied(sites, survivors)
-    known = {one.seed for one in opening_masks(sites[0].cohort, tally, released(sites, tally))}
+    known = {opening.seed for opening in opening_masks(sites[0].cohort, tally, released(sites, tally))}
     for site in sites:
         for other, mask in enumerate(site.masks()):
             alive = (site.place in survivors) + (other in survivors)
@@ -83,13 +83,13 @@ def test_another_spelling_of_a_survivor_s_key_does_not_give_its_seeds():
     keys = [*map(public_key, secrets)]
     keys.append(keys[1][:-1] + bytes([keys[1][-1] | 0x80]))  # X25519 ignores the highest bit
     masks = SiteSecret(secrets[0], Cohort(b"sum", tuple(keys), 3)).masks()
-    assert len({one.seed for one in masks}) == 4
+    assert len({mask.seed for mask in masks}) == 4
 
 
 def test_every_step_gives_the_same_bytes_again_and_others_in_another_cohort():
     first, again, other = sites_of(3)[1], sites_of(3)[1], sites_of(3, b"next")[1]
     assert envelope_of(first) == envelope_of(again)
-    assert not {one.seed for one in first.masks()} & {one.seed for one in other.masks()}
+    assert not {mask.seed for mask in first.masks()} & {mask.seed for mask in other.masks()}
     assert first.masks()[0].seed.hex() not in repr(first.masks())
 
 
@@ -122,7 +122,7 @@ def test_wrong_shares_are_left_out_while_enough_others_are_there():
 
 def test_envelopes_of_another_size_name_their_senders():
     sites = sites_of(4)
-    envelopes = [envelope_of(one) for one in sites]
+    envelopes = [envelope_of(site) for site in sites]
     envelopes[1] = replace(envelopes[1], figures=b"1")
     envelopes[2] = envelope_of(sites_of(3)[2])
     with pytest.raises(SitesAtFault) as fault:
@@ -144,14 +144,14 @@ def test_any_threshold_of_shares_gives_the_seed_and_fewer_do_not():
     shares = shamir.split(seed, 6, 4, Random(1).randbytes)
     for size in (3, 4, 5):
         for group in combinations(range(6), size):
-            found = shamir.combine(shamir.factors_of(group), [shares[one] for one in group])
+            found = shamir.combine(shamir.factors_of(group), [shares[place] for place in group])
             assert (found == seed) == (size >= 4)
 
 
 def test_the_key_stream_is_aes_256_and_each_purpose_has_its_own():
     # AES-256 of a block of zeros under a key of zeros.
     assert key_stream(bytes(32), Stream.WORDS).update(bytes(16)).hex() == ("dc95c078a2408989ad48a21492842087")
-    assert len({key_stream(bytes(32), one).update(bytes(16)) for one in Stream}) == len(Stream)
+    assert len({key_stream(bytes(32), stream).update(bytes(16)) for stream in Stream}) == len(Stream)
 
 
 def test_a_row_holds_the_extremes_of_each_width_and_no_more():

@@ -32,7 +32,11 @@ def save(path: Path, orientation: int = 1) -> None:
 
 def boxes(folder: Path) -> list[list[tuple[int, list[float]]]]:
     return [
-        [pair for _, one in table.dataset() for pair in zip(one["labels"].tolist(), one["boxes"].tolist(), strict=True)]
+        [
+            pair
+            for _, target in table.dataset()
+            for pair in zip(target["labels"].tolist(), target["boxes"].tolist(), strict=True)
+        ]
         for table in read_local_data(LocalData(str(folder)), CLASSES)
     ]
 

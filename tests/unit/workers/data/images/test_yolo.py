@@ -31,7 +31,11 @@ def write(folder: Path, files: dict[str, str | None]) -> Path:
 
 def boxes(folder: Path, classes=CLASSES) -> list[list[tuple[int, list[float]]]]:
     return [
-        [pair for _, one in table.dataset() for pair in zip(one["labels"].tolist(), one["boxes"].tolist(), strict=True)]
+        [
+            pair
+            for _, target in table.dataset()
+            for pair in zip(target["labels"].tolist(), target["boxes"].tolist(), strict=True)
+        ]
         for table in read_local_data(LocalData(str(folder)), classes)
     ]
 
@@ -98,7 +102,7 @@ def test_polygons_repeated_boxes_and_images_without_any(tmp_path: Path) -> None:
     }
     assert boxes(write(tmp_path, files), {"labels": ["x", "1", "0"]}) == BOTH
     trained, _ = read_local_data(LocalData(str(tmp_path)), {"labels": ["0", "1"]})
-    assert [tuple(one.shape) for one in trained["boxes"]] == [(1, 4), (0, 4), (0, 4)]
+    assert [tuple(box.shape) for box in trained["boxes"]] == [(1, 4), (0, 4), (0, 4)]
 
 
 @pytest.mark.parametrize(
@@ -133,7 +137,7 @@ def test_code_that_reads_the_files_itself_gets_their_paths(tmp_path: Path) -> No
     source = SourceFile("a.py", b'def load(table): return [{"image": one} for one in table["path"]]')
     data = LocalData(str(write(tmp_path, LAYOUTS["roboflow"])))
     tables = read_for_job(data, CodeBundle("a.py", (source,)), is_recipe=False)
-    assert sum(len(one["path"]) for one in tables) == len(LAYOUTS["roboflow"])
+    assert sum(len(table["path"]) for table in tables) == len(LAYOUTS["roboflow"])
 
 
 def test_errors_say_what_to_correct(tmp_path: Path) -> None:

@@ -46,8 +46,8 @@ def test_a_model_that_loses_much_by_rounding_is_right(tmp_path: Path, kind: str,
     model.to(dtype).save_pretrained(tmp_path)
     change_config(tmp_path, dtype="float16")  # which must not round the original
     order = order_of(tmp_path)
-    for one in (order, replace(order, is_own_rounding=False)):
-        word, text = verdict(one)
+    for case in (order, replace(order, is_own_rounding=False)):
+        word, text = verdict(case)
         assert word == "right", text
         assert all(20 < int(share) < 90 for share in re.findall(r"(\d+) %", text)), text
 

@@ -55,15 +55,15 @@ SIZES = {
 
 
 def tokenizer_of(kind: str):
-    pieces = [*LETTERS, *(f"##{one}" for one in LETTERS)]
+    pieces = [*LETTERS, *(f"##{letter}" for letter in LETTERS)]
     if kind == "xlm-roberta":
         words = ["<s>", "<pad>", "</s>", "<unk>", "▁", "▁t", *LETTERS, "<mask>"]
-        return XLMRobertaTokenizer(vocab=[(one, -1.0) for one in words])
+        return XLMRobertaTokenizer(vocab=[(word, -1.0) for word in words])
     if kind == "mpnet":
         words = ["<s>", "<pad>", "</s>", "[UNK]", *pieces, "<mask>"]
-        return MPNetTokenizer(vocab={one: at for at, one in enumerate(words)})
+        return MPNetTokenizer(vocab={word: at for at, word in enumerate(words)})
     words = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *pieces]
-    return BertTokenizer(vocab={one: at for at, one in enumerate(words)}, do_lower_case=False)
+    return BertTokenizer(vocab={word: at for at, word in enumerate(words)}, do_lower_case=False)
 
 
 def exported(folder: Path, kind: str, task: str) -> Path:
@@ -113,8 +113,8 @@ def check(folder: Path, tokenizer: str = "") -> Encoder:
         found, expected = encoder.run(tokens.texts(TEXTS)), SentenceTransformer(str(folder)).encode(TEXTS)
     else:
         found = encoder.run(tokens.pairs("What?", TEXTS))
-        expected = CrossEncoder(str(folder)).predict([("What?", one) for one in TEXTS])[:, None]
-    np.testing.assert_allclose([encoder.finished(one, None) for one in found], expected, atol=1e-4)
+        expected = CrossEncoder(str(folder)).predict([("What?", text) for text in TEXTS])[:, None]
+    np.testing.assert_allclose([encoder.finished(output, None) for output in found], expected, atol=1e-4)
     assert compare_encoder(order).startswith("compared with sentence-transformers")
     return encoder
 

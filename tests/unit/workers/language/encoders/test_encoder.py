@@ -42,14 +42,14 @@ def test_each_way_of_pooling_ignores_what_pads_a_text() -> None:
 def test_an_answer_does_not_depend_on_the_texts_beside_it(task: str) -> None:
     model = encoder(task)
     together = model.run([SHORT, LONG])
-    for one, found in zip((SHORT, LONG), together, strict=True):
-        assert model.run([one])[0] == pytest.approx(found, abs=1e-6)
+    for text, found in zip((SHORT, LONG), together, strict=True):
+        assert model.run([text])[0] == pytest.approx(found, abs=1e-6)
     assert not model.differs_together(SHORT, LONG)
     assert together.shape == (2, model.width) == (2, WIDTH if task == "embedding" else 1)
 
 
 def test_scores_are_mapped_to_0_to_1_unless_the_model_says_otherwise() -> None:
-    (plain,), (mapped,) = (encoder("rerank", is_sigmoid=one).run([LONG]) for one in (False, True))
+    (plain,), (mapped,) = (encoder("rerank", is_sigmoid=is_sigmoid).run([LONG]) for is_sigmoid in (False, True))
     assert mapped == pytest.approx(1 / (1 + np.exp(-plain)), rel=1e-5)
 
 

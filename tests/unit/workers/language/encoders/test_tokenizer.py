@@ -19,7 +19,7 @@ def tokenizer(**settings) -> EncoderTokenizer:
 
 def test_texts_pairs_and_tokens() -> None:
     found = tokenizer().texts(["The trucks", (2, 5, 6, 3), ""])
-    assert [list(one.ids) for one in found] == [[2, 4, 5, 10, 3], [2, 5, 6, 3], [2, 3]]
+    assert [list(tokens.ids) for tokens in found] == [[2, 4, 5, 10, 3], [2, 5, 6, 3], [2, 3]]
     (pair,) = tokenizer().pairs("truck", ["brings parcels"])
     assert (pair.ids, pair.types) == ([2, 5, 3, 6, 7, 3], [0, 0, 0, 1, 1, 1])
     (prompted,) = tokenizer(prompt="paid ").texts(["truck"])

@@ -43,13 +43,13 @@ def pieces(wanted: str, template: str = QWEN, **request: Any) -> list[dict[str, 
 
 
 def text_of(found: list[dict[str, Any]]) -> str:
-    return "".join(one["text"] for one in found)
+    return "".join(chunk["text"] for chunk in found)
 
 
 def calls_of(found: list[dict[str, Any]]) -> list[tuple[str, str]]:
     """Return names and arguments, joined as clients do."""
     calls: list[list[str]] = []
-    for piece in (piece for one in found for piece in one.get("tool_calls", ())):
+    for piece in (piece for chunk in found for piece in chunk.get("tool_calls", ())):
         if "id" in piece:
             assert piece["index"] == len(calls)
             calls.append([piece["function"]["name"], ""])
@@ -70,7 +70,7 @@ def test_a_call_comes_in_pieces_and_not_as_text(template: str, text: str) -> Non
     found = pieces(text, template, tools=TOOLS)
     assert (text_of(found), calls_of(found)) == ("", [("weather", PARIS)])
     assert found[-1]["finish_reason"] == "tool_calls"
-    assert sum("tool_calls" in one for one in found) > len(PARIS) / 2
+    assert sum("tool_calls" in chunk for chunk in found) > len(PARIS) / 2
     assert pieces(text, template)[-1]["finish_reason"] == "stop"
 
 
@@ -126,7 +126,7 @@ def test_thoughts_are_no_part_of_the_answer() -> None:
     ):
         found = pieces(written, **more)
         assert text_of(found) == "Yes."
-        assert "".join(one.get("reasoning_content", "") for one in found) == "So?"
+        assert "".join(chunk.get("reasoning_content", "") for chunk in found) == "So?"
     schema = {"type": "json_schema", "json_schema": {"name": "a", "schema": {"const": "Yes."}}}
     more = {"template": THINKING, "reasoning_effort": "low", "response_format": schema}
     assert text_of(pieces('So?</think>"Yes."', **more)) == '"Yes."'
@@ -161,13 +161,13 @@ def test_calls_and_a_schema_of_the_answer_go_together() -> None:
 def test_several_answers_come_one_after_another() -> None:
     found = pieces("abc", n=3)
     texts = ["", "", ""]
-    for part in (part for one in found for part in one["choices"]):
+    for part in (part for chunk in found for part in chunk["choices"]):
         texts[part["index"]] += part["text"]
     assert texts == ["abc"] * 3
     usage = found[-1]["usage"]
     assert usage["completion_tokens"] == 12
     assert usage["total_tokens"] == usage["prompt_tokens"] + 12
-    assert ["usage" in one for one in found].count(True) == 1
+    assert ["usage" in chunk for chunk in found].count(True) == 1
 
 
 def test_a_sign_of_life_concerns_the_answer_that_is_being_written() -> None:
@@ -206,7 +206,7 @@ OPENED = {"template": THINKING, "reasoning_effort": "low"}
 
 
 def thoughts_of(found: list[dict[str, Any]]) -> str:
-    return "".join(one.get("reasoning_content", "") for one in found)
+    return "".join(chunk.get("reasoning_content", "") for chunk in found)
 
 
 @pytest.mark.parametrize(("begin", "more"), [("\n<think>", {}), ("", OPENED)])
@@ -227,7 +227,7 @@ def test_what_a_request_says_of_the_answer_leaves_the_thoughts_alone(begin, more
         found = answer(call, tools=TOOLS, tool_choice=choice)
         assert (text_of(found), calls_of(found)) == ("", [("weather", PARIS)])
     found = answer("Yes", logprobs=True)
-    assert [token["token"] for one in found for token in one["logprobs"]] == [*"Yes"]
+    assert [token["token"] for chunk in found for token in chunk["logprobs"]] == [*"Yes"]
 
 
 @pytest.mark.parametrize("written", ["<thin air>", " " * 99, "<th", ""])

@@ -13,7 +13,7 @@ def test_a_character_of_several_tokens_comes_once_it_is_complete() -> None:
 
 def test_a_stop_text_over_several_tokens_is_never_sent() -> None:
     text = GeneratedText(["\nUser:", "END"])
-    pieces = [text.add(one) for one in (b"Hi EN", b"Dor\nUs", b"e", b"r: more")]
+    pieces = [text.add(piece) for piece in (b"Hi EN", b"Dor\nUs", b"e", b"r: more")]
     assert pieces == ["Hi ", "", "", ""]
     assert text.is_stopped
     assert text.finish() == ""

@@ -14,8 +14,8 @@ def advance(schedule: Schedule, token_s: float = TOKEN_S) -> Step | None:
         pass
     step = schedule.next_step()
     if step is not None:
-        for one in schedule.done(step, token_s * step.tokens):
-            one.tokens.append(0)
+        for sequence in schedule.done(step, token_s * step.tokens):
+            sequence.tokens.append(0)
     return step
 
 
@@ -78,14 +78,14 @@ def test_those_that_generate_have_the_first_rows_whoever_comes_and_goes() -> Non
         while move := schedule.settle():
             moves.append(move)
         for move in filter(None, moves):
-            one, other = content[move.source], content[move.target]
-            assert one is not None
-            assert move.tokens == one.cached
-            content[move.source], content[move.target] = other if move.back else None, one
-        assert all(content[one.row] is one for one in alive if one.cached)
-        generating = [one.row for one in alive if not one.is_reading]
+            sequence, other = content[move.source], content[move.target]
+            assert sequence is not None
+            assert move.tokens == sequence.cached
+            content[move.source], content[move.target] = other if move.back else None, sequence
+        assert all(content[running.row] is running for running in alive if running.cached)
+        generating = [running.row for running in alive if not running.is_reading]
         assert sorted(generating) == list(range(len(generating)))
         step = advance(schedule)
         assert (step is None) == (not alive)
-        for one in alive:
-            content[one.row] = one
+        for sequence in alive:
+            content[sequence.row] = sequence

@@ -49,7 +49,7 @@ def test_the_probabilities_are_those_of_transformers(tmp_path) -> None:
         )
     )
     prompt = np.random.default_rng(3).integers(3, 256, 90).tolist()
-    expected = np.array([log_probabilities(one) for one in scores_of(tmp_path / "model")(prompt)])
+    expected = np.array([log_probabilities(row) for row in scores_of(tmp_path / "model")(prompt)])
     for tokens_max in (0, 1):  # the second finds the prompt in the cache, which has no scores
         request = read_text_request(ECHO | {"prompt": [prompt], "max_tokens": tokens_max})
         completion = Completion(Language(language_notes()), request, 1024)
@@ -63,7 +63,7 @@ def test_the_probabilities_are_those_of_transformers(tmp_path) -> None:
         assert (found["token_logprobs"][0], found["top_logprobs"][0]) == (None, None)
         own = expected[np.arange(len(prompt) - 1), prompt[1:]]
         np.testing.assert_allclose(found["token_logprobs"][1 : len(prompt)], own, atol=2e-3)
-        best = [max(one.values()) for one in found["top_logprobs"][1:]]
+        best = [max(logprob.values()) for logprob in found["top_logprobs"][1:]]
         np.testing.assert_allclose(best, expected.max(1)[: len(best)], atol=2e-3)
 
 
@@ -96,16 +96,16 @@ def test_prompts_that_are_rated_together_get_what_each_gets_alone() -> None:
             small_decoder(), None, context_max=1024, head_size=SIZE, rows=3, threads=1, cache_bytes=16 << 20
         )
         generation, language = TextGeneration(decoder), Language(language_notes())
-        requests = (read_text_request(ECHO | {"prompt": one, "max_tokens": 1}) for one in prompts)
-        completions = [Completion(language, one, 1024) for one in requests]
-        running = {generation.join(one.start): one for one in completions}
+        requests = (read_text_request(ECHO | {"prompt": prompt, "max_tokens": 1}) for prompt in prompts)
+        completions = [Completion(language, request, 1024) for request in requests]
+        running = {generation.join(completion.start): completion for completion in completions}
         while running:
             for sequence, scores in generation.step():
                 running[sequence].take(sequence, scores)
                 if running[sequence].finish:
                     del running[sequence]
                     generation.leave(sequence)
-        return [[each["logprob"] for each in one.response()["logprobs"][1:]] for one in completions]
+        return [[each["logprob"] for each in completion.response()["logprobs"][1:]] for completion in completions]
 
     prompts = "ab", "The longest of the three", "another one"
     for prompt, together in zip(prompts, rated(*prompts), strict=True):

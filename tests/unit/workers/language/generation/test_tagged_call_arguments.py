@@ -28,12 +28,14 @@ TOOLS = [
 
 
 def coder(name: str, **arguments: str) -> str:
-    given = "".join(f"<parameter={key}>\n{one}\n</parameter>\n" for key, one in arguments.items())
+    given = "".join(f"<parameter={key}>\n{argument}\n</parameter>\n" for key, argument in arguments.items())
     return f"<tool_call>\n<function={name}>\n{given}</function>\n</tool_call>"
 
 
 def tags(name: str, **arguments: str) -> str:
-    given = "".join(f"<arg_key>{key}</arg_key>\n<arg_value>{one}</arg_value>\n" for key, one in arguments.items())
+    given = "".join(
+        f"<arg_key>{key}</arg_key>\n<arg_value>{argument}</arg_value>\n" for key, argument in arguments.items()
+    )
     return f"<tool_call>{name}\n{given}</tool_call>"
 
 
@@ -47,7 +49,7 @@ def test_calls_come_in_pieces_and_as_json(template: str, written: Any) -> None:
     (name, given), other = calls_of(found)
     assert (name, other) == ("weather", ("time", "{}"))
     assert json.loads(given) == {**arguments, "days": 7, "near": ["a", "<"]}
-    assert sum("tool_calls" in one for one in found) > 30
+    assert sum("tool_calls" in chunk for chunk in found) > 30
     one = pieces(written("weather", city="Bonn", days="1"), template, tools=TOOLS)
     assert json.loads(calls_of(one)[0][1]) == {"city": "Bonn", "days": 1}
 

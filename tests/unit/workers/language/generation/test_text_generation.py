@@ -74,7 +74,7 @@ def test_requests_go_on_when_the_model_fails_on_another_one() -> None:
     generation.step()
     good.tokens.append(1)
     wrong = generation.join([1, 2, TOKENS])
-    assert [one for one, _ in generation.step()] == [good]
+    assert [sequence for sequence, _ in generation.step()] == [good]
     good.tokens.append(1)
     with pytest.raises(StepFailed, match="out of data bounds") as failed:
         generation.step()

@@ -135,8 +135,8 @@ def pieces(*, is_legacy: bool) -> Tokenizer:
     plain = trained(models.BPE(), trainers.BpeTrainer, pre_tokenizers.Metaspace(), None)
     model = json.loads(plain.to_str())["model"]
     names = [*model["vocab"], *(f"<0x{byte:02X}>" for byte in range(256))]
-    merges = [tuple(one) for one in model["merges"]]
-    found = Tokenizer(models.BPE({one: at for at, one in enumerate(names)}, merges, byte_fallback=True))
+    merges = [tuple(merge) for merge in model["merges"]]
+    found = Tokenizer(models.BPE({name: at for at, name in enumerate(names)}, merges, byte_fallback=True))
     found.add_special_tokens(MARKS)
     if is_legacy:
         steps = [normalizers.Prepend("▁"), normalizers.Replace(" ", "▁")]
@@ -185,7 +185,7 @@ LOSSLESS = ["qwen", "llama 2", "legacy", "no blank", *STORED]
 
 
 def fine_tuned(tokenizer: Tokenizer, *, is_special: bool = False) -> Tokenizer:
-    tokenizer.add_tokens([AddedToken(one, normalized=False, special=is_special) for one in TAGS])
+    tokenizer.add_tokens([AddedToken(tag, normalized=False, special=is_special) for tag in TAGS])
     tokenizer.enable_truncation(8)
     tokenizer.enable_padding(length=64)
     return tokenizer
@@ -272,7 +272,7 @@ def test_streamed_text_is_what_transformers_decodes(load, kind: str) -> None:
     prompt = reference("the")["input_ids"]
     decode = lambda tokens: reference.decode(tokens, skip_special_tokens=True)  # noqa: E731
     for text in TEXTS:
-        tokens = [one for one in tokens_of(reference, text) if one not in language.limits.eos]
+        tokens = [token for token in tokens_of(reference, text) if token not in language.limits.eos]
         assert answer(language, tokens, messages=[QUESTION])["text"] == decode(tokens)
         assert decode(prompt) + answer(language, tokens, prompt="the")["text"] == decode(prompt + tokens)
 
@@ -285,7 +285,7 @@ def test_bytes_that_are_no_characters_are_replaced_as_by_transformers(load) -> N
 
 def check_calls(language: Language, reference, family: str) -> None:
     """Let the model write what its template writes for calls."""
-    parser = next(one for names, one in _RESPONSE_TEMPLATE_FALLBACKS.items() if family in names)
+    parser = next(template for names, template in _RESPONSE_TEMPLATE_FALLBACKS.items() if family in names)
     for is_opened in (False, True):
         render = {"tools": TOOLS, "tokenize": False, "enable_thinking": is_opened}
         prompt = reference.apply_chat_template([QUESTION], add_generation_prompt=True, **render)
@@ -298,9 +298,9 @@ def check_calls(language: Language, reference, family: str) -> None:
             found = answer(
                 language, tokens, messages=[QUESTION], tools=TOOLS, tool_choice=choice, chat_template_kwargs=options
             )
-            calls = [{**one, "arguments": json.loads(one["arguments"])} for one in found["tool_calls"]]
+            calls = [{**call, "arguments": json.loads(call["arguments"])} for call in found["tool_calls"]]
             assert len(calls) == 2
-            assert calls == [one["function"] for one in expected["tool_calls"]]
+            assert calls == [call["function"] for call in expected["tool_calls"]]
             assert found["reasoning_content"].strip() == expected["reasoning_content"]
             assert found["text"] == expected.get("content", "")
             assert found["tokens"].count(reference.convert_tokens_to_ids("<tool_call>")) == 2
@@ -360,13 +360,13 @@ def test_an_encoder_gets_the_tokens_of_transformers(load, kind: str) -> None:
     settings = EncoderSettings("rerank", CONTEXT, 0, prompt="a: ", query_prompt="a: ")
     tokenizer = EncoderTokenizer(notes, settings)
     expected = reference([f"a: {text}" for text in TEXTS])["input_ids"]
-    assert [one.ids for one in tokenizer.texts(TEXTS)] == expected
+    assert [text.ids for text in tokenizer.texts(TEXTS)] == expected
     # As in sentence-transformers, only the first text of a pair gets the prompt.
     pairs = reference(["a: Where?"] * len(TEXTS), TEXTS)
     found = tokenizer.pairs("Where?", TEXTS)
-    assert [one.ids for one in found] == pairs["input_ids"]
-    without_types = [[0] * len(one) for one in pairs["input_ids"]]
-    assert [one.types for one in found] == pairs.get("token_type_ids", without_types)
+    assert [tokens.ids for tokens in found] == pairs["input_ids"]
+    without_types = [[0] * len(ids) for ids in pairs["input_ids"]]
+    assert [tokens.types for tokens in found] == pairs.get("token_type_ids", without_types)
     with pytest.raises(UsageError, match="too long for 2048 documents"):
         tokenizer.pairs(" " * 10_000, ["a"] * 2048)
 

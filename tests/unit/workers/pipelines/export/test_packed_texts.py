@@ -26,7 +26,7 @@ FURTHER = (
     ("task", "architecture"),
     [
         ("text-classification", "RobertaForSequenceClassification"),
-        *(pytest.param(*one, marks=pytest.mark.prove) for one in FURTHER),
+        *(pytest.param(*case, marks=pytest.mark.prove) for case in FURTHER),
     ],
 )
 def test_a_batch_changes_no_bit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, task: str, architecture: str) -> None:
@@ -37,7 +37,7 @@ def test_a_batch_changes_no_bit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch,
     rounded, original = load_converted(small), TextModel(task, tmp_path)
     assert compare_rounded(original, rounded).startswith("with int8: the same best choice at")
     texts = ["a <pad> b", *(TEXT[at:] for at in range(0, 60, 3)), "<pad>"]
-    inputs = [exact.feeds(exact.truncated(exact.tokens(one), CONTEXT)) for one in texts]
+    inputs = [exact.feeds(exact.truncated(exact.tokens(text), CONTEXT)) for text in texts]
     wanted = original._model(**original._tokenizer(texts[0], return_tensors="pt"))[0].tolist()
     assert exact.run(inputs[0])[0].tolist() == like(wanted)
     assert 0 < np.abs(rounded.run(inputs[0])[0] - wanted).max() < 0.1

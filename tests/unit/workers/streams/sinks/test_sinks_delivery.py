@@ -39,7 +39,7 @@ async def running(folder, sinks, audit=None, proxy=None):
 
 
 def problems(delivery):
-    return {one["code"]: one["evidence"] for one in delivery.status()["problems"]}
+    return {problem["code"]: problem["evidence"] for problem in delivery.status()["problems"]}
 
 
 async def test_an_event_that_is_too_large_for_the_broker_is_reported_and_holds_up_no_other(tmp_path):
@@ -125,7 +125,7 @@ async def test_a_wrong_password_and_an_outage_are_reported_and_lose_nothing(tmp_
         got = broker.subscribe("atoll/#")
         part = SinkPart(broker.url("atoll/{site}/{stream}/{event}"), user="shop", password_file=file)
         async with running(tmp_path, {"shop": part}) as delivery:
-            await delivery.add("visitors", "shop", [{"event": "left", "n": one} for one in range(150)])
+            await delivery.add("visitors", "shop", [{"event": "left", "n": number} for number in range(150)])
             await until(lambda: "refuses the user or password" in str(problems(delivery)))
             file.write_text("p@ss#w0rd^!\r\n", encoding="utf-16")
             await until(lambda: delivery.status()["sinks"]["shop"] == {"waiting": 0, "delivered": 150, "problem": ""})
@@ -133,8 +133,8 @@ async def test_a_wrong_password_and_an_outage_are_reported_and_lose_nothing(tmp_
             await delivery.add("visitors", "shop", [{"event": "left", "n": 150}])
             await until(lambda: "accepts no connection" in str(problems(delivery)))
             broker.start()
-            await until(lambda: not problems(delivery) and 150 in [one["n"] for one in got.events()])
-        assert list({one["id"]: one["n"] for one in got.events()}.values()) == list(range(151))
+            await until(lambda: not problems(delivery) and 150 in [event["n"] for event in got.events()])
+        assert list({event["id"]: event["n"] for event in got.events()}.values()) == list(range(151))
         assert got.messages()[0][0] == "atoll/berlin/visitors/left"
 
 
@@ -160,7 +160,7 @@ async def test_a_public_webhook_gets_a_signed_batch_after_one_audit_entry_until_
             await until(lambda: delivery.status()["sinks"]["cloud"]["delivered"])
     body = posts[0][-1]
     assert posts == [("/in?token=a", 1, f"sha256={hmac.new(b'secret', body, 'sha256').hexdigest()}", body)] * 3
-    first, last = (one["id"] for one in json.loads(body)["events"])
+    first, last = (event["id"] for event in json.loads(body)["events"])
     assert (entries[0].subject, entries[0].allowed_by) == (f"events {first} to {last} (2) for 127.0.0.1", "EU")
 
 
@@ -207,16 +207,16 @@ async def test_events_pass_tinyproxy_with_tls_to_a_broker_and_a_webhook(tmp_path
         try:
             async with running(tmp_path, {}, lambda _: asyncio.sleep(0)) as delivery:
                 for name in sinks:
-                    await delivery.add("visitors", name, [{"n": one} for one in range(101)])
+                    await delivery.add("visitors", name, [{"n": number} for number in range(101)])
                 delivery.configure(sinks, proxy)
-                await until(lambda: all(one["delivered"] == 101 for one in delivery.status()["sinks"].values()))
+                await until(lambda: all(sink["delivered"] == 101 for sink in delivery.status()["sinks"].values()))
         finally:
             process.kill()
             await process.wait()
             await server.close()
-        assert [one["n"] for one in got.wait(101)] == list(range(101))
+        assert [event["n"] for event in got.wait(101)] == list(range(101))
     assert posts == [("Basic dTo=", 0), ("Basic dTo=", 100)]
-    assert all(f"CONNECT {one.url.split('/')[2]}" in log.read_text() for one in sinks.values())
+    assert all(f"CONNECT {sink.url.split('/')[2]}" in log.read_text() for sink in sinks.values())
 
 
 def test_a_public_address_needs_consent():

@@ -52,10 +52,10 @@ def data(tmp_path):
 def held_out(job):
     """Return the held-out table, and its rows as requests."""
     table = read_for_job(job.data, job.bundle, is_recipe=False)[1]
-    columns = {one.name: table[one.name] for one in job.names.columns}
+    columns = {column.name: table[column.name] for column in job.names.columns}
     cells = {name: some if isinstance(some, list) else some.tolist() for name, some in columns.items()}
     rows = [dict(zip(cells, row, strict=True)) for row in zip(*cells.values(), strict=True)]
-    return table, [{name: None if one != one else one for name, one in row.items()} for row in rows]  # noqa: PLR0124
+    return table, [{name: None if cell != cell else cell for name, cell in row.items()} for row in rows]  # noqa: PLR0124
 
 
 def published(tmp_path, source, data, classes=CLASSES):
@@ -69,14 +69,14 @@ def test_tensor_operations_are_in_the_file_and_the_metrics_are_those_of_its_answ
         'labels': {'cough': y[:, 0] > 0, 'fever': y[:, 2].sigmoid()}}"""  # noqa: E501 - embedded source keeps its own lines
     job = published(tmp_path, TABLE.format(answer), data)
     assert not job.names.code
-    assert [(one.name, one.may_be_missing) for one in job.names.columns] == [("age", False), ("sugar", True)]
+    assert [(column.name, column.may_be_missing) for column in job.names.columns] == [("age", False), ("sugar", True)]
     (table, rows), (code, model) = held_out(job), job.in_pytorch()
     answers, y = job.ask(rows), model(code["features"](table))
     known = ~table["cost"].isnan()
-    costs = torch.tensor([one["cost"] for one in answers])
+    costs = torch.tensor([served["cost"] for served in answers])
     assert job.metrics["mae"] == pytest.approx(metrics.mean_absolute_error(table["cost"][known], costs[known]), 1e-5)
-    assert [one["ill"] for one in answers] == ["yes" if one > 0.4 else "no" for one in y[:, 1].sigmoid()]
-    assert [one["ward"]["class"] for one in answers] == [CLASSES["ward"][one] for one in y.argmax(1)]
+    assert [served["ill"] for served in answers] == ["yes" if score > 0.4 else "no" for score in y[:, 1].sigmoid()]
+    assert [served["ward"]["class"] for served in answers] == [CLASSES["ward"][index] for index in y.argmax(1)]
     assert answers[0]["labels"] == {"cough": bool(y[0, 0] > 0), "fever": pytest.approx(float(y[0, 2].sigmoid()), 1e-5)}
     assert job.ask(rows[0] | {"cost": 3}) == answers[0]
     with pytest.raises(UsageError, match="'age': expected a number, given null"):
@@ -90,8 +90,8 @@ def test_python_runs_beside_the_file_and_may_call_it_several_times(tmp_path, dat
     assert job.names.code
     table, rows = held_out(job)
     answers = job.ask(rows)
-    assert answers == [{"ill": "yes" if "pain" in one else "no", "words": one.split()} for one in table["note"]]
-    found = [CLASSES["ill"].index(one["ill"]) for one in answers]
+    assert answers == [{"ill": "yes" if "pain" in note else "no", "words": note.split()} for note in table["note"]]
+    found = [CLASSES["ill"].index(served["ill"]) for served in answers]
     assert dict(all_metrics(job.evaluated))["f1"] == pytest.approx(metrics.f1_score(table["ill"], found))
 
 

@@ -122,7 +122,9 @@ def check_answers(job, part, inputs):
         return
     (evaluated,) = code["answer"](model, x, table).values()
     wanted = eval((VALUES | SCORES)[part][2], {"y": evaluated})
-    found = [one["sales"] if part in VALUES else [one["probabilities"][name] for name in KINDS] for one in answers]
+    found = [
+        answer["sales"] if part in VALUES else [answer["probabilities"][name] for name in KINDS] for answer in answers
+    ]
     torch.testing.assert_close(torch.tensor(found), wanted, atol=1e-3, rtol=1e-4)
 
 

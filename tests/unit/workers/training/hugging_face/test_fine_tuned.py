@@ -55,9 +55,9 @@ def built(source, *, reads=True, share=SHARE, dtype=torch.float32, config=None, 
 
 def trained(model, seed=3):
     torch.manual_seed(seed)
-    for one in model.parameters():
-        if one.requires_grad:
-            one.data += torch.randn_like(one) * 0.05
+    for parameter in model.parameters():
+        if parameter.requires_grad:
+            parameter.data += torch.randn_like(parameter) * 0.05
     return model
 
 
@@ -123,7 +123,7 @@ def test_tensors_that_transformers_renames_are_recognized(tmp_path) -> None:
     transformers.ViTModel(config).save_pretrained(tmp_path)
     model = transformers.ViTForImageClassification.from_pretrained(tmp_path)
     base = BaseModel(memoryview((tmp_path / "model.safetensors").read_bytes()), is_folder=True)
-    assert all("pooler" in one for one in base.load(model, ("classifier.*",)))
+    assert all("pooler" in name for name in base.load(model, ("classifier.*",)))
     with pytest.raises(AttemptFailed, match=r"'classifier\.weight' of the model is neither"):
         base.load(model, ("classifier.bias",))
 
@@ -185,7 +185,7 @@ def test_other_architectures_get_a_folder_too(tmp_path, kind, name, sizes) -> No
     lora = peft.LoraConfig(target_modules="all-linear", init_lora_weights=False)
     model = peft.get_peft_model(loader.from_pretrained(tmp_path / "base"), lora)
     FineTuned(model, BUNDLE, tmp_path, ()).save(tmp_path / "out")
-    old, new = (loader.from_pretrained(tmp_path / one).parameters() for one in ("base", "out"))
+    old, new = (loader.from_pretrained(tmp_path / folder).parameters() for folder in ("base", "out"))
     assert not all(map(torch.equal, old, new))
 
 

@@ -59,21 +59,21 @@ class Job:
                 writer = csv.DictWriter(file, ROWS[0])
                 writer.writeheader()
                 writer.writerows(ROWS)
-        classes = tuple(Classes(*one) for one in CLASSES.items())
+        classes = tuple(Classes(*pair) for pair in CLASSES.items())
         files = (SourceFile("job.py", (HEAD + source).encode()),)
         bundle = CodeBundle("job.py", files, classes=classes, types=types)
         self.folder, self.bundle = folder / "code", bundle
         table, _ = read_for_job(LocalData(str(data), holdout=0.0), bundle, is_recipe=False)
         costs = table.take(range(table.count)).get("cost", torch.zeros(0)).tolist()
-        self.rows = [ROWS[round((one - 913) ** 0.5 - 0.2)] for one in costs]
+        self.rows = [ROWS[round((cost - 913) ** 0.5 - 0.2)] for cost in costs]
         """Those that are not held out."""
         kept, code = kept_rows(table), JobCode(bundle, self.folder)
         self.model = code.model(None).eval()
         names = tuple(named_inputs(self.model, (torch.zeros(1),) * 9))
         self.inputs = Preprocessing(code.function, names).of_table(table, self.model)
         """What the model gets in the job's evaluation of all rows."""
-        read = [one for one in table.infos if one.name in table.reads]
-        example = {name: one[:1] for name, one in self.inputs.items()}
+        read = [info for info in table.infos if info.name in table.reads]
+        example = {name: tensor[:1] for name, tensor in self.inputs.items()}
         sample = (
             partial(real_sample, kept, bundle, is_folder=data.is_dir())
             if has_data
@@ -82,7 +82,7 @@ class Job:
         self.note = find_names(self.model, example, code, bundle, self.folder, sample, b"\xab" * 32).written()
         self.names = read_names(self.note)
         kinds = {dtype: DATATYPES[name] for name, dtype in DTYPES.items()}
-        specs = [TensorSpec(name, kinds[one.dtype], (-1, *one.shape[1:])) for name, one in example.items()]
+        specs = [TensorSpec(name, kinds[tensor.dtype], (-1, *tensor.shape[1:])) for name, tensor in example.items()]
         output = TensorSpec("output", DATATYPES["FP32"], (-1,))
         self.signature = Signature("m", "1", tuple(specs), (output,), notes=((NOTE, self.note),))
 
@@ -90,15 +90,15 @@ class Job:
         """Return the inputs that the model gets, and the answer."""
         question, from_code = read_question(body, content_type, self.signature), b""
         if question.needs_code:
-            fields = {one.name: one.content for one in question.for_code()}
+            fields = {field.name: field.content for field in question.for_code()}
             code = LoadModel(BundleModule(self.bundle, self.folder), "m", "1-load", None, NoDeadline())
             from_code = next(code.answers(fields | {"task": json.loads(fields["task"])}))
         request, at = question.request(from_code)
         inputs = []
-        for one in json.loads(request[:at])["inputs"]:
-            end = at + one["parameters"]["binary_data_size"]
-            flat = torch.frombuffer(bytearray(request[at:end]), dtype=DTYPES[one["datatype"]])
-            inputs, at = [*inputs, flat.reshape(one["shape"])], end
+        for tensor in json.loads(request[:at])["inputs"]:
+            end = at + tensor["parameters"]["binary_data_size"]
+            flat = torch.frombuffer(bytearray(request[at:end]), dtype=DTYPES[tensor["datatype"]])
+            inputs, at = [*inputs, flat.reshape(tensor["shape"])], end
         scores = self.model(*inputs)
         output = {"name": "output", "shape": scores.shape, "data": scores.flatten().tolist()}
         response = question.response(json.dumps({"outputs": [output]}).encode(), None)
@@ -106,7 +106,7 @@ class Job:
 
     def answers(self):
         """Send all rows; the model must get what it has got in the evaluation."""
-        wanted = {one.name for one in self.names.columns}
+        wanted = {column.name for column in self.names.columns}
         rows = [{key: cell for key, cell in row.items() if key.lower() in wanted} for row in self.rows]
         inputs, answers = self.ask(json.dumps(rows).encode())
         for found, right in zip(inputs, self.inputs.values(), strict=True):
@@ -115,7 +115,7 @@ class Job:
 
     @property
     def columns(self):
-        return sorted(one.name for one in self.names.columns)
+        return sorted(column.name for column in self.names.columns)
 
 
 class NoDeadline(Interruption):
@@ -287,7 +287,7 @@ def test_classes_are_named_as_the_targets_number_them(tmp_path, target, outputs,
 def test_a_value_has_the_unit_of_its_column(tmp_path, target, more) -> None:
     job = Job(tmp_path, source(STACK, 2, target, 1, more))
     right = (job.model(*job.inputs.values()).flatten() * 100 + 900).tolist()
-    assert [one["cost"] for one in job.answers()] == pytest.approx(right, abs=0.02)
+    assert [answer["cost"] for answer in job.answers()] == pytest.approx(right, abs=0.02)
 
 
 def test_null_is_taken_only_where_something_replaces_it(tmp_path) -> None:

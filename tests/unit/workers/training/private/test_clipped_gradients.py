@@ -30,25 +30,25 @@ FAST = {
         nn.Unflatten(1, (1, 4, 4)), nn.Conv2d(1, 4, 3), nn.GroupNorm(2, 4), nn.Flatten(), linear()
     ),
     "frozen": lambda: nn.Sequential(linear().requires_grad_(False), linear()),
-    "unused": lambda: Wrapped(lambda x, one, _: one(x), linear(), linear()),
-    "mixes rows": lambda: Wrapped(lambda x, one: one(x + x.mean(0)), linear()),
-    "mixes only large rows": lambda: Wrapped(lambda x, one: one(torch.where(x > 5, x.mean(0), x)), linear()),
-    "weight used outside its layer": lambda: Wrapped(lambda x, one: one(x) @ one.weight, linear()),
-    "layer used twice": lambda: Wrapped(lambda x, one: one(one(x)), linear()),
+    "unused": lambda: Wrapped(lambda x, layer, _: layer(x), linear(), linear()),
+    "mixes rows": lambda: Wrapped(lambda x, layer: layer(x + x.mean(0)), linear()),
+    "mixes only large rows": lambda: Wrapped(lambda x, layer: layer(torch.where(x > 5, x.mean(0), x)), linear()),
+    "weight used outside its layer": lambda: Wrapped(lambda x, layer: layer(x) @ layer.weight, linear()),
+    "layer used twice": lambda: Wrapped(lambda x, layer: layer(layer(x)), linear()),
     "tied": lambda: nn.Sequential(*[linear()] * 2),
-    "rows cut up": lambda: Wrapped(lambda x, one: one(x.view(-1, 4)).view(-1, 16), nn.Linear(4, 4)),
-    "attention": lambda: Wrapped(lambda x, one: one(x, x, x)[0], nn.MultiheadAttention(16, 2)),
-    "lstm": lambda: Wrapped(lambda x, one: one(x.view(-1, 4, 4))[0].flatten(1), nn.LSTM(4, 4, batch_first=True)),
+    "rows cut up": lambda: Wrapped(lambda x, layer: layer(x.view(-1, 4)).view(-1, 16), nn.Linear(4, 4)),
+    "attention": lambda: Wrapped(lambda x, layer: layer(x, x, x)[0], nn.MultiheadAttention(16, 2)),
+    "lstm": lambda: Wrapped(lambda x, layer: layer(x.view(-1, 4, 4))[0].flatten(1), nn.LSTM(4, 4, batch_first=True)),
 }
 
 
 def holding_its_weight() -> nn.Module:
     weight = (layer := linear()).weight
-    return Wrapped(lambda x, one: one(x) @ weight, layer)
+    return Wrapped(lambda x, module: module(x) @ weight, layer)
 
 
 SLOW = {
-    "branches": lambda: Wrapped(lambda x, one: one(x - x.mean(0) if x.max() > 5 else x), linear()),
+    "branches": lambda: Wrapped(lambda x, layer: layer(x - x.mean(0) if x.max() > 5 else x), linear()),
     "holds its weight": holding_its_weight,
 }
 
@@ -62,16 +62,16 @@ def clipped_sum(build) -> None:
     def losses(inputs: Tensor, targets: Tensor) -> Tensor:
         return (model(inputs) - targets).square().mean(1)
 
-    trained, wanted, norms = [one for one in model.parameters() if one.requires_grad], 0, []
+    trained, wanted, norms = [parameter for parameter in model.parameters() if parameter.requires_grad], 0, []
     for row in zip(inputs.split(1), targets.split(1), strict=True):
         gradients = torch.autograd.grad(losses(*row).sum(), trained, materialize_grads=True)
-        flat = torch.cat([one.flatten() for one in gradients])
+        flat = torch.cat([gradient.flatten() for gradient in gradients])
         wanted = wanted + flat * min(1, CLIP / flat.norm())
         norms.append(flat.norm())
     assert max(norms) > CLIP
     clipped = ClippedGradients(model, CLIP, (inputs[:4], targets[:4]), losses)
     for _ in range(2):
-        found = torch.cat([one.flatten() for one in clipped.of(inputs, targets)])
+        found = torch.cat([gradient.flatten() for gradient in clipped.of(inputs, targets)])
         assert torch.allclose(found, wanted, atol=1e-5)
 
 

@@ -57,8 +57,8 @@ def test_without_noise_it_trains_as_opacus_does() -> None:
         nn.functional.cross_entropy(theirs(inputs), targets).backward()
         optimizer.step()
     train_privately(ours, noiseless(ours, (inputs, targets)), 0.7)
-    for one, other in zip(ours.parameters(), theirs.parameters(), strict=True):
-        assert torch.allclose(one, other, atol=1e-6)
+    for parameter, other in zip(ours.parameters(), theirs.parameters(), strict=True):
+        assert torch.allclose(parameter, other, atol=1e-6)
 
 
 def test_every_step_has_the_planned_noise_also_if_it_draws_no_row() -> None:
@@ -67,7 +67,7 @@ def test_every_step_has_the_planned_noise_also_if_it_draws_no_row() -> None:
     data = PrivateData(model, samples(rows(40)), job, plan)
     found = [model.weight.grad.clone() for _ in data.gradients(lambda outputs, _: 0 * outputs)]
     assert len(found) == data.steps == plan.steps == 40
-    assert [float(one.std()) for one in found] == pytest.approx([plan.noise * 0.5] * 40, rel=0.03)
+    assert [float(tensor.std()) for tensor in found] == pytest.approx([plan.noise * 0.5] * 40, rel=0.03)
 
 
 def test_a_step_draws_rows_at_the_planned_rate_and_divides_by_the_expected_number() -> None:
@@ -100,7 +100,7 @@ def test_the_proximal_term_is_added_once_a_step() -> None:
 
 def test_the_code_gets_neither_rows_nor_more_steps() -> None:
     data = noiseless(nn.Linear(8, 3), rows())
-    for use in (list, len, lambda one: one[0]):
+    for use in (list, len, lambda batch: batch[0]):
         with pytest.raises(AttemptFailed) as failed:
             use(data)
         assert failed.value.summary == NO_ROWS

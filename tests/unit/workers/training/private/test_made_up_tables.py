@@ -12,13 +12,13 @@ def made_up(count: int, cell: int) -> list[dict]:
     numbers = torch.full((count,), cell)
     columns = {"ill": numbers, "year": numbers.double(), "ward": [str(cell)] * count}
     tables = made_up_tables(ColumnTable(columns, count), BUNDLE)
-    assert [one["year"].dtype for one in tables] == [torch.float64] * 2
-    return [{name: [*map(str, cells)] for name, cells in one.items()} for one in tables]
+    assert [table["year"].dtype for table in tables] == [torch.float64] * 2
+    return [{name: [*map(str, cells)] for name, cells in table.items()} for table in tables]
 
 
 def test_the_cells_come_from_the_job_and_not_from_the_rows() -> None:
     varied, labels = found = made_up(5, 1)
     assert found == made_up(9, 2)
     assert "north" in varied["ward"]
-    assert any("2024" in one for one in varied["year"])
-    assert [len({*one["ill"]}) for one in (varied, labels)] == [3, 2]
+    assert any("2024" in year for year in varied["year"])
+    assert [len({*table["ill"]}) for table in (varied, labels)] == [3, 2]

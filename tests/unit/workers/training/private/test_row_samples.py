@@ -70,7 +70,7 @@ def test_an_outlier_changes_only_its_own_sample(tmp_path: Path, name: str) -> No
         found = [x.tolist() for x, _ in other.of(range(ROWS))]
         assert len(found) <= len(usual) == ROWS
         assert found[1 - ROWS :] == usual[1:]
-        assert all(len(one) == 1 for one in found)
+        assert all(len(sample) == 1 for sample in found)
 
 
 @pytest.mark.parametrize("name", REFUSED)

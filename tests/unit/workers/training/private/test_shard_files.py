@@ -9,7 +9,7 @@ from agent.workers.training.private.shard_files import read_shard, rows_of_shard
 
 def test_each_row_is_in_one_shard_whatever_rows_follow() -> None:
     shards = [rows_of_shard(1000, 7, number, b"key") for number in range(7)]
-    assert sorted(row for one in shards for row in one) == [*range(1000)]
+    assert sorted(row for shard in shards for row in shard) == [*range(1000)]
     assert min(map(len, shards)) > 100
     assert rows_of_shard(1100, 7, 3, b"key")[: len(shards[3])] == shards[3]
     assert rows_of_shard(1000, 7, 3, b"other") != shards[3]
@@ -29,6 +29,6 @@ def test_a_shard_has_its_rows_and_nothing_of_the_others(tmp_path: Path) -> None:
     assert table["pixels"].dtype == torch.uint16
     assert table["pixels"].tolist() == [[[0, 1], [2, 3]], [[8, 9], [10, 11]]]
     assert table["text"] == ["a\udcff", ""]
-    assert [one.shape for one in table["boxes"]] == [(0, 4), (1, 4)]
+    assert [box.shape for box in table["boxes"]] == [(0, 4), (1, 4)]
     with pytest.raises(ColumnUnclear):
         table["odd"]

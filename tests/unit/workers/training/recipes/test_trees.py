@@ -34,7 +34,7 @@ WARDS = [f"ward {number}" for number in range(100)]
 
 
 def tensors_of(path: Path) -> dict[str, np.ndarray]:
-    return {name: one.copy() for name, one in parse(path.read_bytes()).tensors.items()}
+    return {name: tensor.copy() for name, tensor in parse(path.read_bytes()).tensors.items()}
 
 
 def stored(path: Path, tensors: dict[str, np.ndarray]) -> Path:
@@ -47,7 +47,7 @@ def sites_of(folder: Path, columns: dict, cuts=(0.6, 0.9), holdout=0.0, trees=SM
     """Sites with consecutive rows of the columns, of which ``y`` is the target."""
     folder.mkdir(exist_ok=True)
     count = len(columns["y"])
-    parts = np.split(np.arange(count), [int(one * count) for one in cuts])
+    parts = np.split(np.arange(count), [int(cut * count) for cut in cuts])
     files = [write_table(folder / f"{at}.csv", columns, rows) for at, rows in enumerate(parts)]
     job = job_of("y", [name for name in columns if name != "y"], trees, **{"rounds": 8, **keys})
     return Sites(job, files, folder, holdout)
@@ -64,7 +64,7 @@ def test_sites_with_different_targets_do_as_well_as_lightgbm_on_all_rows(load, c
     inputs, targets = load(return_X_y=True)
     is_new = np.arange(len(targets)) % 3 == 0
     order = np.flatnonzero(~is_new)[targets[~is_new].argsort(kind="stable")]
-    columns = {f"c{at}": one for at, one in enumerate(inputs[order].T)} | {"y": targets[order]}
+    columns = {f"c{at}": column for at, column in enumerate(inputs[order].T)} | {"y": targets[order]}
     listed = {"y": [*map(str, range(classes))]} if classes else {}
     sites = sites_of(tmp_path, columns, rounds=27, classes=listed)
     ours = outputs_of(sites.export(sites.train()), inputs[is_new])
@@ -190,7 +190,7 @@ def test_a_site_changes_only_its_sums_and_by_less_than_a_secure_sum_takes(tmp_pa
         for path, _ in updates:
             after = tensors_of(path)
             largest = max(largest, np.abs(after.pop(SUMS)).max())
-            assert all((one == before[name]).all() for name, one in after.items())
+            assert all((tensor == before[name]).all() for name, tensor in after.items())
         base = aggregate(sites.job, base, updates, tmp_path / f"{number}")
     assert 7 < largest < 8
 
@@ -208,7 +208,7 @@ def test_a_site_cannot_change_the_earlier_trees(tmp_path: Path) -> None:
 
 
 def test_a_job_that_starts_from_another_adds_the_same_trees_as_a_longer_one(tmp_path: Path) -> None:
-    long, short = (sites_of(tmp_path / f"{one}", slope(), rounds=one) for one in (10, 5))
+    long, short = (sites_of(tmp_path / f"{rounds}", slope(), rounds=rounds) for rounds in (10, 5))
     start = short.train().rename(tmp_path / "start")
     assert short.export(short.train(start)).read_bytes() == long.export(long.train()).read_bytes()
     columns = slope()
@@ -235,7 +235,7 @@ def test_the_model_names_its_columns_and_sites_confirm_only_the_right_file(tmp_p
     sites = sites_of(tmp_path, columns, (0.7,), holdout=0.3, classes=classes)
     untrained = sites.export(sites.first()).rename(tmp_path / "untrained.onnx")
     names = names_in(model := sites.export(final := sites.train()))
-    assert [(one.name, one.type, one.may_be_missing) for one in names.columns] == [
+    assert [(column.name, column.type, column.may_be_missing) for column in names.columns] == [
         ("day", "date", True),
         ("ward", "class", False),
         ("x", "number", True),

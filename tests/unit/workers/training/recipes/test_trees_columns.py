@@ -71,7 +71,7 @@ def test_a_column_is_fitted_as_xgboost_fits_its_ranks(shape: str, offset: float,
     model = sites.export(final := sites.train())
     theirs = xgboost_outputs(ranks[:1000, None], y[:1000], ranks[1000:, None], 22)
     assert error_of(outputs_of(model, x[1000:, None]), y[1000:]) < 1.2 * error_of(theirs, y[1000:]) + 1
-    assert all(ask(one, CheckRequest(), final, model).agrees for one in sites.trainers)
+    assert all(ask(trainer, CheckRequest(), final, model).agrees for trainer in sites.trainers)
 
 
 @pytest.mark.parametrize(("offset", "step"), [(0, 1e-20), (1e6, 1), (-1.7e9, 3600), (0, 1e20)])
@@ -126,7 +126,7 @@ def test_class_weights_act_as_xgboosts_weights_of_rows(classes: int, tmp_path: P
     task = {"objective": "multi:softprob", "num_class": 3} if classes > 2 else {"objective": "binary:logistic"}
     theirs = xgboost_outputs(x[old], y[old], x[new], 12, weights[old], max_depth=2, **task)
     assert found[1] < 1.02 * weighted_loss(theirs) < 0.8 * found[0]
-    plain, weighted = (ask(sites.trainers[0], EvaluateRequest(), one).counts.loss for one in finals)
+    plain, weighted = (ask(sites.trainers[0], EvaluateRequest(), final).counts.loss for final in finals)
     assert weighted < plain, "the job's own loss has the weights too"
 
 

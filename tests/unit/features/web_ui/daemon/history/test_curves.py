@@ -20,7 +20,7 @@ def drawn(*curves: Curve, now: int = NOW + 30) -> dict:
 def test_restarts_and_repeated_minutes_give_gaps_and_no_spikes() -> None:
     part, moment = (Point(Requests(times=(100,)), counted_ms=10_000), Point(Requests(times=(5,)), counted_ms=10))
     minutes = {-5: STEADY, -4: moment, -2: part, -1: STEADY.plus(STEADY), 0: Point(counted_ms=10_000)}
-    curves = drawn(Curve(NOW, tuple((NOW + 60 * n, one) for n, one in minutes.items())))["curves"]
+    curves = drawn(Curve(NOW, tuple((NOW + 60 * n, minute) for n, minute in minutes.items())))["curves"]
     assert curves["own_per_s"][-7:] == [None, 10, 1, None, 10, 10, 0]
     assert curves["own_p50_ms"][-1] is curves["own_failed_percent"][-1] is None
     assert {*curves["temperature_c"], *curves["cpu_percent"]} == {None}
@@ -34,7 +34,7 @@ def test_sites_add_up_by_their_requests_and_not_by_their_percentiles() -> None:
     assert BOUNDS_S[9] < last["own_p99_ms"] / 1000 <= BOUNDS_S[10]
     assert (last["own_per_s"], last["cpu_percent"], last["sites"]) == (20.1, 90, 2)
     assert last["own_failed_percent"] == pytest.approx(100 * 2 / 1200, rel=1e-3)
-    assert [one["requests"] for one in (found["total"], *found["by_site"])] == [1200, 1194, 6]
+    assert [curves["requests"] for curves in (found["total"], *found["by_site"])] == [1200, 1194, 6]
 
 
 def test_a_step_that_only_some_sites_have_begun_is_no_dip() -> None:

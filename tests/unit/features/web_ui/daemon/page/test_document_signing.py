@@ -23,7 +23,7 @@ async def prepared(body: object) -> Any:
     """What a browser with the key of an admin is given to sign."""
     operations: Any = SimpleNamespace(stamp=lambda: Stamp(5, 0))
     found = routes(operations, Path("none.key"))
-    (prepare,) = [one.handler for one in found if one.path == "/sign/prepare"]
+    (prepare,) = [route.handler for route in found if route.path == "/sign/prepare"]
     given = {"bodies": [base64.b64encode(BODIES.pack(body)).decode()], "admin": "ab" * 32}
     request: Any = SimpleNamespace(read=AsyncMock(return_value=json.dumps(given)))
     return json.loads((await prepare(request)).body)["unsigned"]

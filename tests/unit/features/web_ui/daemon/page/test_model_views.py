@@ -45,7 +45,7 @@ class Catalog:
         self.bodies = bodies
 
     async def history(self, _: object) -> list[dict[str, str]]:
-        return [{"body": base64.b64encode(BODIES.pack(one)).decode()} for one in self.bodies]
+        return [{"body": base64.b64encode(BODIES.pack(body)).decode()} for body in self.bodies]
 
 
 def page_of(world: World, *history: Body) -> tuple[PageModels, Figures]:
@@ -72,8 +72,8 @@ def two_sites(*bodies: Body) -> World:
 def test_each_version_has_a_letter_for_each_site() -> None:
     world = two_sites(model(), deployment(), model("2", "n"), deployment("2", "n"), model("1", "idle"))
     found = page_of(world)[0].models("")
-    assert [(one["name"], one["jurisdiction"]) for one in found["sites"]] == [("site-2", "DE"), ("site-1", "FR")]
-    assert {one["name"]: one["sites"] for one in found["models"]} == {"m": "rr", "n": "xr", "idle": ".."}
+    assert [(site["name"], site["jurisdiction"]) for site in found["sites"]] == [("site-2", "DE"), ("site-1", "FR")]
+    assert {row["name"]: row["sites"] for row in found["models"]} == {"m": "rr", "n": "xr", "idle": ".."}
     assert (found["left_out"], found["rollouts"]) == (0, [])
 
 
@@ -82,7 +82,7 @@ def test_many_versions_are_found_by_name(monkeypatch: pytest.MonkeyPatch) -> Non
     page = page_of(two_sites(*(model(name=f"m{n}") for n in range(5))))[0]
     found = page.models("")
     assert (len(found["models"]), found["left_out"]) == (2, 3)
-    assert [one["name"] for one in page.models("m4")["models"]] == ["m4"]
+    assert [row["name"] for row in page.models("m4")["models"]] == ["m4"]
 
 
 async def test_requests_are_those_of_all_sites_together() -> None:
@@ -97,7 +97,7 @@ async def test_requests_are_those_of_all_sites_together() -> None:
     assert found["silent"] == []
     figures.told = {"site-2": {"m:1": slow}}
     (version,) = (await page.model("m"))["versions"]
-    assert [(one["figures"], one["is_silent"]) for one in version["sites"]] == [(None, True), (slow, False)]
+    assert [(site["figures"], site["is_silent"]) for site in version["sites"]] == [(None, True), (slow, False)]
     with pytest.raises(NotFound):
         await page.model("unknown")
 

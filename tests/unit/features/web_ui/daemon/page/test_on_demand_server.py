@@ -91,8 +91,8 @@ async def test_admins_elsewhere_sign_in_over_tls(tmp_path, store) -> None:
             told = await answer.json()
             assert (told["is_local"], told["name"], told["signs"]) == (False, "berlin", False)
     await page.stop()
-    for one in following:
-        one.close()
+    for response in following:
+        response.close()
 
 
 async def test_a_link_works_although_the_port_is_taken(tmp_path, store) -> None:

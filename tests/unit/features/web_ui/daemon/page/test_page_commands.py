@@ -39,9 +39,9 @@ def test_other_commands_and_options_are_refused(change) -> None:
 def test_each_command_exists_and_the_page_can_name_no_file(command) -> None:
     found = parser.build()
     for word in command.split():
-        below = [one for one in found._actions if isinstance(one, argparse._SubParsersAction)]
+        below = [action for action in found._actions if isinstance(action, argparse._SubParsersAction)]
         found = below[0].choices[word] if below else found
     assert found._subparsers is None
     assert "--admin-key" in found._option_string_actions
     given = [found._option_string_actions[f"--{name}"] for name in COMMANDS[command].split()]
-    assert Path not in [one.type for one in (*given, *found._get_positional_actions())]
+    assert Path not in [action.type for action in (*given, *found._get_positional_actions())]

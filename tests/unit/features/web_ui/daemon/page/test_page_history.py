@@ -48,7 +48,7 @@ async def test_sites_without_figures_are_named_with_the_reason(monkeypatch: pyte
     page = PageHistory(ask, replies.keys, list)
     found = await get(page)
     assert found["total"]["requests"] == 3
-    assert {one["name"]: one["why"] for one in found["missing"]} == {
+    assert {site["name"]: site["why"] for site in found["missing"]} == {
         **dict.fromkeys(("empty", "number", "text"), "its response cannot be read"),
         "away": "it is offline: it was stopped",
         "silent": "it is offline: no response within 0.01 s",
@@ -74,7 +74,7 @@ async def test_a_large_fleet_is_asked_once_for_all_viewers_and_only_a_sample(mon
     with pytest.raises(Busy):
         await get(page, "period=day")
     may_answer.set()
-    await asyncio.gather(*(one.asking for one in page._kept.values()))
+    await asyncio.gather(*(selection.asking for selection in page._kept.values()))
     found = await get(page)
     assert (found["site_count"], found["total"]["requests"]) == (1000, 3 * LISTED_MAX)
     assert len(asked) == LISTED_MAX + KEPT_MAX - 1

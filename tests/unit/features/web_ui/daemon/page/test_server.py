@@ -140,7 +140,7 @@ async def test_a_session_lists_the_views_of_its_role_in_order() -> None:
         for is_read_only, expected in ((False, ["sites", "add", "cameras"]), (True, ["sites", "cameras"])):
             link = access.make_link(asyncio.get_running_loop().time(), is_read_only=is_read_only)
             await browser.post("/session", json={"link": link})
-            assert [one["name"] for one in (await (await browser.get("/session")).json())["views"]] == expected
+            assert [view["name"] for view in (await (await browser.get("/session")).json())["views"]] == expected
 
 
 @pytest.mark.parametrize(
@@ -188,7 +188,7 @@ async def test_two_browsers_can_download_the_same_at_once() -> None:
     async with opened(site) as (browser, access):
         await sign_in(browser, access)
         answers = await asyncio.gather(*(browser.get("/data/file") for _ in range(3)))
-        assert [await one.text() for one in answers] == ["whole"] * 3
+        assert [await response.text() for response in answers] == ["whole"] * 3
 
 
 async def test_the_page_has_its_files_and_a_strict_policy(tmp_path, monkeypatch) -> None:
@@ -227,7 +227,7 @@ async def test_many_viewers_cost_as_much_as_one(monkeypatch: pytest.MonkeyPatch)
     async with opened(site) as (browser, access):
         await sign_in(browser, access)
         answers = await asyncio.gather(*(browser.get("/data/state") for _ in range(40)))
-        assert {one.status for one in answers} == {200}
+        assert {answer.status for answer in answers} == {200}
         assert site.computed == 1
 
 

@@ -80,7 +80,7 @@ async def test_reports_arrive_while_somebody_looks(monkeypatch: pytest.MonkeyPat
     places = {"south": (48.1, 11.6)}  # as after a reload
     first = views.sites()
     assert first["places"] == {"south": (48.1, 11.6)}
-    assert [one["version"] for one in first["sites"]] == [None, None, None]
+    assert [site["version"] for site in first["sites"]] == [None, None, None]
     assert first["counts"] == {"unknown": 2, "bad": 1}
     assert {await asked.get(), await asked.get()} == {"shop-7", "paris"}
     await asyncio.sleep(0)
@@ -147,7 +147,7 @@ async def test_of_a_large_fleet_only_one_page_is_listed_and_asked(monkeypatch) -
     views = SiteViews(listing(members), lambda _: {}, reports, dict)
 
     def names(*query, **more):
-        return [one["name"] for one in views.sites(*query, **more)["sites"]]
+        return [site["name"] for site in views.sites(*query, **more)["sites"]]
 
     first = names()
     assert first[:2] == ["s30", "s00"]
@@ -156,8 +156,8 @@ async def test_of_a_large_fleet_only_one_page_is_listed_and_asked(monkeypatch) -
     assert asked == set(first[1:])
     found = views.sites()
     assert found["counts"] == {"good": 8, "unknown": 25, "bad": 1, "warning": 1}
-    assert [(one["region"], one["sites"]) for one in found["regions"]] == [("a", 18), ("b", 17)]
-    assert sorted(one for page in range(4) for one in names(page=page)) == [m["name"] for m in members]
+    assert [(region["region"], region["sites"]) for region in found["regions"]] == [("a", 18), ("b", 17)]
+    assert sorted(name for page in range(4) for name in names(page=page)) == [m["name"] for m in members]
     assert names(page=99) == names(page=3)
     assert names(kind="warning") == ["s01"]
     assert names(SiteFilter("b", find="S3")) == ["s31", "s33"]

@@ -57,12 +57,12 @@ def response_of(pieces):
 
     stream, whole = written(ResponsesAnswer, pieces)
     events, found = events_in(ResponseStreamEvent, stream), strictly(Response, whole)
-    assert [one.sequence_number for one in events] == [*range(len(events))]
+    assert [event.sequence_number for event in events] == [*range(len(events))]
     assert (events[-1].type, events[-1].response) == (f"response.{found.status}", found)
-    assert [one.item for one in events if one.type == "response.output_item.done"] == found.output
+    assert [event.item for event in events if event.type == "response.output_item.done"] == found.output
     state = ResponseStreamState(input_tools=omit, text_format=omit)
-    seen = [each for one in events for each in state.handle_event(one)]
-    snapshots = {one.output_index: one.snapshot for one in seen if hasattr(one, "snapshot")}
+    seen = [each for event in events for each in state.handle_event(event)]
+    snapshots = {event.output_index: event.snapshot for event in seen if hasattr(event, "snapshot")}
     for index, text in snapshots.items():
         item = found.output[index]
         assert text == (item.arguments if item.type == "function_call" else item.content[0].text)
@@ -74,7 +74,7 @@ def message_of(pieces, request=REQUEST):
 
     stream, whole = written(MessagesAnswer, pieces, request)
     events, found = events_in(RawMessageStreamEvent, stream), strictly(Message, whole)
-    order = [(one.type, getattr(one, "index", None)) for one in events if one.type != "content_block_delta"]
+    order = [(event.type, getattr(event, "index", None)) for event in events if event.type != "content_block_delta"]
     blocks = [(f"content_block_{end}", at) for at in range(len(found.content)) for end in ("start", "stop")]
     assert order == [("message_start", None), *blocks, ("message_delta", None), ("message_stop", None)]
     assert events[-2].delta.stop_reason == found.stop_reason
@@ -87,8 +87,8 @@ def test_a_response_has_an_item_for_thoughts_text_and_each_call() -> None:
     thoughts, message, *calls = found.output
     assert (found.status, thoughts.content[0].text, found.output_text) == ("completed", "hm", "ab")
     assert message.content[0].logprobs[0].top_logprobs[0].bytes == [97]
-    assert [(one.call_id, one.arguments) for one in calls] == [("id-f", '{"k": 1}'), ("id-g", "{}")]
-    assert len({one.id for one in found.output}) == 4
+    assert [(call.call_id, call.arguments) for call in calls] == [("id-f", '{"k": 1}'), ("id-g", "{}")]
+    assert len({output.id for output in found.output}) == 4
     usage = found.usage
     assert (usage.input_tokens, usage.input_tokens_details.cached_tokens) == (9, 4)
     assert (usage.output_tokens_details.reasoning_tokens, usage.total_tokens) == (2, 14)
@@ -99,7 +99,7 @@ def test_a_message_has_a_block_for_thoughts_text_and_each_call() -> None:
     found = message_of(PIECES)
     thoughts, text, *calls = found.content
     assert (found.stop_reason, thoughts.thinking, text.text) == ("tool_use", "hm", "ab")
-    assert [(one.id, one.input) for one in calls] == [("id-f", {"k": 1}), ("id-g", {})]
+    assert [(call.id, call.input) for call in calls] == [("id-f", {"k": 1}), ("id-g", {})]
     assert (found.usage.input_tokens, found.usage.cache_read_input_tokens) == (5, 4)
     assert message_of(PIECES, {"model": "m"}).content[0].text == "ab", "thoughts were not asked for"
 
@@ -134,10 +134,10 @@ def test_errors_have_the_makers_forms() -> None:
 
 
 def from_upstream(*deltas, finish="stop"):
-    chunks = [{"choices": [{"delta": one}]} for one in deltas]
+    chunks = [{"choices": [{"delta": delta}]} for delta in deltas]
     chunks += [{"choices": [{"delta": {}, "finish_reason": finish}]}, {"choices": [], "usage": USAGE}]
     answer = MessagesAnswer(REQUEST, "r", 7)
-    answer.add_events(": comment\n\n" + "".join(f"data: {json.dumps(one)}\n\n" for one in chunks))
+    answer.add_events(": comment\n\n" + "".join(f"data: {json.dumps(chunk)}\n\n" for chunk in chunks))
     answer.add_events("data: [DONE]\n\n")
     answer.end()
     return json.loads(answer.whole())
@@ -150,8 +150,8 @@ def test_calls_of_upstreams_are_told_apart_by_index_or_by_id() -> None:
         [call(None, {"k": 1}, "f"), call(None, "{}", "g")],
         [call(0, '{"k"', "f"), call(0, ": 1}", "f"), call(1, "{}", "g")],
     ):
-        found = from_upstream({"reasoning": "hm"}, *({"content": "", "tool_calls": [one]} for one in calls))
-        assert [one.get("input") for one in found["content"]] == [None, {"k": 1}, {}]
+        found = from_upstream({"reasoning": "hm"}, *({"content": "", "tool_calls": [tool_call]} for tool_call in calls))
+        assert [block.get("input") for block in found["content"]] == [None, {"k": 1}, {}]
         assert (found["stop_reason"], found["usage"]["output_tokens"]) == ("tool_use", 5)
 
 

@@ -42,7 +42,7 @@ def test_a_caller_that_fills_the_memory_loses_only_its_own_least_used_items():
         items.remember(b"busy", item(str(number), "a" * 500), 0)
         assert has(items, b"busy", "0")
     assert has(items, b"quiet", "kept")
-    assert [one for one in range(100) if has(items, b"busy", str(one))] == [0, *range(91, 100)]
+    assert [index for index in range(100) if has(items, b"busy", str(index))] == [0, *range(91, 100)]
     items.remember(b"large", item("a", "a" * 20_000), 0)
     assert (has(items, b"large", "a"), has(items, b"quiet", "kept")) == (False, True)
 
@@ -67,6 +67,6 @@ def test_references_cannot_make_a_request_larger_than_its_limit():
 
 def test_only_complete_items_are_found_in_what_a_server_has_written():
     events = [{"type": f"response.output_item.{end}", "item": end} for end in ("added", "done")]
-    written = "".join(f"event: {one['type']}\ndata: {json.dumps(one)}\n\n" for one in events)
+    written = "".join(f"event: {event['type']}\ndata: {json.dumps(event)}\n\n" for event in events)
     assert [*items_of_events(written.encode() + b"data: [DONE]\n\n")] == ["done"]
-    assert [[*items_of_body(one)] for one in (b'{"output": [1]}', b"{}", b"[]", b"?")] == [[1], [], [], []]
+    assert [[*items_of_body(body)] for body in (b'{"output": [1]}', b"{}", b"[]", b"?")] == [[1], [], [], []]

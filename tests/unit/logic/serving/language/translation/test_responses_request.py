@@ -65,7 +65,7 @@ def test_parameters_reach_the_model() -> None:
         )
     )
     assert (found.tokens_max, found.sampling.temperature, found.sampling.top_k) == (7, 0.5, 3)
-    assert [(one.name, one.is_strict) for one in found.tools.functions] == [("g", True)]
+    assert [(function.name, function.is_strict) for function in found.tools.functions] == [("g", True)]
     assert (found.tools.is_required, found.tools.calls_max) == (True, 1)
     assert (found.schema, found.logprobs) == ('{"type":"object"}', 2)
     assert found.template_options["reasoning_effort"] == "low"
