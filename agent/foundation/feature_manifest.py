@@ -58,6 +58,8 @@ class Manifest(NamedTuple):
     settings: tuple[Section, ...] = ()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
+    gateway_routes: tuple[Reference, ...] = ()
+    """Each takes the ``Gateway`` and returns a list of ``Route``. They come after the core's routes."""
     request_counters: tuple[Reference, ...] = ()
     """Each makes a ``RequestCounter`` in the gateway."""
     daemon: tuple[Reference, ...] = ()

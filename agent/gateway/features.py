@@ -1,7 +1,8 @@
-"""The features that have HTTP routes."""
+"""The gateway's HTTP routes: those of the core, then those that the features declare."""
 
 from typing import Final
 
+from agent.drivers.system.feature_registry import load_all
 from agent.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.feedback import feedback_routes
@@ -14,7 +15,7 @@ from agent.gateway.rest.site_requests import multiplexing_routes
 from agent.gateway.rest.stopped_requests import stopped_request_routes
 from agent.gateway.rest.stream_events import stream_routes
 
-FEATURES: Final = (
+CORE_ROUTES: Final = (
     open_inference_routes,  # first, because aiohttp tries routes with a common prefix in order
     openai_routes,
     blob_routes,
@@ -30,5 +31,5 @@ FEATURES: Final = (
 
 def add_routes(gateway: Gateway) -> None:
     """Fill ``gateway.routes``."""
-    for routes_of in FEATURES:
+    for routes_of in (*CORE_ROUTES, *load_all(lambda manifest: manifest.gateway_routes)):
         gateway.routes.extend(routes_of(gateway))
