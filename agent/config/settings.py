@@ -13,7 +13,6 @@ from agent.config.feature_sections import load_sections, with_feature_sections
 from agent.config.field_validators import IS_NAME, split_host_port
 from agent.config.sections.backups import BackupsPart
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
-from agent.config.sections.erasure import ErasurePart
 from agent.config.sections.maintenance import MaintenancePart
 from agent.config.sections.monitoring import LogPart, TracingPart
 from agent.config.sections.network import DiscoveryPart, ListenPart, MembershipPart, NetworkPart, RelayPart
@@ -38,6 +37,7 @@ from agent.config.sections.site import (
 from agent.config.sections.streams import SINKS_MAX, SOURCES_MAX, SinkPart, SourcePart
 from agent.config.sections.strictness import is_withdrawn
 from agent.config.sections.training import TrainingPart
+from agent.features.erasure.settings import ErasurePart
 from agent.foundation.setting_declaration import named_tables, section
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit

@@ -18,7 +18,6 @@ from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
 from agent.daemon.core.restart import start_after_failure, start_again
 from agent.daemon.core.stored_settings import wire_stored_settings
 from agent.daemon.enrolment.feature import wire_enrolment
-from agent.daemon.erasures.feature import wire_erasures
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
 from agent.daemon.health.log_origins import wire_log_origins
@@ -43,6 +42,7 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
+from agent.features.erasure.daemon.feature import wire_erasures
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 

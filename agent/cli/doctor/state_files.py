@@ -16,7 +16,6 @@ from agent.daemon.core.last_run import read_last_run
 from agent.daemon.core.restrictions_copy import read_copy
 from agent.drivers.database import deferred_audit_entries, outbox, sample_store, totals_store, usage_store
 from agent.drivers.database.erasure_journal import read_journal
-from agent.drivers.database.erasure_order_store import order_store_path
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.open_erasures import OpenErasures
 from agent.drivers.database.sqlite_files import (
@@ -32,6 +31,7 @@ from agent.drivers.system.installer_files import load_journal
 from agent.drivers.system.tensor_memory import list_memories, read_memory
 from agent.drivers.telemetry.recent_log import read_log_origins
 from agent.drivers.training.labelled_residency import MARKS, REWRITE, read_marks
+from agent.features.erasure.drivers.erasure_order_store import order_store_path
 from agent.foundation.errors import Busy, Corruption
 from agent.foundation.magic_numbers import SQLITE
 from agent.wire.internal.learning_messages import LABELLED

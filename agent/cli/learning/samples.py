@@ -59,7 +59,7 @@ def forget(args: argparse.Namespace) -> int:
         if option not in (None, False)
     }
     if args.fleet:
-        from agent.cli.learning.fleet_erasure import order_erasure  # noqa: PLC0415 - cryptography
+        from agent.features.erasure.cli.fleet_erasure import order_erasure  # noqa: PLC0415 - cryptography
 
         if body.keys() - {"person", "similar", "unsearchable"}:
             mend = "give only --person, --similar and --unsearchable, or run it without --fleet"

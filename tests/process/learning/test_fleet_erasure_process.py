@@ -14,7 +14,7 @@ from streams.stream_sites import push_code, table
 from test_erasure_process import RISK
 from test_samples_process import ask, feedback, files_with, post
 
-from agent.drivers.database.erasure_order_store import OrderStore
+from agent.features.erasure.drivers.erasure_order_store import OrderStore
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 

@@ -20,7 +20,7 @@ from agent.wire.erasure_messages import ErasureCall
 from agent.wire.mesh_calls import Call, Reply
 
 if TYPE_CHECKING:
-    from agent.daemon.erasures.parts import Parts
+    from agent.features.erasure.daemon.parts import Parts
 
 
 def wire_erasures(core: Core, audit: AuditLog, supervisor: LearningSupervisor, keys: Callable[[], SiteKeys]) -> Feature:
@@ -54,7 +54,7 @@ class _Erasures:
 
     def _load(self) -> "Parts":
         if self._parts is None:
-            from agent.daemon.erasures.parts import Parts  # noqa: PLC0415 - loaded on first use
+            from agent.features.erasure.daemon.parts import Parts  # noqa: PLC0415 - loaded on first use
 
             self._parts = Parts(self._core, self._audit, self._supervisor, self._keys)
             self._loaded.set()

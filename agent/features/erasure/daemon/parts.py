@@ -4,15 +4,15 @@ from collections.abc import Callable
 
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.erasures.exchange import Exchange
-from agent.daemon.erasures.order_book import OrderBook
-from agent.daemon.erasures.participation import Participation
-from agent.daemon.erasures.receipts import ErasureDesk
-from agent.daemon.erasures.restored_samples import RestoredSamples
-from agent.daemon.erasures.upkeep import Upkeep
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.keystore import SiteKeys
+from agent.features.erasure.daemon.exchange import Exchange
+from agent.features.erasure.daemon.order_book import OrderBook
+from agent.features.erasure.daemon.participation import Participation
+from agent.features.erasure.daemon.receipts import ErasureDesk
+from agent.features.erasure.daemon.restored_samples import RestoredSamples
+from agent.features.erasure.daemon.upkeep import Upkeep
 from agent.wire.membership_records import Passport
 
 

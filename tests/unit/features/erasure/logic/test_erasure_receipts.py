@@ -9,11 +9,11 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from agent.features.erasure.logic import erasure_orders as orders
+from agent.features.erasure.logic.erasure_receipts import Proof, issue_receipt, verify_receipt
 from agent.foundation.errors import Malformed, Refused
-from agent.logic.identity import erasure_orders as orders
 from agent.logic.identity.certificates import cluster_id, issue_site, make_issuer, make_root, site_id
 from agent.logic.identity.claims import Claims
-from agent.logic.identity.erasure_receipts import Proof, issue_receipt, verify_receipt
 from agent.wire.erasure_messages import Order, Roster, SearchTerms, Statement
 from agent.wire.membership_records import Passport
 

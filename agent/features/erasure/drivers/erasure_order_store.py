@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from agent.drivers.database.sqlite_files import DamagedContent, Durability, OnDamage, StoreFormat, open_store
+from agent.features.erasure.logic.erasure_orders import order_id, rank_statement, roster_digest
 from agent.foundation.state_entries import StateFolder
-from agent.logic.identity.erasure_orders import order_id, rank_statement, roster_digest
 from agent.wire.erasure_messages import Roster, SignedOrder, SignedStatement, Statement
 from agent.wire.membership_records import Passport
 from agent.wire.messagepack_codec import pack, unpack

@@ -9,11 +9,10 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from agent.daemon.core.feature_interface import Core
-from agent.drivers.database.erasure_order_store import FORMAT, OrderStore, order_store_path
 from agent.drivers.database.sqlite_files import damaged_path, set_aside
 from agent.drivers.system.state_files import replace_file
-from agent.foundation.errors import Busy, Malformed, Refused, StoreFault
-from agent.logic.identity.erasure_orders import (
+from agent.features.erasure.drivers.erasure_order_store import FORMAT, OrderStore, order_store_path
+from agent.features.erasure.logic.erasure_orders import (
     find_position,
     open_key,
     order_id,
@@ -22,6 +21,7 @@ from agent.logic.identity.erasure_orders import (
     roster_digest,
     sign_statement,
 )
+from agent.foundation.errors import Busy, Malformed, Refused, StoreFault
 from agent.wire.erasure_messages import (
     ORDERS_MAX,
     ErasureRecords,

@@ -13,9 +13,9 @@ from agent.cli.shared.config_lookup import admin_client, settings
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, utc
 from agent.cli.shared.text_files import create_private, read_text, unwritable
 from agent.drivers.system import keystore
+from agent.features.erasure.logic.erasure_orders import seal_order
+from agent.features.erasure.logic.erasure_receipts import DONE, RECEIPT_BYTES_MAX, verify_receipt
 from agent.foundation.errors import AtollError, Malformed, UsageError
-from agent.logic.identity.erasure_orders import seal_order
-from agent.logic.identity.erasure_receipts import DONE, RECEIPT_BYTES_MAX, verify_receipt
 from agent.logic.learning.persons import KEY_CHARS_MAX, written_key
 from agent.wire.erasure_messages import Order, Roster
 from agent.wire.messagepack_codec import pack, unpack

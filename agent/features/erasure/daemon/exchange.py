@@ -13,16 +13,16 @@ from typing import Final, TypeVar
 
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_questions import REASON_CHARS_MAX
-from agent.daemon.erasures.order_book import OrderBook
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.former_keys import read_former_keys
+from agent.features.erasure.daemon.order_book import OrderBook
+from agent.features.erasure.logic.erasure_orders import find_position, find_secret, may_have_key, order_id
 from agent.foundation.errors import AtollError, Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId
 from agent.logic.audit.hash_chain import Decision
 from agent.logic.identity.certificates import Identity
 from agent.logic.identity.claims import TIERS
-from agent.logic.identity.erasure_orders import find_position, find_secret, may_have_key, order_id
 from agent.logic.membership.roster import LOST
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.erasure_messages import (

@@ -23,15 +23,12 @@ from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.requester import requester_of
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.erasures.exchange import KEEPERS, Exchange
-from agent.daemon.erasures.order_book import OrderBook
-from agent.daemon.erasures.participation import OUTSIDE_RESIDENCY, Participation
 from agent.drivers.database.sample_store import datasets_in, read_key_terms
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.foundation.errors import Busy, NotFound, Refused, UsageError
-from agent.logic.bundles.column_kinds import column_name
-from agent.logic.identity.certificates import Identity
-from agent.logic.identity.erasure_orders import (
+from agent.features.erasure.daemon.exchange import KEEPERS, Exchange
+from agent.features.erasure.daemon.order_book import OrderBook
+from agent.features.erasure.daemon.participation import OUTSIDE_RESIDENCY, Participation
+from agent.features.erasure.logic.erasure_orders import (
     find_position,
     find_secret,
     may_have_key,
@@ -39,7 +36,10 @@ from agent.logic.identity.erasure_orders import (
     read_order,
     roster_digest,
 )
-from agent.logic.identity.erasure_receipts import Proof, issue_receipt
+from agent.features.erasure.logic.erasure_receipts import Proof, issue_receipt
+from agent.foundation.errors import Busy, NotFound, Refused, UsageError
+from agent.logic.bundles.column_kinds import column_name
+from agent.logic.identity.certificates import Identity
 from agent.wire.erasure_messages import (
     SITE_PREFIX_BYTES,
     ErasureOrdered,

@@ -9,12 +9,12 @@ from typing import Final
 
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, for_each
-from agent.daemon.erasures.exchange import PARTNERS, Exchange
-from agent.daemon.erasures.order_book import OrderBook
-from agent.daemon.erasures.participation import Participation, is_expired
-from agent.daemon.erasures.restored_samples import RestoredSamples
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.former_keys import keep_former_key
+from agent.features.erasure.daemon.exchange import PARTNERS, Exchange
+from agent.features.erasure.daemon.order_book import OrderBook
+from agent.features.erasure.daemon.participation import Participation, is_expired
+from agent.features.erasure.daemon.restored_samples import RestoredSamples
 from agent.foundation.errors import AtollError
 
 LOOK_EVERY_S: Final = 3.0

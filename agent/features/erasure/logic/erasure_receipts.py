@@ -9,9 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from agent.foundation.errors import Malformed, Refused
-from agent.logic.identity.certificates import cluster_id, is_signed_with, read_passport
-from agent.logic.identity.erasure_orders import (
+from agent.features.erasure.logic.erasure_orders import (
     find_position,
     order_id,
     rank_statement,
@@ -19,6 +17,8 @@ from agent.logic.identity.erasure_orders import (
     read_statement,
     roster_digest,
 )
+from agent.foundation.errors import Malformed, Refused
+from agent.logic.identity.certificates import cluster_id, is_signed_with, read_passport
 from agent.wire.erasure_messages import Roster, SignedOrder, SignedStatement, Statement, UnixTime
 from agent.wire.membership_records import Name, Passport
 from agent.wire.messagepack_codec import pack, unpack

@@ -1,0 +1,1 @@
+"""Erases a person at all sites with one signed order, and proves it with a receipt."""

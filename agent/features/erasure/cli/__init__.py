@@ -1,0 +1,1 @@
+"""``atoll erasure`` and ``atoll dataset forget --fleet``."""
