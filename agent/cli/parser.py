@@ -40,6 +40,7 @@ _TYPES = {"int": int, **vars(argument_types)}
 #     alone         not together with the others that have this word
 #
 # ``@name`` stands for the arguments below that name, at the top of the same table or in that of ``shared``.
+# A feature may also use those of a feature that it requires, and replace a command of that feature by repeating it.
 TABLE = "commands.txt"
 """The name of each folder's table of commands. The tables are text, so that no command imports another's packages."""
 _EXAMPLE = "$ "

@@ -37,7 +37,6 @@ from agent.config.sections.site import (
 from agent.config.sections.streams import SINKS_MAX, SOURCES_MAX, SinkPart, SourcePart
 from agent.config.sections.strictness import is_withdrawn
 from agent.config.sections.training import TrainingPart
-from agent.features.erasure.settings import ErasurePart
 from agent.foundation.setting_declaration import named_tables, section
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit
@@ -79,7 +78,6 @@ class SiteSettings:
     )
     snapshots: SnapshotsPart = section(SnapshotsPart)
     remote_access: RemoteAccessPart = section(RemoteAccessPart)
-    erasure: ErasurePart = section(ErasurePart)
     hardware: HardwarePart = section(HardwarePart)
     page: PagePart = section(PagePart)
     login: LoginPart = section(LoginPart)

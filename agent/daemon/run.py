@@ -42,7 +42,6 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.erasure.daemon.feature import wire_erasures
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 
@@ -55,6 +54,7 @@ that."""
 
 Wire = Callable[[Core], Awaitable[Feature]]
 # Imported with this module, so that ``atoll doctor`` notices a feature that does not load.
+_EARLY_WIRINGS: list[Wire] = load_all(lambda manifest: manifest.early_daemon)
 _WIRINGS: list[Wire] = load_all(lambda manifest: manifest.daemon)
 _LATE_WIRINGS: list[Wire] = load_all(lambda manifest: manifest.late_daemon)
 
@@ -129,8 +129,9 @@ async def _start(
     core.add(wire_placement(core, models.inference))
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
-    learning = core.add(await wire_learning(core, audit.log))
-    core.add(wire_erasures(core, audit.log, learning.supervisor, lambda: trust.renewing.keys))
+    core.add(await wire_learning(core, audit.log))
+    for wire in _EARLY_WIRINGS:
+        core.add(await wire(core))
     core.add(wire_moves(core, trust, audit.log))
     core.add(await wire_backups(core, audit.log, lambda: trust.renewing.keys))
     core.add(wire_stored_settings(core, stored))

@@ -62,6 +62,8 @@ class Manifest(NamedTuple):
     """Each takes the ``Gateway`` and returns a list of ``Route``. They come after the core's routes."""
     request_counters: tuple[Reference, ...] = ()
     """Each makes a ``RequestCounter`` in the gateway."""
+    early_daemon: tuple[Reference, ...] = ()
+    """As ``daemon``, for what keeps data that a move of the site or a backup must know of. It runs before those."""
     daemon: tuple[Reference, ...] = ()
     """Each is an ``async`` function that takes the ``Core`` and returns a ``Feature``. It runs before the site starts
     its timers and child processes, and before it looks for other sites."""

@@ -12,7 +12,7 @@ from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_unanswered
 from agent.cli.shared.privacy_tables import budget_lines
-from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.errors import AtollError
 
 CONDITIONS = (
     "all",
@@ -50,29 +50,19 @@ def label(args: argparse.Namespace) -> int:
     return 0
 
 
-def forget(args: argparse.Namespace) -> int:
-    """Delete the samples that meet all given conditions."""
+def read_conditions(args: argparse.Namespace) -> Json:
+    """Return the conditions of ``atoll dataset forget`` that were given."""
     given = {key: getattr(args, key) for key in CONDITIONS} | {"is_trial": args.dry_run}
-    body = {
+    return {
         key: option.timestamp() if isinstance(option, datetime) else option
         for key, option in given.items()
         if option not in (None, False)
     }
-    if args.fleet:
-        from agent.features.erasure.cli.fleet_erasure import order_erasure  # noqa: PLC0415 - cryptography
-
-        if body.keys() - {"person", "similar", "unsearchable"}:
-            mend = "give only --person, --similar and --unsearchable, or run it without --fleet"
-            raise UsageError(
-                "--fleet erases all of one person, so it takes no other condition and no --dry-run", mend=mend
-            )
-        return order_erasure(args)
-    if args.receipt or args.residency or args.admin_key:
-        raise UsageError("--receipt, --residency and --admin-key need --fleet")
-    return _forget_here(args, body)
 
 
-def _forget_here(args: argparse.Namespace, body: Json) -> int:
+def forget(args: argparse.Namespace) -> int:
+    """Delete the samples that meet all given conditions."""
+    body = read_conditions(args)
     done = admin_client(args).post(f"/1/samples/{args.dataset}/forget", body, timeout_s=UPLOAD_TIMEOUT_S)
     if warning := done.get("warning"):
         print(f"atoll: WARNING: {clean(warning)}", file=sys.stderr)

@@ -10,6 +10,7 @@ from agent.cli.site.restore import make_replaced_folder
 from agent.config.settings import SiteSettings
 from agent.drivers.database.erasure_journal import Journal, read_journal
 from agent.drivers.database.sample_store import FILE_NAME, WAITING, SampleStore, is_damaged
+from agent.features.erasure.settings import ErasurePart
 from agent.foundation.errors import Corruption
 from agent.logic.bundles.column_kinds import column_name
 
@@ -46,6 +47,8 @@ def _repeat_erasures(folder: Path, settings: SiteSettings, dataset: str) -> None
     journal = read_journal(settings.state_dir) or Journal()
     person = column_name(settings.datasets[dataset].person) if dataset in settings.datasets else ""
     with closing(SampleStore(folder)) as store:
-        if erased := journal.find_erased(store.samples(), dataset, person, settings.erasure.except_datasets):
+        if erased := journal.find_erased(
+            store.samples(), dataset, person, settings.get_section(ErasurePart).except_datasets
+        ):
             store.forget(erased, {row.origin for row in erased}, is_by_cell=True)
             store.compact()

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import math
+from collections.abc import Callable
 from contextlib import suppress
 
 import orjson
@@ -45,6 +46,8 @@ class LearningSupervisor(LearningClient):
         super().__init__(core.settings.learning_socket)
         self._core = core
         self.journal = journal
+        self.list_excepted: Callable[[], tuple[str, ...]] = tuple
+        """The data sets that the fleet's erasures leave out; set by the feature ``erasure``."""
         self._calls = 0
         self._needed_until = -math.inf
         self._reconfigured = asyncio.Event()
@@ -85,7 +88,7 @@ class LearningSupervisor(LearningClient):
 
     async def repeat_erasures(self) -> Json:
         """Apply the journal to the locked data sets. Returns ``erased``, ``is_covered`` and ``oldest_at`` of each."""
-        body = {"journal": pack(self.journal.journal).hex(), "excepted": self._core.settings.erasure.except_datasets}
+        body = {"journal": pack(self.journal.journal).hex(), "excepted": self.list_excepted()}
         return dict(await self.call("POST", REPEAT_PATH, body))
 
     def reconfigure(self, _: object) -> None:

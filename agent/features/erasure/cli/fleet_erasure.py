@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from agent.cli.learning import samples
 from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client, settings
@@ -19,6 +20,18 @@ from agent.foundation.errors import AtollError, Malformed, UsageError
 from agent.logic.learning.persons import KEY_CHARS_MAX, written_key
 from agent.wire.erasure_messages import Order, Roster
 from agent.wire.messagepack_codec import pack, unpack
+
+
+def forget(args: argparse.Namespace) -> int:
+    """Delete the samples that meet all given conditions, or with ``--fleet`` those of one person at all sites."""
+    if not args.fleet:
+        if args.receipt or args.residency or args.admin_key:
+            raise UsageError("--receipt, --residency and --admin-key need --fleet")
+        return samples.forget(args)
+    if samples.read_conditions(args).keys() - {"person", "similar", "unsearchable"}:
+        mend = "give only --person, --similar and --unsearchable, or run it without --fleet"
+        raise UsageError("--fleet erases all of one person, so it takes no other condition and no --dry-run", mend=mend)
+    return order_erasure(args)
 
 
 def order_erasure(args: argparse.Namespace) -> int:

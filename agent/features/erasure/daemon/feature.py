@@ -8,12 +8,16 @@ from aiohttp import web
 
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import open_to_members
+from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
+from agent.daemon.learning.feature import Learning
 from agent.daemon.learning.supervisor import LearningSupervisor
+from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.keystore import SiteKeys
+from agent.features.erasure.settings import ErasurePart
 from agent.foundation.ids import SiteId
 from agent.foundation.state_entries import StateFolder
 from agent.wire.erasure_messages import ErasureCall
@@ -23,9 +27,12 @@ if TYPE_CHECKING:
     from agent.features.erasure.daemon.parts import Parts
 
 
-def wire_erasures(core: Core, audit: AuditLog, supervisor: LearningSupervisor, keys: Callable[[], SiteKeys]) -> Feature:
+async def wire_erasures(core: Core) -> Feature:
     """Every site passes orders on, whether or not it takes part."""
-    erasures = _Erasures(core, audit, supervisor, keys)
+    supervisor = core.get_feature(Learning).supervisor
+    supervisor.list_excepted = lambda: core.settings.get_section(ErasurePart).except_datasets
+    renewing = core.get_feature(TrustFeature).renewing
+    erasures = _Erasures(core, core.get_feature(AuditFeature).log, supervisor, lambda: renewing.keys)
     core.lifecycle.close_later(erasures.close)
     return Feature(
         routes=[
@@ -63,7 +70,7 @@ class _Erasures:
     async def run(self) -> None:
         settings = self._core.settings
         folders = (settings.samples_dir, settings.state_dir / StateFolder.ERASURES)
-        if not (settings.erasure.is_given or any(folder.exists() for folder in folders)):
+        if not (settings.get_section(ErasurePart).is_given or any(folder.exists() for folder in folders)):
             await self._loaded.wait()
         await self._load().upkeep.run()
 
@@ -72,7 +79,7 @@ class _Erasures:
             await self._parts.book.close()
 
     def reconfigure(self, settings: SiteSettings) -> None:
-        if self._parts or settings.erasure.is_given:
+        if self._parts or settings.get_section(ErasurePart).is_given:
             self._load().book.changed.set()
 
     def checks(self) -> Iterable[Finding]:

@@ -37,6 +37,7 @@ from agent.features.erasure.logic.erasure_orders import (
     roster_digest,
 )
 from agent.features.erasure.logic.erasure_receipts import Proof, issue_receipt
+from agent.features.erasure.settings import ErasurePart
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.identity.certificates import Identity
@@ -132,7 +133,10 @@ class ErasureDesk:
             )
 
     def _require_officer(self, officer: bytes) -> None:
-        if not (officer in self._core.settings.erasure.officers_by_key or self._participation.find_admin(officer)):
+        if not (
+            officer in self._core.settings.get_section(ErasurePart).officers_by_key
+            or self._participation.find_admin(officer)
+        ):
             raise Refused(
                 "this key may not order erasures here",
                 why="it is no admin's, and is not among the `officers` in this site's [erasure]",

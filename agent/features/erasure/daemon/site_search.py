@@ -13,6 +13,7 @@ from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.database.erasure_journal import Entry, Journal, hash_person
 from agent.drivers.database.sample_store import datasets_in
 from agent.drivers.system.clock import wall_s
+from agent.features.erasure.settings import ErasurePart
 from agent.foundation.state_entries import StateFolder
 from agent.logic.bundles.column_kinds import column_name
 from agent.wire.erasure_messages import SearchTerms
@@ -48,7 +49,7 @@ class SiteSearch:
         self._keys = keys
         self._until = until
         self._terms = terms
-        self._excepted = core.settings.erasure.except_datasets
+        self._excepted = core.settings.get_section(ErasurePart).except_datasets
         self._datasets = {name: part for name, part in core.settings.datasets.items() if name not in self._excepted}
         self._columns = {name: column_name(part.person) for name, part in self._datasets.items()}
         self.outcomes = [

@@ -20,6 +20,7 @@ from agent.drivers.database.erasure_journal import Entry, Journal, hash_person, 
 from agent.drivers.database.sample_store import WAITING, Sample, SampleStore
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system import keystore
+from agent.features.erasure.settings import ErasurePart
 from agent.foundation.database_write_requests import Put
 from agent.logic.identity.certificates import issue_site
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
@@ -133,7 +134,7 @@ def test_a_file_that_only_says_where_a_new_machine_listens_is_completed_from_the
 
     settings = load(config)
     assert (settings.listen.mesh_host, settings.listen.http_tokens) == ("127.0.0.2", "always")
-    assert settings.erasure.admins
+    assert settings.get_section(ErasurePart).admins
 
 
 def test_a_repeated_recovery_does_not_take_the_backups_samples_for_the_machines_own(workspace):

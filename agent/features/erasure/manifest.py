@@ -1,0 +1,9 @@
+"""What the fleet's erasures add to the core."""
+
+from agent.foundation.feature_manifest import Commands, Manifest, Section, Verb
+
+MANIFEST = Manifest(
+    commands=Commands("cli/commands.txt", verbs=(Verb("erasure", "Train models", before="label"),)),
+    settings=(Section("erasure", "settings:ErasurePart", before="hardware"),),
+    early_daemon=("daemon.feature:wire_erasures",),
+)
