@@ -54,7 +54,7 @@ from threadpoolctl import threadpool_limits
 from agent.logic.learning.drift import REFERENCE_WINDOWS, WINDOW_S, Drift
 from agent.logic.learning.evidence import case_of
 from agent.logic.learning.sampling import DAY_S, Sampler
-from agent.logic.streams.answers import Result
+from agent.logic.serving.answer_reading import Result
 from tests.cameras import cached
 
 KINDS = ("turned", "dark", "unchanged")

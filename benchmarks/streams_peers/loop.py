@@ -22,7 +22,7 @@ import numpy as np
 import onnxruntime
 from paho.mqtt.client import CallbackAPIVersion, Client
 
-from agent.logic.streams.answers import SCORE_FLOOR, Detection, Result
+from agent.logic.serving.answer_reading import SCORE_FLOOR, Detection, Result
 from agent.logic.streams.events import event_machine
 
 CAMERA_FPS, FPS = 15, 5

@@ -26,11 +26,11 @@ from agent.drivers.database.sqlite_files import (
     is_empty,
     open_existing,
 )
+from agent.drivers.datasets.labelled_residency import MARKS, REWRITE, read_marks
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.installer_files import load_journal
 from agent.drivers.system.tensor_memory import list_memories, read_memory
 from agent.drivers.telemetry.recent_log import read_log_origins
-from agent.drivers.training.labelled_residency import MARKS, REWRITE, read_marks
 from agent.features.erasure.drivers.erasure_order_store import order_store_path
 from agent.foundation.errors import Busy, Corruption
 from agent.foundation.magic_numbers import SQLITE

@@ -13,10 +13,10 @@ from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.privacy_ledgers import Pay, PrivacyLedgers
 from agent.daemon.core.secure_sum_effects import SecureSumEffects, Step
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.datasets.labelled_residency import require_current
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.mesh.gossip_transport import GossipSocket
 from agent.drivers.training.aggregation_process import WeightedUpdate
-from agent.drivers.training.labelled_residency import require_current
 from agent.drivers.training.new_row_counts import NewRowCounts
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles

@@ -12,9 +12,9 @@ from agent.daemon.jobs.job_warnings import read_last_check
 from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.result_routes import Part
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.datasets.labelled_residency import require_current
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.system.link_timeouts import link_timeout
-from agent.drivers.training.labelled_residency import require_current
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable

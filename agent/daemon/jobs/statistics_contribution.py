@@ -13,10 +13,10 @@ from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.datasets.labelled_residency import OUTDATED, is_outdated
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.dataset_sums_process import read_sums
-from agent.drivers.training.labelled_residency import OUTDATED, is_outdated
 from agent.foundation.errors import AtollError, Busy, Refused
 from agent.foundation.ids import SiteId
 from agent.logic.audit.egress_report import STATISTICS_OF

@@ -12,7 +12,7 @@ from typing import Any
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.database.open_erasures import OpenErasure, OpenErasures
 from agent.logic.audit.sample_access import COMPLETED, of_erasure
-from agent.logic.learning.persons import compared_key
+from agent.logic.bundles.persons import compared_key
 
 _MATCHES = ("forgotten", "waiting", "in_memory", "forgotten_elsewhere", "events", "was_repeated")
 

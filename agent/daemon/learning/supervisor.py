@@ -14,7 +14,7 @@ from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
 from agent.daemon.learning.comparisons import follow_comparisons, may_look_back
 from agent.daemon.learning.journal_keeping import JournalKeeper
 from agent.drivers.processes.child_process import Callbacks
-from agent.drivers.processes.learning_client import LearningClient
+from agent.drivers.processes.worker_client import LearningClient
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import JobId

@@ -4,7 +4,7 @@ import logging
 
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.comparisons import serving
-from agent.drivers.processes.learning_client import LearningClient
+from agent.drivers.processes.worker_client import LearningClient
 from agent.foundation.errors import AtollError
 from agent.wire.catalog_documents import Job
 from agent.wire.internal.learning_routes import ALARMS_PATH

@@ -19,13 +19,13 @@ from agent.daemon.models.trial import ModelTrial
 from agent.daemon.models.worker_gateway_links import DEDICATED_SLOTS, GatewayLinks, ToGateway
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Supervision
+from agent.drivers.datasets.labelled_residency import OUTDATED, is_outdated
 from agent.drivers.processes.child_process import bare_environment
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
 from agent.drivers.training.holdout_files import Holdout
-from agent.drivers.training.labelled_residency import OUTDATED, is_outdated
 from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, UsageError
 from agent.logic.serving.named.model_names import needs_code
 from agent.logic.site.site_events_and_effects import AccuracyChecked, BlobDamaged, Judged, LoadModel, ModelFailed

@@ -15,7 +15,7 @@ from agent.daemon.api.requester import Requester
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.streams.normal_answers import dataset_of, normal_answers
-from agent.drivers.processes.learning_client import LearningClient
+from agent.drivers.processes.worker_client import LearningClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
 from agent.logic.bundles.column_kinds import column_name

@@ -20,7 +20,7 @@ from agent.drivers.system.state_files import read_state_file, replace_file
 from agent.foundation.errors import Malformed
 from agent.foundation.state_entries import StateFolder
 from agent.logic.bundles.cell_values import class_key
-from agent.logic.learning.persons import compared_key
+from agent.logic.bundles.persons import compared_key
 from agent.wire.messagepack_codec import omitted, pack, unpack
 
 if TYPE_CHECKING:  # every control process loads this module, and few need the store

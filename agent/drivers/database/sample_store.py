@@ -31,8 +31,8 @@ from agent.drivers.database.sqlite_files import (
 from agent.drivers.system.state_files import require_type
 from agent.foundation.errors import NotFound
 from agent.logic.bundles.column_kinds import column_name
+from agent.logic.bundles.persons import written_key
 from agent.logic.learning.labels import Label, Labeller
-from agent.logic.learning.persons import written_key
 from agent.logic.learning.sampling import Reason
 from agent.wire.internal.learning_messages import LABELLED, TAPPED_BYTES_MAX, TappedRequest
 from agent.wire.messagepack_codec import pack, unpack

@@ -11,12 +11,12 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlencode
 
-from agent.drivers.processes.learning_client import LearningClient
+from agent.drivers.processes.worker_client import LearningClient
 from agent.foundation.errors import AtollError, NotFound
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER
 from agent.gateway.requests.headers import PERSON_HEADER
-from agent.logic.learning.persons import written_key
+from agent.logic.bundles.persons import written_key
 from agent.logic.learning.request_keys import id_in, keys_in
 from agent.logic.serving.error_responses import OK
 from agent.logic.serving.plain_output_conversion import JSON, plain_response

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from agent.logic.learning.labels import label_of, task_of
-from agent.logic.streams.answers import Form, Result
-from agent.logic.streams.predictions import DEPTH_MAX
+from agent.logic.serving.answer_reading import Form, Result
+from agent.logic.serving.predictions import DEPTH_MAX
 
 ITEMS_MAX: Final = 32
 """Items of a list that are compared. Longer lists hold items of one type."""

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.learning.persons import written_key
+from agent.logic.bundles.persons import written_key
 from agent.logic.serving.form_data import MULTIPART, read_multipart, read_urlencoded
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.named.csv_rows import is_csv, is_uploaded_csv, read_csv_column, recode_csv

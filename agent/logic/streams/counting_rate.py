@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from statistics import median
 from typing import Final
 
-from agent.logic.streams.answers import Box
+from agent.logic.serving.answer_reading import Box
 from agent.logic.streams.tracker import REACH, Track, size_of
 
 STEP_FAST: Final = 0.3

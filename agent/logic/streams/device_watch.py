@@ -8,7 +8,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Final
 
-from agent.logic.streams.answers import Result
+from agent.logic.serving.answer_reading import Result
 from agent.logic.streams.device_alarms import OTHER_CLASS, DatedClass, class_in
 from agent.logic.streams.device_history import CURVES_MAX, Values
 from agent.logic.streams.events import Event, may_be_overtaken

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 import orjson
 
 from agent.foundation.errors import UsageError
-from agent.logic.streams.answers import SCORE_MIN, Box, Detection, Result, scaled
+from agent.logic.serving.answer_reading import SCORE_MIN, Box, Detection, Result, scaled
 from agent.logic.streams.decisions import decision_of
 from agent.logic.streams.geometry import border_beyond, is_inside
 from agent.logic.streams.line_sides import inner_side

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import orjson
 
-from agent.logic.streams.answers import Result
+from agent.logic.serving.answer_reading import Result
 from agent.logic.streams.events import Event, may_be_overtaken
 from agent.logic.streams.windows import DeviceTable
 

@@ -14,13 +14,21 @@ import orjson
 from numpy.typing import NDArray
 
 from agent.foundation.errors import UsageError
+from agent.logic.serving.answer_reading import (
+    SCORE_FLOOR,
+    Result,
+    answer_in,
+    class_names,
+    read_answer,
+    read_outputs,
+    scaled,
+)
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
 from agent.logic.serving.named.model_names import IMAGE, names_of
 from agent.logic.serving.named.rows import RowReader
 from agent.logic.serving.onnx.ultralytics_signature import picture_signature
 from agent.logic.serving.python_function_signature import kinds_of
-from agent.logic.streams.answers import SCORE_FLOOR, Result, answer_in, class_names, read_answer, read_outputs, scaled
 from agent.logic.streams.picture_size import FRAME_BYTES_MAX, PIXELS_MAX, Fit
 
 PPM: Final = "image/x-portable-pixmap"

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from agent.logic.streams.answers import Box, overlap
+from agent.logic.serving.answer_reading import Box, overlap
 from agent.logic.streams.events import Event
 from agent.logic.streams.file_times import SEAM_S
 from agent.logic.streams.totals import Recording

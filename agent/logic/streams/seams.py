@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from agent.logic.streams.answers import Result
+from agent.logic.serving.answer_reading import Result
 from agent.logic.streams.events import Event, Tracks
 from agent.logic.streams.file_times import SEAM_S, pause_s
 from agent.logic.streams.totals import FIRST_FRAMES, Recording

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from agent.logic.streams.answers import DETECTIONS_MAX, Box, Detection, overlap
+from agent.logic.serving.answer_reading import DETECTIONS_MAX, Box, Detection, overlap
 from agent.logic.streams.geometry import LineState, ZoneState
 
 FRAMES_MIN: Final = 3

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from agent.drivers.datasets.data_format_detection import paths_read
-from agent.logic.learning.persons import compared_key, loose_forms
+from agent.logic.bundles.persons import compared_key, loose_forms
 from agent.workers.data.local_data import GroupColumnUnsuitable, read_persons
 from agent.workers.sandbox.sandbox import confine
 

@@ -18,8 +18,8 @@ import orjson
 
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.sample_store import BACKUPS, ERA, RESTORED, TERMS, WAITING, Draft, Keys, Sample, SampleStore
+from agent.drivers.datasets.labelled_residency import add_marks, write_marks
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.drivers.training.labelled_residency import add_marks, write_marks
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.learning.feedback_bias import FeedbackCounts

@@ -9,7 +9,7 @@ from agent.drivers.database.erasure_journal import Entry, hash_person, make_addi
 from agent.drivers.database.sample_store import Sample
 from agent.drivers.system.clock import wall_s
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.learning.persons import compared_key, loose_forms, written_key
+from agent.logic.bundles.persons import compared_key, loose_forms, written_key
 from agent.wire.erasure_messages import SearchTerms
 from agent.wire.messagepack_codec import pack
 from agent.workers.learning.collector import Collector

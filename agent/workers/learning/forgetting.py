@@ -17,7 +17,7 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Corruption, UsageError
 from agent.logic.bundles.cell_values import ClassNumbers
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.learning.persons import compared_key, loose_forms
+from agent.logic.bundles.persons import compared_key, loose_forms
 from agent.wire.messagepack_codec import pack
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.observations import Observation

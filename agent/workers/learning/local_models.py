@@ -13,14 +13,14 @@ import orjson
 
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.foundation.errors import AtollError
+from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.model_signature import FREE, PYTHON, Signature, signature_of_metadata
 from agent.logic.serving.named.model_names import TEXT, names_of
 from agent.logic.serving.plain_input_conversion import infer_request
 from agent.logic.serving.plain_output_conversion import JSON
+from agent.logic.serving.predictions import read_prediction
 from agent.logic.serving.python_function_signature import kinds_of
-from agent.logic.streams.answers import Result
 from agent.logic.streams.model_requests import ModelRequest, frame_request
-from agent.logic.streams.predictions import read_prediction
 from agent.logic.streams.window_requests import window_request
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.learning_messages import TappedRequest

@@ -13,8 +13,9 @@ import numpy as np
 
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.learning.persons import written_key
+from agent.logic.bundles.persons import written_key
 from agent.logic.learning.request_keys import keys_in
+from agent.logic.serving.answer_reading import READABLE, Form, Result, answer_in, class_names, read_outputs
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature
 from agent.logic.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, Column, names_of
@@ -22,10 +23,9 @@ from agent.logic.serving.named.questions import Question, read_question
 from agent.logic.serving.named.rows import EPOCH, Row
 from agent.logic.serving.onnx.ultralytics_signature import picture_signature, signature_for_body
 from agent.logic.serving.plain_input_conversion import infer_request
+from agent.logic.serving.predictions import read_prediction
 from agent.logic.serving.python_function_signature import kinds_of, list_length, with_lists
 from agent.logic.serving.request import InferRequest, InputTensor, parse_request
-from agent.logic.streams.answers import READABLE, Form, Result, answer_in, class_names, read_outputs
-from agent.logic.streams.predictions import read_prediction
 from agent.wire.internal.learning_messages import PERSONS_MAX, TappedRequest
 from agent.workers.learning.pictures import Picture
 from agent.workers.runtime.code_values import read_base64, read_value

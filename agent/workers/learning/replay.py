@@ -8,8 +8,8 @@ from agent.drivers.database.sample_store import Sample
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.logic.learning.contract import difference
 from agent.logic.learning.labels import Label, label_of
+from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.error_responses import DeadlineExceeded
-from agent.logic.streams.answers import Result
 from agent.wire.internal.learning_messages import Candidate, TappedRequest
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels

@@ -16,7 +16,7 @@ from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.learning.labels import Label, Labeller
 from agent.logic.learning.sampling import DAY_S
-from agent.logic.streams.answers import scaled
+from agent.logic.serving.answer_reading import scaled
 from agent.logic.streams.previews import LARGE, SMALL, preview
 from agent.wire.internal.learning_routes import SampleRoute
 from agent.workers.learning.collector import Collector

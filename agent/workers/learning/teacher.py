@@ -4,7 +4,7 @@ from agent.drivers.database.sample_store import Sample
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, UsageError
 from agent.logic.learning.labels import clipped, label_of, task_of
-from agent.logic.streams.answers import Result
+from agent.logic.serving.answer_reading import Result
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels
 

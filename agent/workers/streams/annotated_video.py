@@ -9,7 +9,7 @@ import av
 import numpy as np
 from PIL import Image, ImageDraw, ImageFont
 
-from agent.logic.streams.answers import SCORE_MIN, Result, scaled
+from agent.logic.serving.answer_reading import SCORE_MIN, Result, scaled
 from agent.logic.streams.events import EventMachine, Tracks
 from agent.workers.streams.sources.source import Frame
 from agent.workers.streams.sources.trial import with_shapes

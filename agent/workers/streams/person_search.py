@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from agent.logic.bundles.cell_values import plain
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.learning.persons import (
+from agent.logic.bundles.persons import (
     JOINED_CHARS_MIN,
     compared_key,
     key_parts,

@@ -15,7 +15,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.streams.snapshot_files import is_kept, snapshot_path, write_snapshot
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
-from agent.logic.streams.answers import SCORE_MIN, Result, scaled
+from agent.logic.serving.answer_reading import SCORE_MIN, Result, scaled
 from agent.logic.streams.events import Event
 from agent.logic.streams.liveness import NAME_CHARS_MAX
 from agent.logic.streams.previews import SMALL, PreviewSize, preview

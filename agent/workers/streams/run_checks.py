@@ -10,8 +10,8 @@ import orjson
 from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s
+from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.model_signature import Signature
-from agent.logic.streams.answers import Result
 from agent.logic.streams.counting_rate import BLIND_S, CountingRate
 from agent.logic.streams.events import EventMachine, Tracks
 from agent.logic.streams.losses import EXPECTED

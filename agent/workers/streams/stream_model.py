@@ -9,8 +9,8 @@ from numpy.typing import NDArray
 
 from agent.drivers.processes.gateway_client import Answer, GatewayClient
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused
+from agent.logic.serving.answer_reading import Result, read_answer
 from agent.logic.serving.model_signature import Signature, signature_of_metadata
-from agent.logic.streams.answers import Result, read_answer
 from agent.logic.streams.model_requests import ModelRequest, frame_fit
 from agent.logic.streams.picture_size import Fit
 from agent.logic.streams.zone_pictures import zone_request

@@ -20,10 +20,10 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.learning.persons import written_key
+from agent.logic.bundles.persons import written_key
+from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.logic.serving.model_signature import Signature
-from agent.logic.streams.answers import Result
 from agent.logic.streams.device_watch import DeviceWatch
 from agent.logic.streams.events import Changes, Event, EventMachine, Tracks, event_machine
 from agent.logic.streams.late_answers import QUIET_S

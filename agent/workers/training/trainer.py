@@ -92,7 +92,6 @@ from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.data.persons import count_units, require_minimum, rows_by_person
 from agent.workers.data.samples import count_samples
-from agent.workers.data.taught_alarms import read_alarms, with_alarms
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX
 from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.freed_memory_wiping import overwritten
@@ -145,6 +144,7 @@ from agent.workers.training.state_dicts import (
     personal_of,
     set_parameters,
 )
+from agent.workers.training.taught_alarms import read_alarms, with_alarms
 from agent.workers.training.tensors_kept_between_rounds import KeptTensors
 from agent.workers.training.torch_distributed_setup import join_hosts, prepare_rank
 

@@ -18,9 +18,9 @@ from agent.config.settings import SiteSettings
 from agent.daemon.streams.supervisor import _sections
 from agent.drivers.database.totals_store import existing_totals
 from agent.drivers.processes.gateway_client import Answer
+from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
-from agent.logic.streams.answers import Detection, Result
 from agent.logic.streams.totals import Series
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.stream_messages import StreamWorkerSettings

@@ -17,7 +17,7 @@ from agent.drivers.system import keystore
 from agent.features.erasure.logic.erasure_orders import seal_order
 from agent.features.erasure.logic.erasure_receipts import DONE, RECEIPT_BYTES_MAX, verify_receipt
 from agent.foundation.errors import AtollError, Malformed, UsageError
-from agent.logic.learning.persons import KEY_CHARS_MAX, written_key
+from agent.logic.bundles.persons import KEY_CHARS_MAX, written_key
 from agent.wire.erasure_messages import Order, Roster
 from agent.wire.messagepack_codec import pack, unpack
 

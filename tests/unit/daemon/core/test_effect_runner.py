@@ -11,7 +11,7 @@ import pytest
 from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.effect_runner import SMALL_BLOB_BYTES_MAX, EffectRunner
 from agent.drivers.blobs.blob_store import BlobStore
-from agent.drivers.training.labelled_residency import OUTDATED, write_marks
+from agent.drivers.datasets.labelled_residency import OUTDATED, write_marks
 from agent.drivers.training.processes import TrainingResult
 from agent.foundation.errors import OutcomeUnknown, StoreFault, Unreachable
 from agent.foundation.ids import Digest, SiteId

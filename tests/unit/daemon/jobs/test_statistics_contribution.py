@@ -14,8 +14,8 @@ from agent.config.sections.datasets import DatasetPart
 from agent.config.sections.training import TrainingPart
 from agent.daemon.jobs import statistics_contribution
 from agent.daemon.jobs.statistics_contribution import REQUESTS_AT_ONCE_MAX, StatisticsContribution
+from agent.drivers.datasets.labelled_residency import OUTDATED, write_marks
 from agent.drivers.system.clock import wall_s
-from agent.drivers.training.labelled_residency import OUTDATED, write_marks
 from agent.foundation.errors import StoreFault
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.publishers import new_publisher

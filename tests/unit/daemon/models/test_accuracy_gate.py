@@ -11,8 +11,8 @@ import pytest
 from agent.config.read import parse
 from agent.daemon.models.accuracy_gate import AccuracyGate, _request
 from agent.daemon.models.worker_plan import worker_plan
+from agent.drivers.datasets.labelled_residency import OUTDATED, write_marks
 from agent.drivers.training.holdout_files import Holdout
-from agent.drivers.training.labelled_residency import OUTDATED, write_marks
 from agent.logic.site.site_events_and_effects import Judged, LoadModel
 from agent.wire.accuracy_messages import AccuracyReply
 from agent.wire.catalog_documents import ModelVersion

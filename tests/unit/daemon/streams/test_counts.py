@@ -14,7 +14,7 @@ from agent.daemon.api.derived import answering, encode
 from agent.daemon.streams import counts
 from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.foundation.errors import UsageError
-from agent.logic.streams.answers import Detection, Result
+from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.streams.events import Tracks
 from agent.logic.streams.totals import Quarter, Recording, Series, Totals
 from agent.logic.training.origin_policy import ANYONE, OPERATOR

@@ -11,9 +11,9 @@ from agent.drivers.database.audit_write_ahead_journal import read_journal
 from agent.drivers.database.open_erasures import OpenErasure, OpenErasures
 from agent.drivers.database.sample_store import Sample, SampleStore, read_origins
 from agent.drivers.database.totals_store import Batch, DamagedTotals, TotalsStore
+from agent.drivers.datasets.labelled_residency import MARKS, is_outdated
 from agent.drivers.system.machine_file import LastMachine, read_last_machine, write_last_machine
 from agent.drivers.telemetry.recent_log import keep_origins, withheld_until
-from agent.drivers.training.labelled_residency import MARKS, is_outdated
 from agent.foundation.errors import Corruption
 from agent.installer.version_folders import VersionFolders
 from agent.logic.streams.totals import Series, Totals

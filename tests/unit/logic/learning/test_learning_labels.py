@@ -4,7 +4,7 @@ import pytest
 
 from agent.foundation.errors import UsageError
 from agent.logic.learning.labels import checked_label, label_of
-from agent.logic.streams.answers import Detection, Result
+from agent.logic.serving.answer_reading import Detection, Result
 
 
 @pytest.mark.parametrize(

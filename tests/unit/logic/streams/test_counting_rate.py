@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from agent.logic.streams.answers import Detection, Result
+from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.streams.counting_rate import CountingRate
 from agent.logic.streams.events import event_machine
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.logic.streams.answers import Result, read_answer
+from agent.logic.serving.answer_reading import Result, read_answer
 from agent.logic.streams.events import event_machine
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from agent.logic.streams.answers import Result
+from agent.logic.serving.answer_reading import Result
 from agent.logic.streams.device_alarms import OTHER_CLASS, AlarmRule
 from agent.logic.streams.device_watch import READINGS_MAX, DeviceWatch
 from agent.logic.streams.events import event_machine

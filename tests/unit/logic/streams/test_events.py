@@ -6,7 +6,7 @@ import random
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.logic.streams.answers import Detection, Result, read_answer, scaled
+from agent.logic.serving.answer_reading import Detection, Result, read_answer, scaled
 from agent.logic.streams.events import event_machine
 
 SIZE = 1000, 500

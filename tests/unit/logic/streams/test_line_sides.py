@@ -6,7 +6,7 @@ import pytest
 
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.sections.streams import SourcePart
-from agent.logic.streams.answers import Detection, Result
+from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.streams.events import Tracks
 from agent.logic.streams.line_sides import shape_warnings
 

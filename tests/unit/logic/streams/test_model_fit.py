@@ -2,9 +2,9 @@
 
 import pytest
 
+from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.model_names import NOTE, ModelNames, Prediction
-from agent.logic.streams.answers import Detection, Result
 from agent.logic.streams.model_fit import ANSWERS_MIN, Misfit, SeenClasses, check_fit
 from agent.wire.documents.stream import Stream
 

@@ -1,6 +1,6 @@
 """A late video does not report again who has stood still from the video before it to the one after it."""
 
-from agent.logic.streams.answers import Detection, Result
+from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.streams.events import event_machine
 from agent.logic.streams.file_times import pause_s
 from agent.logic.streams.repeated_stays import RepeatedStays

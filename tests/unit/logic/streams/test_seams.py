@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from agent.logic.streams.answers import Detection, Result
+from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.streams.events import event_machine
 from agent.logic.streams.file_times import pause_s
 from agent.logic.streams.seams import Look, Seams

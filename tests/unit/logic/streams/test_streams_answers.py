@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.logic.streams.answers import CORNERS, Detection, Result, read_answer
+from agent.logic.serving.answer_reading import CORNERS, Detection, Result, read_answer
 from agent.logic.streams.events import event_machine
 
 BOX, LABELS = [1, 2, 30, 40], {0: "dog", 1: "cat"}

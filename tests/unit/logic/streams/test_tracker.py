@@ -7,8 +7,8 @@ import av
 import numpy as np
 import pytest
 
+from agent.logic.serving.answer_reading import overlap
 from agent.logic.serving.request import parse_request
-from agent.logic.streams.answers import overlap
 from agent.logic.streams.events import event_machine
 from agent.logic.streams.model_requests import frame_request
 from agent.workers.runtime.session import ModelSession, run_options

@@ -16,9 +16,9 @@ from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.logic.training.trainer_messages import LoadRequest, LocalData, PrepareRequest
 from agent.wire.membership_records import Comparison
 from agent.workers.data.data_use import read_for_job
-from agent.workers.data.taught_alarms import with_alarms
 from agent.workers.learning import alarm_teaching, candidate_checks
 from agent.workers.learning.alarm_teaching import teach_alarms
+from agent.workers.training.taught_alarms import with_alarms
 from agent.workers.training.trainer import CODE_PREFIX, Trainer
 from tests.unit.workers.learning.test_failure_scoring import KINDS, VERSIONS, Room
 from tests.unit.workers.training.test_job_code import OWN

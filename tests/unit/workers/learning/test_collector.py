@@ -13,10 +13,10 @@ from agent.config.read import parse
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, ConfigError, UsageError
 from agent.logic.learning.sampling import DAY_S
+from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import Signature, TensorSpec
 from agent.logic.serving.named.model_names import NOTE, Column, ModelNames, Prediction
-from agent.logic.streams.answers import Detection, Result
 from agent.wire.internal.learning_messages import CollectionTerms, TappedRequest
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import RecentRequests, take_feedback

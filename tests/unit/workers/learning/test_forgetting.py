@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from agent.config.sections.datasets import DatasetPart
+from agent.drivers.datasets.labelled_residency import is_outdated
 from agent.drivers.system.clock import wall_s
-from agent.drivers.training.labelled_residency import is_outdated
 from agent.foundation.errors import Refused
 from agent.logic.serving.named.model_names import NOTE, Column, ModelNames, Prediction
 from agent.wire.internal.calls import Caller

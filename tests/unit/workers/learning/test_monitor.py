@@ -8,7 +8,7 @@ import pytest
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Busy, UsageError
 from agent.logic.learning.sampling import DAY_S
-from agent.logic.streams.answers import Result
+from agent.logic.serving.answer_reading import Result
 from agent.wire.internal.learning_messages import Candidate, CollectionTerms, TappedRequest, Watched
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin

@@ -8,8 +8,8 @@ import pytest
 from agent.config.sections.streams import SourcePart
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import UsageError
+from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.python_function_signature import read_signature
-from agent.logic.streams.answers import Result
 from agent.wire.documents.stream import Stream
 from agent.workers.streams.device_states import DEVICES_SHOWN, DeviceStates
 from agent.workers.streams.sources.source import Reading, Source

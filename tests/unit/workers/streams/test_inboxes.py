@@ -17,9 +17,9 @@ from agent.drivers.processes.gateway_client import Answer
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import NotFound, StoreFault
+from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.python_function_signature import read_signature
 from agent.logic.streams import inbox, late_answers, retries
-from agent.logic.streams.answers import Result
 from agent.logic.streams.liveness import Devices
 from agent.wire.documents.stream import Stream
 from agent.workers.streams import inboxes, stream_run

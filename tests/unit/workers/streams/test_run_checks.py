@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from agent.logic.streams.answers import Result
+from agent.logic.serving.answer_reading import Result
 from agent.logic.streams.events import event_machine
 from agent.wire.documents.stream import Stream
 from agent.workers.streams.run_checks import RunChecks

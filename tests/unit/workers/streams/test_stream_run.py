@@ -8,8 +8,8 @@ import pytest
 from agent.config.sections.streams import SourcePart
 from agent.drivers.processes.gateway_client import Answer
 from agent.drivers.system.clock import monotonic_s
+from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.python_function_signature import read_signature
-from agent.logic.streams.answers import Result
 from agent.logic.streams.picture_size import Fit
 from agent.wire.documents.stream import Stream
 from agent.workers.streams import stream_run

@@ -21,10 +21,10 @@ from sklearn.pipeline import make_pipeline
 from agent.client import frames
 from agent.client.fitted_models import save_fitted
 from agent.foundation.errors import UsageError
+from agent.logic.serving.answer_reading import class_names
 from agent.logic.serving.named.answers import inherited_answer
 from agent.logic.serving.named.model_names import NOTE, ModelNames, names_of
-from agent.logic.streams.answers import class_names
-from agent.logic.streams.predictions import read_prediction
+from agent.logic.serving.predictions import read_prediction
 from agent.workers.tables.saved_models import load
 from tests.served_tables import ask_library, check_answers, push
 from tests.unit.workers.tables.example_rows import AMOUNT, CAT, GRADE, LGB, NUMBERS, ROWS, encode

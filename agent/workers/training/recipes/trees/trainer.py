@@ -33,13 +33,13 @@ from agent.wire.data_report import ColumnInfo
 from agent.wire.internal.learning_messages import TaughtAlarm
 from agent.workers.aggregation.parameter_files import Parameters, read, write
 from agent.workers.data.column_table import ColumnTable
-from agent.workers.data.taught_alarms import with_alarms
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.training.answers.answer_numbers import shortened, unpacked
 from agent.workers.training.export import ERROR_MAX, OnnxModel
 from agent.workers.training.metric_counting import count_classes, count_values
 from agent.workers.training.metrics_validation import as_logits
 from agent.workers.training.recipes.trees.columns import bundle_of, dates_of, rows_of, separators_of
+from agent.workers.training.taught_alarms import with_alarms
 from agent.workers.trees.fine_binning import MOST
 from agent.workers.trees.forest import SUMS, Forest
 from agent.workers.trees.histograms import Rows

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.logic.learning.labels import label_of
-from agent.logic.streams.predictions import read_prediction
+from agent.logic.serving.predictions import read_prediction
 
 RISK = {"class": "high", "probabilities": {"low": 0.1, "high": 0.9}}
 TAGS = {"labels": {"cat": 0.9, "dog": 0.7}}

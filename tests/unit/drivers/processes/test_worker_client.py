@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from agent.daemon.api.http_server import AdminServer
-from agent.drivers.processes.learning_client import START_S, LearningClient
+from agent.drivers.processes.worker_client import START_S, LearningClient
 from agent.foundation.errors import Unreachable
 
 
