@@ -14,7 +14,8 @@ from agent.logic.learning.evidence import Evidence, case_of
 from agent.logic.learning.failure_decision import add_counts, compare_on_failures, inherit
 from agent.logic.learning.failures import Reading
 from agent.logic.serving.answer_reading import Result
-from agent.wire.internal.learning_messages import Candidate, CollectionTerms
+from agent.wire.internal.collected_data import CollectionTerms
+from agent.wire.internal.learning_messages import Candidate
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.kept_alarms import KeptAlarms
 

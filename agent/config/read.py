@@ -16,7 +16,7 @@ from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
 from agent.logic.bundles.cell_values import ClassNumbers
-from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
+from agent.wire.internal.collected_data import LABELLED, CollectionTerms
 
 DEFAULT_PATH = Path("/etc/atoll/atoll.toml")
 FILE_BYTES_MAX = 1 << 20

@@ -20,7 +20,7 @@ from agent.drivers.training.required_case_file import read_cases
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.identity.jurisdiction_parsing import check_labels
 from agent.logic.learning.labels import find_label_rules
-from agent.wire.internal.learning_messages import LABELLED
+from agent.wire.internal.collected_data import LABELLED
 
 READ_TIMEOUT_S = 60.0
 """Enough for a gigabyte of text; the doctor's other checks take a second."""

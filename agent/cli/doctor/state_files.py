@@ -34,7 +34,7 @@ from agent.drivers.telemetry.recent_log import read_log_origins
 from agent.features.erasure.drivers.erasure_order_store import order_store_path
 from agent.foundation.errors import Busy, Corruption
 from agent.foundation.magic_numbers import SQLITE
-from agent.wire.internal.learning_messages import LABELLED
+from agent.wire.internal.collected_data import LABELLED
 
 CHECK = "state files"
 READING_S_MAX = 2.0

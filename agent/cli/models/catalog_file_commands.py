@@ -47,9 +47,9 @@ from agent.logic.catalog.pruning import list_paused_by_command
 from agent.logic.catalog.rollout import at_once, is_rollout
 from agent.logic.catalog.rollout import continued as continue_deployment
 from agent.logic.catalog.rollout_history import find_unproven, is_same_change
+from agent.logic.catalog.rollout_metrics import METRICS
 from agent.logic.catalog.settings_documents import SETTINGS, with_attempt, with_waiver
 from agent.logic.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
-from agent.logic.learning.metrics import METRICS
 from agent.wire.catalog_documents import (
     ATTEMPT_BITS,
     BY_METRIC,

@@ -20,7 +20,7 @@ from agent.logic.training.data_statistics.request import Columns
 from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_minimum import Minimum
-from agent.wire.internal.learning_messages import CollectionTerms
+from agent.wire.internal.collected_data import CollectionTerms
 
 NO_PATH = Path()
 """The path of a data set that names none. ``SiteSettings`` replaces it if the data set collects."""

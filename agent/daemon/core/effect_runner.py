@@ -67,7 +67,7 @@ from agent.logic.training.trainer_messages import (
 from agent.logic.training.update_ranges import cut, parts_of
 from agent.wire.catalog_documents import Body, Job
 from agent.wire.gateway_control_messages import Traffic
-from agent.wire.internal.learning_messages import LABELLED
+from agent.wire.internal.collected_data import LABELLED
 from agent.wire.mesh_calls import Call, Declined, Reply, Summand, UpdateParts
 from agent.wire.messagepack_codec import pack
 from agent.wire.placement_messages import HostFound, NoHostFound

@@ -14,7 +14,7 @@ from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
 from agent.daemon.learning.comparisons import follow_comparisons, may_look_back
 from agent.daemon.learning.journal_keeping import JournalKeeper
 from agent.drivers.processes.child_process import Callbacks
-from agent.drivers.processes.worker_client import LearningClient
+from agent.drivers.processes.worker_client import WorkerClient
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import JobId
@@ -39,11 +39,11 @@ LINGER_S = 3.0
 _log = logging.getLogger("atoll.learning")
 
 
-class LearningSupervisor(LearningClient):
+class LearningSupervisor(WorkerClient):
     """Keeps the worker's settings up to date, and calls it."""
 
     def __init__(self, core: Core, journal: JournalKeeper) -> None:
-        super().__init__(core.settings.learning_socket)
+        super().__init__(core.settings.learning_socket, "learning worker")
         self._core = core
         self.journal = journal
         self.list_excepted: Callable[[], tuple[str, ...]] = tuple

@@ -4,7 +4,7 @@ import logging
 
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.comparisons import serving
-from agent.drivers.processes.worker_client import LearningClient
+from agent.drivers.processes.worker_client import WorkerClient
 from agent.foundation.errors import AtollError
 from agent.wire.catalog_documents import Job
 from agent.wire.internal.learning_routes import ALARMS_PATH
@@ -13,7 +13,7 @@ from agent.wire.residency_matching import stays_within
 _log = logging.getLogger("atoll.learning")
 
 
-async def find_alarms(core: Core, worker: LearningClient, job: Job) -> bytes:
+async def find_alarms(core: Core, worker: WorkerClient, job: Job) -> bytes:
     """Return ``PrepareRequest.alarms``. A job can go on without them: its candidate is checked for them anyway."""
     if not (_makes_candidates(core, job) and _may_learn(core, job)):
         return b""

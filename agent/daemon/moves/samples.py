@@ -16,7 +16,7 @@ from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.state_entries import StateFolder
 from agent.logic.streams.source_spec import finished_files_name
 from agent.logic.training.origin_policy import may_be_in
-from agent.wire.internal.learning_messages import LABELLED
+from agent.wire.internal.collected_data import LABELLED
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group
 

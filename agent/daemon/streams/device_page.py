@@ -15,18 +15,18 @@ from agent.daemon.api.requester import Requester
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.streams.normal_answers import dataset_of, normal_answers
-from agent.drivers.processes.worker_client import LearningClient
+from agent.drivers.processes.worker_client import WorkerClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.learning.sampling import DAY_S
 from agent.logic.streams.device_alarms import AlarmRule
 from agent.logic.streams.device_history import DeviceHistory, KeptReading
+from agent.logic.streams.kept_readings_route import DEVICE_PATH
 from agent.logic.streams.source_spec import SILENT_AFTER_S
 from agent.wire.documents.stream import Stream
-from agent.wire.internal.learning_routes import DEVICE_PATH
 from agent.wire.origin import Origin
 
+DAY_S: Final = 86_400
 HOURS_DEFAULT: Final = 7 * 24
 HOURS_MAX: Final = 366 * 24
 """Samples are kept for a year by default."""
@@ -99,7 +99,7 @@ class DevicePage:
         """The rest of the page is of use without them, so a refusal or a failure becomes ``problem``."""
         settings = self._core.settings
         origins = [dataset_origin(settings, dataset)]
-        client = LearningClient(settings.learning_socket)
+        client = WorkerClient(settings.learning_socket, "learning worker")
         try:
             if requester.site is not None:
                 self._access.admit(settings, "datasets", dataset)

@@ -17,7 +17,7 @@ from agent.daemon.streams.plan import RATE_SHARES, plan_runs
 from agent.daemon.streams.status import StreamStatus
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.processes.child_process import Callbacks, ChildProcess
-from agent.drivers.processes.worker_client import LearningClient
+from agent.drivers.processes.worker_client import WorkerClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError
 from agent.logic.audit.hash_chain import Decision
@@ -68,7 +68,7 @@ class StreamSupervisor:
             await self._erase("/forget-readings", {})
 
     async def _erase(self, path: str, order: Json) -> Json:
-        client = LearningClient(self._core.settings.streams_socket, "stream worker", START_S_MAX)
+        client = WorkerClient(self._core.settings.streams_socket, "stream worker", START_S_MAX)
         self._erasures += 1
         self.worker.follow()
         try:

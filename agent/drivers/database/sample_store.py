@@ -34,7 +34,8 @@ from agent.logic.bundles.column_kinds import column_name
 from agent.logic.bundles.persons import written_key
 from agent.logic.learning.labels import Label, Labeller
 from agent.logic.learning.sampling import Reason
-from agent.wire.internal.learning_messages import LABELLED, TAPPED_BYTES_MAX, TappedRequest
+from agent.wire.internal.collected_data import LABELLED
+from agent.wire.internal.learning_messages import TAPPED_BYTES_MAX, TappedRequest
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.origin import Origin
 

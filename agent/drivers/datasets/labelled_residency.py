@@ -15,7 +15,7 @@ from pathlib import Path
 from agent.drivers.system.state_files import read_state_file, remove_file, replace_file, sync_path
 from agent.foundation.errors import Corruption
 from agent.logic.training.trainer_messages import AttemptFailed
-from agent.wire.internal.learning_messages import LABELLED
+from agent.wire.internal.collected_data import LABELLED
 from agent.wire.residency_matching import stays_within
 
 MARKS = f"{LABELLED}.residency"

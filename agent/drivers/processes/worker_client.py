@@ -1,4 +1,4 @@
-"""Calls the learning worker at its Unix socket, and the stream worker for an erasure."""
+"""Calls a worker that serves HTTP at a Unix socket."""
 
 import asyncio
 from pathlib import Path
@@ -17,10 +17,10 @@ START_S, RETRY_S = 10.0, 0.1
 """A site answers requests before its worker has started, and none of them may be lost for that."""
 
 
-class LearningClient:
+class WorkerClient:
     """Connects at the first call, and again after the worker has restarted."""
 
-    def __init__(self, path: Path, worker: str = "learning worker", start_s: float | None = None) -> None:
+    def __init__(self, path: Path, worker: str, start_s: float | None = None) -> None:
         self._path, self._worker, self._start_s = path, worker, start_s
         self._session: aiohttp.ClientSession | None = None
         self._gives_up_at: float | None = None

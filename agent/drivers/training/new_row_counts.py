@@ -17,7 +17,7 @@ from agent.logic.training.code_report_filter import BAD_ROW, BELOW_MINIMUM, COLU
 from agent.logic.training.egress_policy import EgressPolicy, full_text
 from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Job
-from agent.wire.internal.learning_messages import LABELLED
+from agent.wire.internal.collected_data import LABELLED
 
 EMPTY = "the dataset has no rows yet"
 UNREADABLE = "the dataset cannot be used yet; atoll job logs at that site says why"

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlencode
 
-from agent.drivers.processes.worker_client import LearningClient
+from agent.drivers.processes.worker_client import WorkerClient
 from agent.foundation.errors import AtollError, NotFound
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER
@@ -44,7 +44,7 @@ class Tap:
         self, socket: Path = Path(), models: Collection[str] = (), person_fields: tuple[str, ...] = ()
     ) -> None:
         self.models, self.person_fields = models, person_fields
-        self._client = LearningClient(socket)
+        self._client = WorkerClient(socket, "learning worker")
         self._waiting: list[TappedRequest] = []
         self._bytes = 0
         self._has_waiting, self._sending = asyncio.Event(), asyncio.Lock()

@@ -2,10 +2,11 @@
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from statistics import fmean
 from typing import Final, TypeAlias
 
+from agent.logic.catalog.rollout_metrics import METRICS
 from agent.logic.learning.disputes import unmatched
 from agent.logic.learning.labels import Label, Task
 
@@ -14,12 +15,6 @@ Totals: TypeAlias = dict[str, float]
 Ratio: TypeAlias = tuple[str, tuple[str, ...]]
 """The key of a total, and those by whose mean it is divided."""
 
-METRICS: Final[Mapping[Task, tuple[str, ...]]] = {
-    "class": ("balanced_accuracy", "accuracy", "f1"),
-    "value": ("mae", "rmse"),
-    "boxes": ("f1",),
-}
-"""The first of each kind of labels is its default."""
 ERROR_MAX: Final = 1e50
 """Keeps the variance of squared errors finite."""
 

@@ -3,24 +3,19 @@
 from dataclasses import dataclass, replace
 from functools import cached_property
 from hashlib import sha256
-from typing import Annotated, Any
+from typing import Annotated
 
+from agent.wire.internal.collected_data import CollectionTerms
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost, Range
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group
 
-LABELLED = "labelled"
-"""The file or folder that jobs read, in the folder of a data set that collects."""
-PICTURES_PERSONS = ".persons.json"
-"""In that folder: the key of each picture's person, by the name of its file."""
 PERSONS_MAX = 100
 """A row keeps the keys of all persons whom it may be about, up to so many. With more, it has no key."""
 QUARTERS = ("lowest quarter", "second quarter", "third quarter", "highest quarter")
 TAPPED_BYTES_MAX = 32 << 20
 """Largest request with its answer that is passed on; a frame of 4096 x 2304 pixels fits."""
-TAUGHT_BYTES_MAX = 4 << 20
-"""Of the alarms that one trainer gets, as JSON: about 400 of a model with 20 columns."""
 
 
 @dataclass(frozen=True)
@@ -65,31 +60,6 @@ class TappedRequest:
     def digest(self) -> str:
         """Identifies the body."""
         return sha256(self.body).hexdigest()[:32]
-
-
-@dataclass(frozen=True, slots=True)
-class CollectionTerms:
-    """What the operator allows one data set to keep; ``agent.config.sections.datasets`` explains the fields."""
-
-    name: str
-    model: str
-    teacher: str = ""
-    teacher_score: float = 0.5
-    classes: tuple[str, ...] = ()
-    label_column: str = ""
-    samples_per_day: Counter = 200
-    samples_max: Counter = 20_000
-    disk_mib: Counter = 2048
-    unlabelled_days: Counter = 30
-    labelled_days: Counter = 365
-    answer_field: str = ""
-    feedback_days: float = 0.0
-    silence: str = ""
-    random_feedback: bool = False
-    person: str = ""
-    residency: tuple[str, ...] = ()
-    train_on_samples: bool = True
-    delete_waiting: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,21 +134,6 @@ class LossBudget:
     points: float
     metric: str = ""
     """As in ``Candidate``."""
-
-
-@dataclass(frozen=True, slots=True)
-class TaughtAlarm:
-    """Made-up readings with one symptom at which the served version alarms. Columns have the names that jobs see."""
-
-    rows: list[dict[str, Any]]
-    """Mild, strong and harmless ones take turns."""
-    label_column: str
-    """It has the served version's answer."""
-    begins_above: dict[str, float]
-    begins_below: dict[str, float]
-    """For each column of the symptom, a value that is a little milder than in the mildest alarm."""
-    state: int = 0
-    """Numbers the states of the devices, such as running and idle."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,7 +30,7 @@ from agent.logic.bundles.column_kinds import TEXT, column_name
 from agent.logic.bundles.number_and_date_parsing import is_value
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
-from agent.wire.internal.learning_messages import PICTURES_PERSONS
+from agent.wire.internal.collected_data import PICTURES_PERSONS
 from agent.workers.data.column_buffer import Cells
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import Typed, columns_of, drop_total, written_cells

@@ -12,9 +12,10 @@ from typing import Any, Final
 
 from agent.drivers.database.sample_store import Sample
 from agent.foundation.errors import AtollError
+from agent.logic.catalog.rollout_metrics import METRICS
 from agent.logic.learning.labels import Label
 from agent.logic.learning.loss_account import WEEK_LABELS_MIN, YEAR_DAYS, Day, strike_balance
-from agent.logic.learning.metrics import METRICS, added, metric_for, totals_of
+from agent.logic.learning.metrics import added, metric_for, totals_of
 from agent.logic.learning.sampling import DAY_S
 from agent.wire.internal.learning_messages import LossBudget
 from agent.workers.learning.collector import Collector

@@ -32,7 +32,7 @@ from agent.logic.learning.probes import (
     UsualReading,
     find_usual_readings,
 )
-from agent.wire.internal.learning_messages import TAUGHT_BYTES_MAX, TaughtAlarm
+from agent.wire.internal.collected_data import TAUGHT_BYTES_MAX, TaughtAlarm
 from agent.wire.internal.learning_routes import ALARMS_PATH
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels

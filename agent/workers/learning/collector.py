@@ -39,7 +39,7 @@ from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.model_names import Prediction, names_of
 from agent.logic.serving.onnx.class_labels import labels_in
 from agent.logic.streams.windows import DeviceTable
-from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
+from agent.wire.internal.collected_data import LABELLED, CollectionTerms
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, stays_within
 from agent.workers.learning.former_limits import (

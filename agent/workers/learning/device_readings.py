@@ -12,9 +12,9 @@ from agent.foundation.errors import Busy, UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.streams.device_alarms import class_in
 from agent.logic.streams.device_history import CURVES_MAX, KeptReading
+from agent.logic.streams.kept_readings_route import DEVICE_PATH
 from agent.logic.streams.sensor_values import number_of
 from agent.logic.streams.window_requests import key_for
-from agent.wire.internal.learning_routes import DEVICE_PATH
 from agent.workers.learning.collector import Collector
 
 READINGS_MAX: Final = 10_000

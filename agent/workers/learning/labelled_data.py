@@ -17,7 +17,7 @@ import orjson
 from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.drivers.system.state_files import replace_file
 from agent.logic.bundles.column_kinds import column_name
-from agent.wire.internal.learning_messages import LABELLED, PICTURES_PERSONS
+from agent.wire.internal.collected_data import LABELLED, PICTURES_PERSONS
 
 ANNOTATIONS: Final = "annotations.json"
 ORIGINS: Final = "labelled.origins"

@@ -12,9 +12,10 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from agent.drivers.database.sample_store import Sample
+from agent.logic.catalog.rollout_metrics import METRICS
 from agent.logic.learning.changes import pooled
 from agent.logic.learning.labels import label_of
-from agent.logic.learning.metrics import METRICS, Totals, metric_for, recalls
+from agent.logic.learning.metrics import Totals, metric_for, recalls
 from agent.logic.learning.mistyped import find_mistyped
 from agent.logic.learning.quality_alerts import (
     WEEK,

@@ -9,7 +9,8 @@ from typing import Final
 from agent.drivers.database.erasure_record import ErasureRecord
 from agent.drivers.database.sample_store import TERMS, WAITING, SampleStore
 from agent.logic.learning.sampling import DAY_S
-from agent.wire.internal.learning_messages import CollectionTerms, LearningSettings
+from agent.wire.internal.collected_data import CollectionTerms
+from agent.wire.internal.learning_messages import LearningSettings
 from agent.workers.learning.collector import Collector
 
 GRACE_DAYS: Final = 30

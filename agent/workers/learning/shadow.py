@@ -19,12 +19,13 @@ import orjson
 from agent.drivers.database.sample_store import RESERVE, Sample
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, NotFound
+from agent.logic.catalog.rollout_metrics import METRICS
 from agent.logic.learning.class_veto import ROWS_ENOUGH
 from agent.logic.learning.decision import FEEDBACK_MIN, ROWS_MIN, Decision, decide
 from agent.logic.learning.disputes import OUTCOMES, THUMBNAIL_SIDE, Picks, Repeats, gain
 from agent.logic.learning.evidence import Case, Evidence, case_of
 from agent.logic.learning.labels import Label
-from agent.logic.learning.metrics import METRICS, metric_for
+from agent.logic.learning.metrics import metric_for
 from agent.logic.learning.mistyped import find_mistyped
 from agent.logic.learning.quality_alerts import shown_value
 from agent.logic.learning.sampling import DAY_S, Pause

@@ -14,7 +14,7 @@ import torch
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import EMPTY, TEXT, column_name
-from agent.wire.internal.learning_messages import TaughtAlarm
+from agent.wire.internal.collected_data import TaughtAlarm
 from agent.workers.data.column_table import ColumnTable, Stored, rows_of
 from agent.workers.data.column_type_inference import columns_of
 from agent.workers.data.json_lines import cells_of_objects

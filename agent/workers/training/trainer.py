@@ -83,7 +83,7 @@ from agent.logic.training.trainer_messages import (
 from agent.wire.catalog_documents import Job
 from agent.wire.data_minimum import NO_MINIMUM
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
-from agent.wire.internal.learning_messages import TaughtAlarm
+from agent.wire.internal.collected_data import TaughtAlarm
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.aggregation.parameter_files import FILE_BYTES_MAX, Parameters, check_finite, mapped, read, write
 from agent.workers.aggregation.training_request_loop import serve_requests

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import web
 
 from agent.daemon.api.http_server import AdminServer
-from agent.drivers.processes.worker_client import START_S, LearningClient
+from agent.drivers.processes.worker_client import START_S, WorkerClient
 from agent.foundation.errors import Unreachable
 
 
@@ -15,7 +15,7 @@ async def test_a_call_waits_for_a_worker_that_is_starting(tmp_path):
     async def echo(request):
         return web.json_response(await request.json())
 
-    client = LearningClient(path := tmp_path / "socket")
+    client = WorkerClient(path := tmp_path / "socket", "learning worker")
     call = asyncio.create_task(client.call("POST", "/", [1]))
     await asyncio.sleep(START_S / 2)
     server = await AdminServer.start(path, [web.post("/", echo)])
@@ -25,7 +25,7 @@ async def test_a_call_waits_for_a_worker_that_is_starting(tmp_path):
 
 
 async def test_only_the_first_call_waits_for_a_worker_that_stays_away(tmp_path):
-    client, begun = LearningClient(tmp_path / "socket"), time.monotonic()
+    client, begun = WorkerClient(tmp_path / "socket", "learning worker"), time.monotonic()
     for _ in range(3):
         with pytest.raises(Unreachable):
             await client.call("GET", "/")
@@ -34,7 +34,7 @@ async def test_only_the_first_call_waits_for_a_worker_that_stays_away(tmp_path):
 
 
 async def test_a_call_that_waits_for_the_worker_ends_as_unreachable_when_the_site_stops(tmp_path):
-    client = LearningClient(tmp_path / "socket")
+    client = WorkerClient(tmp_path / "socket", "learning worker")
     call = asyncio.create_task(client.call("POST", "/"))
     await asyncio.sleep(START_S / 3)
     await client.close()

@@ -17,7 +17,8 @@ from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import Signature, TensorSpec
 from agent.logic.serving.named.model_names import NOTE, Column, ModelNames, Prediction
-from agent.wire.internal.learning_messages import CollectionTerms, TappedRequest
+from agent.wire.internal.collected_data import CollectionTerms
+from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import RecentRequests, take_feedback
 from agent.workers.learning.observations import Observation, read_observations

@@ -7,7 +7,7 @@ import pytest
 
 from agent.drivers.database.sample_store import Keys, Sample
 from agent.foundation.errors import UsageError
-from agent.wire.internal.learning_messages import CollectionTerms
+from agent.wire.internal.collected_data import CollectionTerms
 from agent.workers.learning import device_readings as module
 from agent.workers.learning.collector import Collector
 

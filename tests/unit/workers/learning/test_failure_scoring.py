@@ -10,7 +10,8 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, UsageError
 from agent.logic.learning.sampling import DAY_S
 from agent.logic.serving.answer_reading import Result
-from agent.wire.internal.learning_messages import Candidate, CollectionTerms, TappedRequest, Watched
+from agent.wire.internal.collected_data import CollectionTerms
+from agent.wire.internal.learning_messages import Candidate, TappedRequest, Watched
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin
 from agent.workers.learning import candidate_checks

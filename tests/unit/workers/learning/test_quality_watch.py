@@ -8,7 +8,8 @@ import pytest
 from agent.drivers.database.sample_store import Sample
 from agent.logic.learning.sampling import DAY_S
 from agent.logic.serving.answer_reading import Result
-from agent.wire.internal.learning_messages import CollectionTerms, TappedRequest, Watched
+from agent.wire.internal.collected_data import CollectionTerms
+from agent.wire.internal.learning_messages import TappedRequest, Watched
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.observations import Observation
 from agent.workers.learning.quality_watch import QualityWatch

@@ -13,7 +13,7 @@ from PIL import Image
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.learning.sampling import DAY_S
-from agent.wire.internal.learning_messages import CollectionTerms
+from agent.wire.internal.collected_data import CollectionTerms
 from agent.wire.origin import Origin
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import take_feedback

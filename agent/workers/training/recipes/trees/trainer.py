@@ -30,7 +30,7 @@ from agent.logic.training.trainer_messages import (
 from agent.wire.boosted_trees import TREES, Trees
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import ColumnInfo
-from agent.wire.internal.learning_messages import TaughtAlarm
+from agent.wire.internal.collected_data import TaughtAlarm
 from agent.workers.aggregation.parameter_files import Parameters, read, write
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
