@@ -51,9 +51,9 @@ from PIL import Image
 from report import Row, publish, row
 from threadpoolctl import threadpool_limits
 
-from agent.logic.learning.drift import REFERENCE_WINDOWS, WINDOW_S, Drift
-from agent.logic.learning.evidence import case_of
-from agent.logic.learning.sampling import DAY_S, Sampler
+from agent.features.learning.logic.drift import REFERENCE_WINDOWS, WINDOW_S, Drift
+from agent.features.learning.logic.evidence import case_of
+from agent.features.learning.logic.sampling import DAY_S, Sampler
 from agent.logic.serving.answer_reading import Result
 from tests.cameras import cached
 

@@ -63,7 +63,7 @@ from streams.stream_sites import table
 from threadpoolctl import threadpool_limits
 from year.year_machines import Clock, isolated
 
-from agent.logic.learning.decision import FEEDBACK_MIN
+from agent.features.learning.logic.decision import FEEDBACK_MIN
 from agent.wire.boosted_trees import BINNING_ROUNDS
 
 TABLES = {

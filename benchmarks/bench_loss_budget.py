@@ -45,11 +45,11 @@ from learning_tables import (
 from report import Row, publish, row
 from threadpoolctl import threadpool_limits
 
-from agent.logic.learning.class_veto import ROWS_ENOUGH
-from agent.logic.learning.decision import decide
-from agent.logic.learning.evidence import Case, Evidence, case_of
-from agent.logic.learning.loss_account import Day, strike_balance
-from agent.logic.learning.metrics import Totals, added, totals_of
+from agent.features.learning.logic.class_veto import ROWS_ENOUGH
+from agent.features.learning.logic.decision import decide
+from agent.features.learning.logic.evidence import Case, Evidence, case_of
+from agent.features.learning.logic.loss_account import Day, strike_balance
+from agent.features.learning.logic.metrics import Totals, added, totals_of
 from agent.wire.boosted_trees import BINNING_ROUNDS
 from agent.wire.membership_records import Comparison
 from tests.unit.workers.trees_bench import Sites, job_of, outputs_of, write_table

@@ -23,11 +23,11 @@ import harness  # noqa: F401 - makes the tests' helpers importable
 import numpy as np
 from report import publish, row
 
-from agent.logic.learning.drift import WINDOW_S, Drift
-from agent.logic.learning.metrics import added
-from agent.logic.learning.quality_alerts import falls, moves
-from agent.logic.learning.sampling import DAY_S
-from agent.workers.learning.quality_watch import SHARE_DAYS
+from agent.features.learning.logic.drift import WINDOW_S, Drift
+from agent.features.learning.logic.metrics import added
+from agent.features.learning.logic.quality_alerts import falls, moves
+from agent.features.learning.logic.sampling import DAY_S
+from agent.features.learning.workers.quality_watch import SHARE_DAYS
 
 SITES, YEARS, YEAR, FAULT_DAY, PATIENCE = 20, 8, 365, 60, 30
 RARE, TEN = ([0.02, 0.98], [0.2, 0.005]), ([0.1] * 10, [0.15] * 10)

@@ -9,15 +9,15 @@ from typing import NamedTuple
 
 from report import Row, row
 
-from agent.logic.learning.decision import decide
-from agent.logic.learning.evidence import Evidence, case_of
-from agent.logic.learning.failure_decision import add_counts, compare_on_failures, inherit
-from agent.logic.learning.failures import Reading
+from agent.features.learning.logic.decision import decide
+from agent.features.learning.logic.evidence import Evidence, case_of
+from agent.features.learning.logic.failure_decision import add_counts, compare_on_failures, inherit
+from agent.features.learning.logic.failures import Reading
+from agent.features.learning.logic.learning_messages import Candidate
+from agent.features.learning.workers.kept_alarms import KeptAlarms
 from agent.logic.serving.answer_reading import Result
 from agent.wire.internal.collected_data import CollectionTerms
-from agent.wire.internal.learning_messages import Candidate
 from agent.wire.membership_records import Comparison
-from agent.workers.learning.kept_alarms import KeptAlarms
 
 SEEDS = range(2000, 2200)
 CLASSES = OK, FAILING = "ok", "failing"

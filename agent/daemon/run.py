@@ -23,7 +23,6 @@ from agent.daemon.health.feature import wire_health
 from agent.daemon.health.log_origins import wire_log_origins
 from agent.daemon.health.reload_and_restart import is_needed_by_others
 from agent.daemon.jobs.feature import wire_jobs
-from agent.daemon.learning.feature import wire_learning
 from agent.daemon.limits.feature import wire_limits
 from agent.daemon.logins.feature import wire_logins
 from agent.daemon.mesh.feature import wire_mesh
@@ -42,6 +41,7 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
+from agent.features.learning.daemon.feature import wire_learning
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 

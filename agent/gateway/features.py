@@ -3,9 +3,9 @@
 from typing import Final
 
 from agent.drivers.system.feature_registry import load_all
+from agent.features.learning.gateway.feedback import feedback_routes
 from agent.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
-from agent.gateway.rest.feedback import feedback_routes
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_routes import open_inference_routes
 from agent.gateway.rest.own_limits import limit_routes

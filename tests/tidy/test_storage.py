@@ -42,7 +42,7 @@ OTHER_SYNCS = {
     "cli/site/backup.py": 1,
     "cli/site/restore.py": 1,
     "drivers/blobs/file_writing.py": 2,
-    "drivers/database/sample_store.py": 1,
+    "features/learning/drivers/sample_store.py": 1,
     "cli/site/new_site_files.py": 1,  # from here on: changes in place
     "drivers/database/audit_write_ahead_journal.py": 1,
     "drivers/database/outbox.py": 1,
@@ -63,14 +63,14 @@ OTHER_OVERWRITES = {
     "drivers/training/secure_sums.py": 2,
     "drivers/training/isolated_training.py": 1,
     "drivers/blobs/file_writing.py": 1,  # the map of a download
-    "drivers/database/sample_store.py": 1,  # a new picture
+    "features/learning/drivers/sample_store.py": 1,  # a new picture
     "drivers/processes/job_logs.py": 1,  # a log that a process has open
 }
 TABLES = {
     "features/web_ui/drivers/history_file.py": "points",
     "drivers/database/inbox_store.py": "inbox_entries",
     "drivers/database/outbox.py": "events",
-    "drivers/database/sample_store.py": "samples|disputes|facts|periods|origins|requests|provenance",
+    "features/learning/drivers/sample_store.py": "samples|disputes|facts|periods|origins|requests|provenance",
     "drivers/database/totals_store.py": "series|labels|quarters|seen|recordings",
     "drivers/database/usage_store.py": "usage_ledgers|usage_rows",
     "workers/streams/sources/folder.py": "finished|progress|failed_files",

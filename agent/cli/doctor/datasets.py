@@ -10,16 +10,16 @@ from typing import Any
 from agent.cli.doctor.findings import Finding, fine, not_measured, problem
 from agent.cli.shared.output import abridged
 from agent.config.sections.datasets import NO_PATH, DatasetPart
-from agent.drivers.database.sample_store import read_fact
 from agent.drivers.datasets.data_format_detection import Format, format_of
 from agent.drivers.datasets.idx_file_names import HELD_OUT, TRAINED_ON, find, instead
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
-from agent.drivers.training.required_case_file import read_cases
+from agent.features.learning.drivers.required_case_file import read_cases
+from agent.features.learning.drivers.sample_store import read_fact
+from agent.features.learning.logic.labels import find_label_rules
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.identity.jurisdiction_parsing import check_labels
-from agent.logic.learning.labels import find_label_rules
 from agent.wire.internal.collected_data import LABELLED
 
 READ_TIMEOUT_S = 60.0

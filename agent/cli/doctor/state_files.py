@@ -14,10 +14,7 @@ from agent.config.settings import SiteSettings
 from agent.config.stored_documents import read_state
 from agent.daemon.core.last_run import read_last_run
 from agent.daemon.core.restrictions_copy import read_copy
-from agent.drivers.database import deferred_audit_entries, outbox, sample_store, totals_store, usage_store
-from agent.drivers.database.erasure_journal import read_journal
-from agent.drivers.database.erasure_record import ErasureRecord
-from agent.drivers.database.open_erasures import OpenErasures
+from agent.drivers.database import deferred_audit_entries, outbox, totals_store, usage_store
 from agent.drivers.database.sqlite_files import (
     StoreFormat,
     check_pages,
@@ -32,6 +29,10 @@ from agent.drivers.system.installer_files import load_journal
 from agent.drivers.system.tensor_memory import list_memories, read_memory
 from agent.drivers.telemetry.recent_log import read_log_origins
 from agent.features.erasure.drivers.erasure_order_store import order_store_path
+from agent.features.learning.drivers import sample_store
+from agent.features.learning.drivers.erasure_journal import read_journal
+from agent.features.learning.drivers.erasure_record import ErasureRecord
+from agent.features.learning.drivers.open_erasures import OpenErasures
 from agent.foundation.errors import Busy, Corruption
 from agent.foundation.magic_numbers import SQLITE
 from agent.wire.internal.collected_data import LABELLED

@@ -25,7 +25,6 @@ from agent.config.initial_config_file import render, with_values
 from agent.config.read import FILE_BYTES_MAX, parse
 from agent.daemon.core.note_state import SECRET_FILE
 from agent.daemon.core.startup_state_loading import mark_restored
-from agent.drivers.database import sample_store
 from agent.drivers.database.former_audit_logs import keep_log, list_logs
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
@@ -33,6 +32,7 @@ from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.former_keys import keep_former_key
 from agent.drivers.system.state_files import read_owner, replace_file, sync_path
 from agent.drivers.system.tensor_memory import restore_memories
+from agent.features.learning.drivers import sample_store
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_entries import StateFile, StateFolder
 

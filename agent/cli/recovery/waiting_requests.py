@@ -8,9 +8,9 @@ from pathlib import Path
 from agent.cli.recovery.report import Report
 from agent.cli.site.restore import make_replaced_folder
 from agent.config.settings import SiteSettings
-from agent.drivers.database.erasure_journal import Journal, read_journal
-from agent.drivers.database.sample_store import FILE_NAME, WAITING, SampleStore, is_damaged
 from agent.features.erasure.settings import ErasurePart
+from agent.features.learning.drivers.erasure_journal import Journal, read_journal
+from agent.features.learning.drivers.sample_store import FILE_NAME, WAITING, SampleStore, is_damaged
 from agent.foundation.errors import Corruption
 from agent.logic.bundles.column_kinds import column_name
 

@@ -12,9 +12,11 @@ from typing import BinaryIO
 
 from agent.cli.site.backup_file import STATE
 from agent.config.settings import SiteSettings
-from agent.drivers.database.erasure_journal import Journal, read_journal
-from agent.drivers.database.erasure_record import ErasureRecord
-from agent.drivers.database.sample_store import (
+from agent.drivers.system.clock import wall_s
+from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.features.learning.drivers.erasure_journal import Journal, read_journal
+from agent.features.learning.drivers.erasure_record import ErasureRecord
+from agent.features.learning.drivers.sample_store import (
     BACKUPS,
     BEGUN_EMPTY,
     ERA,
@@ -27,8 +29,6 @@ from agent.drivers.database.sample_store import (
     datasets_in,
     read_fact,
 )
-from agent.drivers.system.clock import wall_s
-from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.errors import Corruption, StoreFault
 from agent.logic.bundles.column_kinds import column_name
 

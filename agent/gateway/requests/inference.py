@@ -6,6 +6,7 @@ The stages before it are authorization, the application's limits and the choice 
 
 from collections.abc import Awaitable
 
+from agent.features.learning.gateway.tap import Tap
 from agent.foundation.errors import UsageError
 from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.control_channel import ControlChannel
@@ -21,7 +22,6 @@ from agent.gateway.requests.health_trials import HealthTrials
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.gateway.requests.local_runs import LocalRuns
 from agent.gateway.requests.site_attempts import SiteAttempts
-from agent.gateway.requests.tap import Tap
 from agent.gateway.requests.tensor_guard import TensorGuard
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import OK

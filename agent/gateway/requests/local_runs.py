@@ -5,6 +5,7 @@ from dataclasses import replace
 from math import ceil
 
 from agent.drivers.system.clock import monotonic_s
+from agent.features.learning.gateway.tap import Tap
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.call_limits import CallRefusal
@@ -14,7 +15,6 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone
-from agent.gateway.requests.tap import Tap
 from agent.logic.routing.decisions.attempt_log import Attempt, Reason, RunHere
 from agent.logic.serving.admission import Admission, QueueTooLong, Ticket
 from agent.logic.serving.error_responses import CALL_LIMITED, UNAVAILABLE, RequestLost

@@ -3,10 +3,10 @@
 import json
 import zipfile
 
-from agent.cli.learning.label_exchange import CVAT_FILE, _text
+from agent.features.learning.cli.label_exchange import CVAT_FILE, _text
+from agent.features.learning.logic.label_exports import read_export
+from agent.features.learning.logic.labels import checked_label
 from agent.foundation.errors import UsageError
-from agent.logic.learning.label_exports import read_export
-from agent.logic.learning.labels import checked_label
 from tests.fuzz.mutations import mutate_in_place, mutate_text
 from tests.fuzz.samples import zipped
 

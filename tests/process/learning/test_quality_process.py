@@ -11,8 +11,8 @@ from page_checks import AXE, check_layout, shows
 from streams.stream_sites import push_code, table
 
 from agent.drivers.system.clock import wall_s
-from agent.logic.learning.sampling import DAY_S
-from tests.unit.workers.learning.test_quality_watch import Rig
+from agent.features.learning.logic.sampling import DAY_S
+from tests.unit.features.learning.workers.test_quality_watch import Rig
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 

@@ -10,10 +10,10 @@ from skl2onnx import to_onnx
 from sklearn.linear_model import LogisticRegression
 from streams.stream_sites import push_code, table, wait_for_reason
 
+from agent.features.learning.logic.contract import difference
+from agent.features.learning.logic.learning_messages import TappedRequest
+from agent.features.learning.workers.local_models import LocalModels
 from agent.foundation.errors import UsageError
-from agent.logic.learning.contract import difference
-from agent.wire.internal.learning_messages import TappedRequest
-from agent.workers.learning.local_models import LocalModels
 from tests.unit.drivers.small_model_server import SmallModelServer
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]

@@ -19,9 +19,9 @@ from daemon_cluster import that_met, wait_for
 from page_checks import AXE, check_layout, shows
 from streams.stream_sites import push_code, table
 
-from agent.drivers.database.sample_store import SampleStore
-from agent.logic.learning.drift import WINDOW_S, Drift
-from tests.unit.logic.learning.test_drift import alarms
+from agent.features.learning.drivers.sample_store import SampleStore
+from agent.features.learning.logic.drift import WINDOW_S, Drift
+from tests.unit.features.learning.logic.test_drift import alarms
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
 

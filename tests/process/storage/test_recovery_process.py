@@ -13,9 +13,9 @@ import pytest
 from daemon_cluster import Daemon, found, running, scratch, token_for, wait_for
 from laptop import invited
 
-from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
+from agent.features.learning.drivers.sample_store import Sample, SampleStore
 from agent.logic.identity.certificates import issue_site
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]

@@ -15,8 +15,8 @@ from daemon_cluster import admit, found, running, scratch, start_together, token
 
 from agent.cli.site.backup_file import read_backup, read_backup_key
 from agent.drivers.blobs.backup_folder import find_backups, read_stored_backup
-from agent.drivers.database.sample_store import SampleStore
 from agent.drivers.system import keystore
+from agent.features.learning.drivers.sample_store import SampleStore
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 

@@ -9,7 +9,7 @@ import pytest
 from daemon_cluster import ROOT, scratch
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
-from agent.wire.internal.learning_messages import LearningSettings
+from agent.features.learning.logic.learning_messages import LearningSettings
 from agent.wire.internal.stream_messages import TO_STREAM_WORKER, StreamWorkerSettings
 from agent.wire.messagepack_codec import pack
 

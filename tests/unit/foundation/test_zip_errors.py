@@ -5,8 +5,8 @@ import zipfile
 import pytest
 
 from agent.cli.bundles.wheel_locking import _requirements_in
-from agent.cli.learning.label_exchange import CVAT_FILE, _text
 from agent.drivers.datasets.data_format_detection import format_of
+from agent.features.learning.cli.label_exchange import CVAT_FILE, _text
 from agent.foundation.errors import AtollError
 from tests.fuzz.samples import zipped
 

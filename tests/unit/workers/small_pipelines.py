@@ -16,13 +16,13 @@ import transformers
 from PIL import Image
 from sklearn.datasets import load_sample_image
 
-from agent.logic.learning.labels import label_of
+from agent.features.learning.logic.labels import label_of
+from agent.features.learning.logic.learning_messages import TappedRequest
+from agent.features.learning.workers.observations import read_observations
 from agent.logic.serving.model_signature import signature_of_metadata
 from agent.logic.serving.plain_input_conversion import infer_request
 from agent.logic.serving.python_function_signature import with_lists
 from agent.logic.serving.request import parse_request
-from agent.wire.internal.learning_messages import TappedRequest
-from agent.workers.learning.observations import read_observations
 from agent.workers.pipelines.export.conversion import compare, convert, load_converted
 from agent.workers.pipelines.pipeline import Pipeline
 from agent.workers.pipelines.request_loop import PipelineRequests

@@ -7,7 +7,6 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from agent.cli.learning import samples
 from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client, settings
@@ -16,6 +15,7 @@ from agent.cli.shared.text_files import create_private, read_text, unwritable
 from agent.drivers.system import keystore
 from agent.features.erasure.logic.erasure_orders import seal_order
 from agent.features.erasure.logic.erasure_receipts import DONE, RECEIPT_BYTES_MAX, verify_receipt
+from agent.features.learning.cli import samples
 from agent.foundation.errors import AtollError, Malformed, UsageError
 from agent.logic.bundles.persons import KEY_CHARS_MAX, written_key
 from agent.wire.erasure_messages import Order, Roster

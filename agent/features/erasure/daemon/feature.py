@@ -11,13 +11,13 @@ from agent.daemon.api.derived import open_to_members
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
-from agent.daemon.learning.feature import Learning
-from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.keystore import SiteKeys
 from agent.features.erasure.settings import ErasurePart
+from agent.features.learning.daemon.feature import Learning
+from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.foundation.ids import SiteId
 from agent.foundation.state_entries import StateFolder
 from agent.wire.erasure_messages import ErasureCall

@@ -13,19 +13,19 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from agent.daemon.api.requester import Requester
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.learning.supervisor import LearningSupervisor
-from agent.drivers.database.erasure_journal import Entry, Journal
-from agent.drivers.database.sample_store import read_oldest_time
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.erasure.daemon.exchange import Exchange, batches
 from agent.features.erasure.daemon.order_book import OrderBook
 from agent.features.erasure.daemon.site_search import Outcome, SiteSearch
 from agent.features.erasure.logic.erasure_orders import may_have_key, open_key
 from agent.features.erasure.settings import ErasurePart
+from agent.features.learning.daemon.supervisor import LearningSupervisor
+from agent.features.learning.drivers.erasure_journal import Entry, Journal
+from agent.features.learning.drivers.sample_store import read_oldest_time
+from agent.features.learning.logic.sampling import DAY_S
 from agent.foundation.errors import AtollError
 from agent.logic.audit.sample_access import COMPLETED, of_erasure
 from agent.logic.identity.certificates import key_id
-from agent.logic.learning.sampling import DAY_S
 from agent.wire.erasure_messages import REASON_CHARS_MAX, Order, SearchTerms, Statement
 
 KEYS_KEPT_S: Final = 400 * DAY_S

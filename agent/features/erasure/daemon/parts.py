@@ -4,7 +4,6 @@ from collections.abc import Callable
 
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.keystore import SiteKeys
 from agent.features.erasure.daemon.exchange import Exchange
@@ -13,6 +12,7 @@ from agent.features.erasure.daemon.participation import Participation
 from agent.features.erasure.daemon.receipts import ErasureDesk
 from agent.features.erasure.daemon.restored_samples import RestoredSamples
 from agent.features.erasure.daemon.upkeep import Upkeep
+from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.wire.membership_records import Passport
 
 

@@ -23,7 +23,6 @@ from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.requester import requester_of
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
-from agent.drivers.database.sample_store import datasets_in, read_key_terms
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.erasure.daemon.exchange import KEEPERS, Exchange
 from agent.features.erasure.daemon.order_book import OrderBook
@@ -38,6 +37,7 @@ from agent.features.erasure.logic.erasure_orders import (
 )
 from agent.features.erasure.logic.erasure_receipts import Proof, issue_receipt
 from agent.features.erasure.settings import ErasurePart
+from agent.features.learning.drivers.sample_store import datasets_in, read_key_terms
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.identity.certificates import Identity

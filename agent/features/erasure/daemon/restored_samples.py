@@ -7,11 +7,11 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.requester import Requester
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.learning.supervisor import LearningSupervisor
-from agent.drivers.database.erasure_journal import Journal
-from agent.drivers.database.sample_store import list_locked
 from agent.features.erasure.daemon.participation import Participation
-from agent.wire.internal.learning_routes import SampleRoute
+from agent.features.learning.daemon.supervisor import LearningSupervisor
+from agent.features.learning.drivers.erasure_journal import Journal
+from agent.features.learning.drivers.sample_store import list_locked
+from agent.features.learning.logic.learning_routes import SampleRoute
 
 _AGENT = Requester("the agent, after a restore")
 

@@ -8,16 +8,16 @@ from pathlib import Path
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.learning.erasure import TAP_S, Erasure, search_table
-from agent.daemon.learning.supervisor import LearningSupervisor
-from agent.drivers.database.erasure_journal import Entry, Journal, hash_person
-from agent.drivers.database.sample_store import datasets_in
 from agent.drivers.system.clock import wall_s
 from agent.features.erasure.settings import ErasurePart
+from agent.features.learning.daemon.erasure import TAP_S, Erasure, search_table
+from agent.features.learning.daemon.supervisor import LearningSupervisor
+from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person
+from agent.features.learning.drivers.sample_store import datasets_in
+from agent.features.learning.logic.learning_routes import ERASE_PATH
 from agent.foundation.state_entries import StateFolder
 from agent.logic.bundles.column_kinds import column_name
 from agent.wire.erasure_messages import SearchTerms
-from agent.wire.internal.learning_routes import ERASE_PATH
 from agent.wire.messagepack_codec import unpack
 
 

@@ -6,7 +6,7 @@ import pytest
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, guarded
 from agent.config.sections.datasets import DatasetPart
-from agent.drivers.database.sample_store import SampleStore
+from agent.features.learning.drivers.sample_store import SampleStore
 
 pytestmark = pytest.mark.process
 

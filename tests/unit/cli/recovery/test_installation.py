@@ -16,11 +16,11 @@ from agent.config.read import load
 from agent.config.settings import SiteSettings
 from agent.daemon.core.privacy_ledgers import ACCOUNT_KEY
 from agent.daemon.core.store_queries import read_rows
-from agent.drivers.database.erasure_journal import Entry, Journal, hash_person, write_journal
-from agent.drivers.database.sample_store import WAITING, Sample, SampleStore
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system import keystore
 from agent.features.erasure.settings import ErasurePart
+from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person, write_journal
+from agent.features.learning.drivers.sample_store import WAITING, Sample, SampleStore
 from agent.foundation.database_write_requests import Put
 from agent.logic.identity.certificates import issue_site
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY

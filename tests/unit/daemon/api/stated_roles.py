@@ -2,7 +2,7 @@
 
 import re
 
-from agent.wire.internal.learning_routes import SampleRoute
+from agent.features.learning.logic.learning_routes import SampleRoute
 from tests.unit.daemon.daemon_sources import read_daemon_source
 
 STATED = re.compile(r'PageRoute\(\s*"(\w+)",\s*web\.(\w+)\(\s*"([^"]+)"')

@@ -8,12 +8,12 @@ import pytest
 
 from agent.config.admitted_sites import admits
 from agent.drivers.database.audit_write_ahead_journal import read_journal
-from agent.drivers.database.open_erasures import OpenErasure, OpenErasures
-from agent.drivers.database.sample_store import Sample, SampleStore, read_origins
 from agent.drivers.database.totals_store import Batch, DamagedTotals, TotalsStore
 from agent.drivers.datasets.labelled_residency import MARKS, is_outdated
 from agent.drivers.system.machine_file import LastMachine, read_last_machine, write_last_machine
 from agent.drivers.telemetry.recent_log import keep_origins, withheld_until
+from agent.features.learning.drivers.open_erasures import OpenErasure, OpenErasures
+from agent.features.learning.drivers.sample_store import Sample, SampleStore, read_origins
 from agent.foundation.errors import Corruption
 from agent.installer.version_folders import VersionFolders
 from agent.logic.streams.totals import Series, Totals
@@ -26,10 +26,10 @@ from agent.workers.data.job_rows import RowsGone, read_rows
 from agent.workers.streams.known_devices import KnownDevices
 from agent.workers.streams.stopped_streams import StoppedStreams
 from tests.unit.damaged_files import each_damage, spoil
-from tests.unit.drivers.database.test_erasure_record import backed_up, restore
-from tests.unit.workers.learning.test_collector import written
-from tests.unit.workers.learning.test_forgetting import visit
-from tests.unit.workers.learning.test_waiting import Site
+from tests.unit.features.learning.drivers.test_erasure_record import backed_up, restore
+from tests.unit.features.learning.workers.test_collector import written
+from tests.unit.features.learning.workers.test_forgetting import visit
+from tests.unit.features.learning.workers.test_waiting import Site
 
 
 def alter(path, statement):

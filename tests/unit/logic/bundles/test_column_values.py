@@ -4,9 +4,9 @@ from datetime import UTC, date, datetime, timedelta
 
 import pytest
 
-from agent.cli.learning.device_log import DeviceLog, LogFormat
-from agent.cli.learning.label_table import LabelTable
 from agent.cli.shared.text_files import read_spreadsheet_text
+from agent.features.learning.cli.device_log import DeviceLog, LogFormat
+from agent.features.learning.cli.label_table import LabelTable
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.notation import parse_notation
 from agent.logic.serving.named.model_names import Column, ModelNames

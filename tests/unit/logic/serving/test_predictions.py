@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.logic.learning.labels import label_of
+from agent.features.learning.logic.labels import label_of
 from agent.logic.serving.predictions import read_prediction
 
 RISK = {"class": "high", "probabilities": {"low": 0.1, "high": 0.9}}

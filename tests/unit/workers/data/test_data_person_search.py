@@ -1,6 +1,6 @@
 import pytest
 
-from agent.workers.data.person_search import search
+from agent.features.learning.workers.person_search import search
 
 pytestmark = pytest.mark.slow
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 from urllib3 import encode_multipart_formdata
 
+from agent.features.learning.logic.request_keys import keys_in
 from agent.foundation.errors import AtollError
-from agent.logic.learning.request_keys import keys_in
 from agent.logic.serving.named.model_names import Column, ModelNames, Term
 from agent.logic.serving.named.questions import read_question
 from tests.unit.logic.serving.named.test_questions import CURL, ROW, TEXTS, model, numbers

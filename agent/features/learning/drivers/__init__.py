@@ -1,0 +1,1 @@
+"""The stores of samples and of erasures, and the file of required cases."""

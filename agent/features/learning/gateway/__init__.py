@@ -1,0 +1,1 @@
+"""Passes requests and their feedback to the learning worker."""

@@ -1,0 +1,1 @@
+"""Streams: models that watch cameras and sensors, and send events."""

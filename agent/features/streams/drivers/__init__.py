@@ -1,0 +1,1 @@
+"""The stores of readings, events and totals, and the MQTT client."""

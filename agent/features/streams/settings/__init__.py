@@ -1,0 +1,1 @@
+"""Sources and sinks, and the lines and zones that are drawn for them."""
