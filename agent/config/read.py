@@ -12,6 +12,7 @@ from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.sections.datasets import NO_PATH, DatasetPart
 from agent.config.sections.streams import problems_of_brokers, problems_of_endpoints
 from agent.config.settings import SiteSettings
+from agent.drivers.system.feature_registry import list_features
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
@@ -220,6 +221,10 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
                 name, "", person=part.person, residency=part.residency
             )
             told = "has settings for collecting, which do nothing without collect" if has_terms else ""
+        elif not any(feature.manifest.tap for feature in list_features()):
+            told = (
+                "has collect, but this program lacks the feature for it; remove collect, or install the whole program"
+            )
         elif part.query and part.path == settings.samples_dir / name / LABELLED:
             told = "has a query, which applies only to a path, and not to the samples that it collects"
         elif other := _guarded_elsewhere(name, settings):

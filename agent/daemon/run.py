@@ -41,7 +41,6 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.learning.daemon.feature import wire_learning
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 
@@ -129,7 +128,6 @@ async def _start(
     core.add(wire_placement(core, models.inference))
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
-    core.add(await wire_learning(core, audit.log))
     for wire in _EARLY_WIRINGS:
         core.add(await wire(core))
     core.add(wire_moves(core, trust, audit.log))

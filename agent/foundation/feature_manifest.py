@@ -55,11 +55,17 @@ class Manifest(NamedTuple):
     commands: Commands = Commands()
     catalog_hooks: tuple[Reference, ...] = ()
     """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
+    dataset_checks: tuple[Reference, ...] = ()
+    """For ``atoll doctor``. Each takes a data set's name, its settings and the folder of samples, and returns the
+    ``Finding`` of a problem, or None."""
     settings: tuple[Section, ...] = ()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
     gateway_routes: tuple[Reference, ...] = ()
     """Each takes the ``Gateway`` and returns a list of ``Route``. They come after the core's routes."""
+    tap: Reference = ""
+    """Takes the ``GatewaySettings`` and returns the ``RequestTap``. One feature at most has it, and without it no data
+    set may collect."""
     request_counters: tuple[Reference, ...] = ()
     """Each makes a ``RequestCounter`` in the gateway."""
     early_daemon: tuple[Reference, ...] = ()

@@ -26,7 +26,6 @@ from agent.drivers.system.extras import site_advice
 from agent.drivers.system.garbage_collection import keep_collecting_garbage
 from agent.drivers.system.open_files import raise_open_files
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.learning.gateway.tap import Tap
 from agent.foundation.errors import AtollError, Malformed
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.load_reports import add_load
@@ -44,6 +43,7 @@ from agent.gateway.requests.internal_calls import InternalCallServer
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import Repository
 from agent.gateway.requests.model_to_model_calls import ModelCallServer
+from agent.gateway.requests.request_tap import load_tap
 from agent.gateway.requests.tensor_guard import TensorGuard
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.http_listeners import Listener, open_listener, open_members_listener
@@ -109,9 +109,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     control = ControlChannel(channel, state, journal)
     peers = PeerClient(keys, callers, bytes_max, control.dial, control.doubt)
     relaying = RelayCopying(settings.relay_bytes_per_s, control.relay_ended)
-    inference = InferenceHandler(
-        state, peers, control, Tap(Path(settings.learning_socket), settings.collected, settings.person_fields)
-    )
+    inference = InferenceHandler(state, peers, control, load_tap(settings))
     authorizer.on_refused_inference = inference.recorder.note_unread
     server_metadata = ServerMetadata(state, inference.forwarding)
     if settings.tensors_dir:

@@ -3,7 +3,6 @@
 from typing import Final
 
 from agent.drivers.system.feature_registry import load_all
-from agent.features.learning.gateway.feedback import feedback_routes
 from agent.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.gateway_parts import Gateway
@@ -20,7 +19,6 @@ CORE_ROUTES: Final = (
     openai_routes,
     blob_routes,
     stream_routes,
-    feedback_routes,
     usage_routes,
     limit_routes,
     site_choice_routes,

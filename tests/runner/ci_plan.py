@@ -23,7 +23,7 @@ AREAS = {
         "trees",
     },
     "language": {"language", "openai", "upstream"},
-    "learning": {"learning"},
+    "learning": {"erasure", "learning"},
     "mesh": {"cluster", "membership", "mesh", "network", "wire"},
     "models": {
         "accuracy",

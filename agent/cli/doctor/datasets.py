@@ -2,23 +2,18 @@
 
 import json
 import os
-import sqlite3
 from itertools import islice
 from pathlib import Path
-from typing import Any
 
 from agent.cli.doctor.findings import Finding, fine, not_measured, problem
 from agent.cli.shared.output import abridged
-from agent.config.sections.datasets import NO_PATH, DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.drivers.datasets.data_format_detection import Format, format_of
 from agent.drivers.datasets.idx_file_names import HELD_OUT, TRAINED_ON, find, instead
 from agent.drivers.system.extras import site_advice
+from agent.drivers.system.feature_registry import load_all
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
-from agent.features.learning.drivers.required_case_file import read_cases
-from agent.features.learning.drivers.sample_store import read_fact
-from agent.features.learning.logic.labels import find_label_rules
-from agent.foundation.errors import AtollError, UsageError
 from agent.logic.identity.jurisdiction_parsing import check_labels
 from agent.wire.internal.collected_data import LABELLED
 
@@ -28,41 +23,17 @@ NAMES_SHOWN = 8
 
 
 def dataset_finding(name: str, bound: DatasetPart, samples_dir: Path) -> Finding:
-    """Check that jobs can read the data set ``name``, and that the site can read its required cases.
+    """Check that jobs can read the data set ``name``, and what features need of it.
 
     Raises:
         UsageError: its residency label names a country in a way that matches no site.
     """
     check_labels(bound.residency)
-    if bound.required_cases != NO_PATH and (found := _find_unusable_cases(name, bound, samples_dir)):
-        return found
+    for check in load_all(lambda manifest: manifest.dataset_checks):
+        found: Finding | None = check(name, bound, samples_dir)
+        if found:
+            return found
     return _check_path(name, bound)
-
-
-def _find_unusable_cases(name: str, bound: DatasetPart, samples_dir: Path) -> Finding | None:
-    cases = bound.required_cases
-    if not (os.access(cases, os.R_OK) and cases.is_file()):
-        return problem(
-            f"{cases} is not a file that this user may read, so no candidate can be accepted",
-            f"set required_cases in [datasets.{name}] to the CSV file with the cases, or remove it",
-        )
-    try:
-        read_cases(cases, find_label_rules(bound.collection_terms(name), _read_model_facts(samples_dir / name)))
-    except UsageError as error:
-        why = f": {error.why}" if error.why else ""
-        return problem(
-            f"no candidate can be accepted, because the required cases cannot be used: {error.what}{why}",
-            error.mend or f"correct {cases}, or remove required_cases from [datasets.{name}]",
-        )
-    return None
-
-
-def _read_model_facts(folder: Path) -> dict[str, Any]:
-    """The model may name the classes and their column. Until its first answer, the site does not know them either."""
-    try:
-        return read_fact(folder, "model") or {}
-    except (sqlite3.Error, AtollError, ValueError):  # there are no samples yet, or another check reports the damage
-        return {}
 
 
 def _check_path(name: str, bound: DatasetPart) -> Finding:

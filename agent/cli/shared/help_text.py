@@ -12,7 +12,7 @@ GROUPS = {
     "Get started": "serve init run token join",
     "Work from a laptop or a pipeline": "invite login logout context",
     "Serve models": "model infer chat embed rerank rollout route app usage limits",
-    "Train models": "job dataset label learning",
+    "Train models": "job dataset",
     "Watch cameras and sensors": "stream source",
     "Configure the cluster": "apply diff get history rollback",
     "Inspect and troubleshoot": "status members doctor logs peers hw support-bundle version",

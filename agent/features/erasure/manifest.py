@@ -3,6 +3,7 @@
 from agent.foundation.feature_manifest import Commands, Manifest, Section, Verb
 
 MANIFEST = Manifest(
+    requires=("learning",),
     commands=Commands("cli/commands.txt", verbs=(Verb("erasure", "Train models", before="label"),)),
     settings=(Section("erasure", "settings:ErasurePart", before="hardware"),),
     early_daemon=("daemon.feature:wire_erasures",),

@@ -6,7 +6,6 @@ The stages before it are authorization, the application's limits and the choice 
 
 from collections.abc import Awaitable
 
-from agent.features.learning.gateway.tap import Tap
 from agent.foundation.errors import UsageError
 from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.control_channel import ControlChannel
@@ -21,6 +20,7 @@ from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
 from agent.gateway.requests.health_trials import HealthTrials
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.gateway.requests.local_runs import LocalRuns
+from agent.gateway.requests.request_tap import RequestTap
 from agent.gateway.requests.site_attempts import SiteAttempts
 from agent.gateway.requests.tensor_guard import TensorGuard
 from agent.logic.routing.site_eligibility import RoutingRequest
@@ -33,8 +33,10 @@ class InferenceHandler:
     ``outcome`` is always that of the whole request. Its caller passes it the answers.
     """
 
-    def __init__(self, state: SiteState, peers: PeerClient, control: ControlChannel, tap: Tap | None = None) -> None:
-        self.tap = tap or Tap()
+    def __init__(
+        self, state: SiteState, peers: PeerClient, control: ControlChannel, tap: RequestTap | None = None
+    ) -> None:
+        self.tap = tap or RequestTap()
         self.guard: TensorGuard | None = None
         """Set afterwards, because it reads metadata through ``forwarding``."""
         self._state = state

@@ -5,7 +5,6 @@ from dataclasses import replace
 from math import ceil
 
 from agent.drivers.system.clock import monotonic_s
-from agent.features.learning.gateway.tap import Tap
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.call_limits import CallRefusal
@@ -15,6 +14,7 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone
+from agent.gateway.requests.request_tap import RequestTap
 from agent.logic.routing.decisions.attempt_log import Attempt, Reason, RunHere
 from agent.logic.serving.admission import Admission, QueueTooLong, Ticket
 from agent.logic.serving.error_responses import CALL_LIMITED, UNAVAILABLE, RequestLost
@@ -30,7 +30,7 @@ WAIT_SHARE_MAX = 0.5
 class LocalRuns:
     """Admits requests, gives them to a worker, and measures their runs."""
 
-    def __init__(self, state: SiteState, recorder: RequestRecorder, tap: Tap) -> None:
+    def __init__(self, state: SiteState, recorder: RequestRecorder, tap: RequestTap) -> None:
         self._state = state
         self._recorder = recorder
         self._tap = tap

@@ -7,9 +7,9 @@ from functools import partial
 
 from agent.daemon.api.derived import answer_with, figures_of, itemized, no_data
 from agent.daemon.audit.access_log import AccessLog
+from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
-from agent.drivers.database.audit_log import AuditLog
 from agent.features.learning.daemon.admin_reviews import AdminReviews
 from agent.features.learning.daemon.admin_samples import LABEL_VIEW, AdminSamples
 from agent.features.learning.daemon.comparisons import is_verdict_public
@@ -29,14 +29,14 @@ class Learning(Feature):
     supervisor: LearningSupervisor
 
 
-async def wire_learning(core: Core, audit: AuditLog) -> Learning:
+async def wire_learning(core: Core) -> Learning:
     """Start nothing at a site where no data set collects."""
     journal = await asyncio.to_thread(JournalKeeper, core)
     core.notes.add(journal.note_part())
     supervisor = LearningSupervisor(core, journal)
     core.lifecycle.close_later(supervisor.close)
     overview = LearningOverview(core, supervisor)
-    access = AccessLog(core.site, audit)
+    access = AccessLog(core.site, core.get_feature(AuditFeature).log)
     samples, reviews = AdminSamples(core, supervisor, access), AdminReviews(core, supervisor, access)
     core.sample_origins = overview.origins
     core.trainers.find_alarms = partial(find_alarms, core, supervisor)

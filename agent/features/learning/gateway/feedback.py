@@ -4,6 +4,7 @@ from typing import Final
 
 from aiohttp import web
 
+from agent.features.learning.gateway.tap import Tap
 from agent.gateway.requests.authorization import APPLICATION, LABEL_REQUESTS
 from agent.gateway.requests.headers import read_requester
 from agent.gateway.rest.gateway_parts import Gateway
@@ -41,9 +42,11 @@ def feedback_routes(gateway: Gateway) -> list[Route]:
     """Return the route for feedback."""
 
     async def feedback(request: web.Request) -> web.Response:
+        tap = gateway.inference.tap
+        assert isinstance(tap, Tap)
         application = read_requester(gateway.state.tenants, request[APPLICATION], request.headers).application
         async with gateway.bodies.body(request, application, FEEDBACK_BODY_BYTES_MAX) as body:
-            taken = await gateway.inference.tap.feedback(request.match_info["model"], application, bytes(body))
+            taken = await tap.feedback(request.match_info["model"], application, bytes(body))
         return web.Response(body=taken, content_type=JSON)
 
     entry = operation(

@@ -19,11 +19,13 @@ from agent.foundation.errors import AtollError, NotFound
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER
 from agent.gateway.requests.headers import PERSON_HEADER
+from agent.gateway.requests.request_tap import RequestTap
 from agent.logic.bundles.persons import written_key
 from agent.logic.serving.error_responses import OK
 from agent.logic.serving.plain_output_conversion import JSON, plain_response
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN
 from agent.logic.serving.tenants import CLAIMED
+from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.internal.calls import Caller
 from agent.wire.messagepack_codec import pack
 from agent.wire.origin import Origin
@@ -37,7 +39,7 @@ RECORDED_BYTES_MAX = TAPPED_BYTES_MAX // 4
 """Recordings leave the rest of the queue to requests that cannot wait."""
 
 
-class Tap:
+class Tap(RequestTap):
     """Does nothing until ``models`` has a name."""
 
     def __init__(
@@ -165,6 +167,11 @@ class Tap:
             if waiting:
                 with suppress(AtollError):  # the control process reports a worker that is down
                     await self._client.exchange("POST", REQUESTS_PATH, pack(TappedRequests(tuple(waiting))))
+
+
+def make_tap(settings: GatewaySettings) -> Tap:
+    """Return the gateway's tap."""
+    return Tap(Path(settings.learning_socket), settings.collected, settings.person_fields)
 
 
 def _name_in_samples(application: str) -> str:

@@ -32,7 +32,8 @@ async def frames_sent(recorded_at, *, worker_fails=False):
 
     shop = Shop(None)
     shop.show(local=(replace(OLD, is_stand_in=False),))
-    shop.inference.tap.models, shop.inference.tap._client.exchange = {"m"}, slow_worker
+    shop.inference.tap = tap.Tap(models={"m"})
+    shop.inference.tap._client.exchange = slow_worker
     server = InternalCallServer(shop.state, shop.inference, shop.metadata)
     call = InternalCall("infer", "m:1", Caller("visitors", source="door", recorded_at=recorded_at))
     for _ in range(FRAMES):

@@ -1,0 +1,11 @@
+"""What the learning loop adds to the core."""
+
+from agent.foundation.feature_manifest import Commands, Manifest, Verb
+
+MANIFEST = Manifest(
+    commands=Commands("cli/commands.txt", verbs=(Verb("label", "Train models"), Verb("learning", "Train models"))),
+    dataset_checks=("cli.required_cases:find_unusable_cases",),
+    gateway_routes=("gateway.feedback:feedback_routes",),
+    tap="gateway.tap:make_tap",
+    early_daemon=("daemon.feature:wire_learning",),
+)
