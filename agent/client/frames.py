@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 from agent.cli.jobs.metrics_formatting import metrics_of, names_in
 from agent.cli.shared.client import Json
-from agent.cli.streams.counts import COLUMNS
 from agent.drivers.system.extras import require
+from agent.features.streams.cli.counts import COLUMNS
+from agent.features.streams.logic.total_periods import FIGURES
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.streams.total_periods import FIGURES
 
 if TYPE_CHECKING:
     from pandas import DataFrame

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from agent.config import drawn_shapes
 from agent.config.settings import SiteSettings
+from agent.features.streams.settings import drawn_shapes
 
 Operation = Literal["deploy", "drain", "move", "retire", "backup", "restore"]
 """``deploy`` is any change of the catalog: push, apply, rollback, and the removal or retirement of a model."""

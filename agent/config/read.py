@@ -10,9 +10,9 @@ from agent.config.feature_sections import problems_of_features
 from agent.config.field_validators import is_nobodys, program_name
 from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.sections.datasets import NO_PATH, DatasetPart
-from agent.config.sections.streams import problems_of_brokers, problems_of_endpoints
 from agent.config.settings import SiteSettings
 from agent.drivers.system.feature_registry import list_features
+from agent.features.streams.settings.sections import problems_of_brokers, problems_of_endpoints
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml

@@ -6,8 +6,8 @@ from dataclasses import fields, is_dataclass
 from pathlib import Path
 from typing import Final
 
-from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
+from agent.features.streams.settings.sections import SourcePart
 from agent.foundation.toml_reading import Problem
 
 _DEVICES: Final = Path("/dev")

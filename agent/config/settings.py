@@ -34,9 +34,9 @@ from agent.config.sections.site import (
     StoragePart,
     UpgradesPart,
 )
-from agent.config.sections.streams import SINKS_MAX, SOURCES_MAX, SinkPart, SourcePart
 from agent.config.sections.strictness import is_withdrawn
 from agent.config.sections.training import TrainingPart
+from agent.features.streams.settings.sections import SINKS_MAX, SOURCES_MAX, SinkPart, SourcePart
 from agent.foundation.setting_declaration import named_tables, section
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit

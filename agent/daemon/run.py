@@ -32,7 +32,6 @@ from agent.daemon.moves.feature import wire_moves
 from agent.daemon.placement.feature import wire_placement
 from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
-from agent.daemon.streams.feature import wire_streams
 from agent.daemon.trust.feature import wire_trust
 from agent.daemon.upgrades.feature import wire_upgrades
 from agent.daemon.usage.feature import wire_usage
@@ -41,6 +40,7 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
+from agent.features.streams.daemon.feature import wire_streams
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 

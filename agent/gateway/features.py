@@ -3,6 +3,7 @@
 from typing import Final
 
 from agent.drivers.system.feature_registry import load_all
+from agent.features.streams.gateway.stream_events import stream_routes
 from agent.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.gateway_parts import Gateway
@@ -12,7 +13,6 @@ from agent.gateway.rest.own_usage import usage_routes
 from agent.gateway.rest.site_choice import site_choice_routes
 from agent.gateway.rest.site_requests import multiplexing_routes
 from agent.gateway.rest.stopped_requests import stopped_request_routes
-from agent.gateway.rest.stream_events import stream_routes
 
 CORE_ROUTES: Final = (
     open_inference_routes,  # first, because aiohttp tries routes with a common prefix in order

@@ -22,8 +22,8 @@ import numpy as np
 import onnxruntime
 from paho.mqtt.client import CallbackAPIVersion, Client
 
+from agent.features.streams.logic.events import event_machine
 from agent.logic.serving.answer_reading import SCORE_FLOOR, Detection, Result
-from agent.logic.streams.events import event_machine
 
 CAMERA_FPS, FPS = 15, 5
 way, model, events, sleep_s, port, topic, *urls = sys.argv[1:]

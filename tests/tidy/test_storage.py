@@ -29,7 +29,7 @@ OTHER_RENAMES = {
     "workers/convert/model_builder.py": 1,
     "workers/training/hugging_face/publishing.py": 1,
     "drivers/blobs/file_writing.py": 2,  # from here on: the new name is the change
-    "drivers/database/outbox.py": 1,
+    "features/streams/drivers/outbox.py": 1,
     "drivers/database/sqlite_files.py": 1,
     "drivers/database/store_downgrade.py": 1,
     "drivers/database/store_opening.py": 2,
@@ -45,7 +45,7 @@ OTHER_SYNCS = {
     "features/learning/drivers/sample_store.py": 1,
     "cli/site/new_site_files.py": 1,  # from here on: changes in place
     "drivers/database/audit_write_ahead_journal.py": 1,
-    "drivers/database/outbox.py": 1,
+    "features/streams/drivers/outbox.py": 1,
     "drivers/telemetry/recent_log.py": 1,
     "drivers/system/directory_fsync_and_listing.py": 1,
 }
@@ -53,7 +53,7 @@ FEATURE = re.compile(r"^features/\w+/")
 KEEPERS_OF_STATE = ("config/", "daemon/", "drivers/", "gateway/", "installer/", "workers/learning/", "workers/streams/")
 OTHER_OVERWRITES = {
     "config/example.py": 1,  # from here on: a command's output
-    "workers/streams/annotated_video.py": 1,
+    "features/streams/workers/annotated_video.py": 1,
     "features/web_ui/daemon/page/deployment.py": 1,  # from here on: working files of another process
     "drivers/launcher/attempt_folder.py": 2,
     "drivers/launcher/guard.py": 1,
@@ -68,12 +68,12 @@ OTHER_OVERWRITES = {
 }
 TABLES = {
     "features/web_ui/drivers/history_file.py": "points",
-    "drivers/database/inbox_store.py": "inbox_entries",
-    "drivers/database/outbox.py": "events",
+    "features/streams/drivers/inbox_store.py": "inbox_entries",
+    "features/streams/drivers/outbox.py": "events",
     "features/learning/drivers/sample_store.py": "samples|disputes|facts|periods|origins|requests|provenance",
-    "drivers/database/totals_store.py": "series|labels|quarters|seen|recordings",
+    "features/streams/drivers/totals_store.py": "series|labels|quarters|seen|recordings",
     "drivers/database/usage_store.py": "usage_ledgers|usage_rows",
-    "workers/streams/sources/folder.py": "finished|progress|failed_files",
+    "features/streams/workers/sources/folder.py": "finished|progress|failed_files",
 }
 """``atoll.db`` is not listed: features read their own rows of it through ``Store``."""
 

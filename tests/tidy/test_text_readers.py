@@ -13,8 +13,8 @@ READERS = {
     "daemon/models/gateway_proxy.py": {"_context"},
     "features/alerts/daemon/causes.py": {"Causes._of_machine"},
     "features/alerts/workers/alert_delivery.py": {"_secret"},
-    "workers/streams/sinks/connections.py": {"_secret"},
-    "workers/streams/sources/camera_access.py": {"CameraAccess._trusted", "CameraAccess._verifying"},
+    "features/streams/workers/sinks/connections.py": {"_secret"},
+    "features/streams/workers/sources/camera_access.py": {"CameraAccess._trusted", "CameraAccess._verifying"},
     "installer/installer.py": {"Installer._root_certificate"},
     "cli/shared/text_files.py": {"first_line_bytes", "open_text", "_read_bytes"},
     "cli/doctor/site_offline.py": {"_applications"},
@@ -24,7 +24,7 @@ READERS = {
     "drivers/system/keystore.py": {"_read"},
     "drivers/network/gateway_certificate.py": {"read_pem"},
     "drivers/hardware/profile_files.py": {"_content"},
-    "workers/streams/sources/credentials.py": {"_secret"},
+    "features/streams/workers/sources/credentials.py": {"_secret"},
     "features/learning/drivers/required_case_file.py": {"_read_text"},
     "workers/data/folders.py": {"Folder._text", "Folder._key"},
     "workers/data/images/coco.py": {"read_coco"},
@@ -68,7 +68,7 @@ MACHINES = {
     "drivers/system/state_files.py": {"read_state_file"},
     "cli/doctor/gpu/check.py": {"_report"},
     "cli/jobs/model_use.py": {"names_in"},
-    "workers/streams/sources/file_probe.py": {"probe_video"},
+    "features/streams/workers/sources/file_probe.py": {"probe_video"},
     "features/learning/workers/collector.py": {"Collector.input_of"},
     "features/learning/workers/labelled_data.py": {"_write_lines", "_write_pictures"},
     "features/learning/workers/sample_routes.py": {"SampleRoutes._picture"},
@@ -111,7 +111,7 @@ MACHINES = {
     "drivers/blobs/chunk_reuse.py": {"_common"},
     "drivers/blobs/blob_store.py": {"BlobStore.read_chunk", "BlobStore.read_map"},
     "drivers/network/gateway_certificate.py": {"ServedCertificate.read"},  # of what ``read_pem`` has read
-    "drivers/network/mqtt_client.py": {"tls_context"},  # likewise
+    "features/streams/drivers/mqtt_client.py": {"tls_context"},  # likewise
     "drivers/database/store_wal_check.py": {"log_damage"},
     "drivers/network/tls.py": {"_trust", "reload_certificate", "renew_context"},
     "drivers/training/worker_process.py": {"_last_line"},
@@ -177,9 +177,9 @@ MACHINES = {
     "daemon/core/called_models.py": {"_called_by"},  # a blob
     "cli/jobs/trial_runner.py": {"JobTrial.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
-    "drivers/database/outbox.py": {"Outbox.after"},
-    "workers/streams/sources/connector.py": {"open_camera.opened"},
-    "workers/streams/sources/decoder.py": {"_decode_video", "main"},
+    "features/streams/drivers/outbox.py": {"Outbox.after"},
+    "features/streams/workers/sources/connector.py": {"open_camera.opened"},
+    "features/streams/workers/sources/decoder.py": {"_decode_video", "main"},
     "workers/data/idx_images.py": {"_read"},
     "workers/data/workbook.py": {"read_workbook"},
     "features/learning/drivers/sample_store.py": {"SampleStore.drafts", "copy_database"},

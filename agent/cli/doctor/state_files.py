@@ -9,12 +9,11 @@ from pathlib import Path
 
 from agent.cli.doctor.findings import Finding, fine, guarded, not_measured
 from agent.config.admitted_sites import read_admitted
-from agent.config.drawn_shapes import read_drawings
 from agent.config.settings import SiteSettings
 from agent.config.stored_documents import read_state
 from agent.daemon.core.last_run import read_last_run
 from agent.daemon.core.restrictions_copy import read_copy
-from agent.drivers.database import deferred_audit_entries, outbox, totals_store, usage_store
+from agent.drivers.database import deferred_audit_entries, usage_store
 from agent.drivers.database.sqlite_files import (
     StoreFormat,
     check_pages,
@@ -33,6 +32,8 @@ from agent.features.learning.drivers import sample_store
 from agent.features.learning.drivers.erasure_journal import read_journal
 from agent.features.learning.drivers.erasure_record import ErasureRecord
 from agent.features.learning.drivers.open_erasures import OpenErasures
+from agent.features.streams.drivers import outbox, totals_store
+from agent.features.streams.settings.drawn_shapes import read_drawings
 from agent.foundation.errors import Busy, Corruption
 from agent.foundation.magic_numbers import SQLITE
 from agent.wire.internal.collected_data import LABELLED

@@ -29,7 +29,6 @@ from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
 from agent.cli.models.rollout import continue_rollouts, note_outcome
-from agent.cli.models.stream_checks import check_streams
 from agent.cli.models.unknown_places import warn_of_unknown_places
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.caller import Caller, command_caller
@@ -41,6 +40,7 @@ from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
+from agent.features.streams.cli.stream_checks import check_streams
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.logic.catalog.immutable_versions import content_differs
 from agent.logic.catalog.pruning import list_paused_by_command

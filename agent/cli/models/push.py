@@ -21,7 +21,6 @@ from agent.cli.models.push_options import PushOptions, read_push_options
 from agent.cli.models.push_preparation import PreparedModel, check_task_option, fetch_model, prepare_model
 from agent.cli.models.push_waiting import Patience, Served, read_site_ids, wait_until_served, waits_for_request
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
-from agent.cli.models.stream_checks import warn_of_unfit_streams
 from agent.cli.models.tensor_confirmation import mark_changed_tensors
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.caller import Caller, command_caller
@@ -30,6 +29,7 @@ from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
 from agent.cli.shared.reporting import Reporter, note, reporting_to
 from agent.drivers.system.state_files import replace_file
+from agent.features.streams.cli.stream_checks import warn_of_unfit_streams
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.catalog.rollout import is_rollout
 from agent.logic.identity.publisher_scope import check_model, check_place, check_upstream

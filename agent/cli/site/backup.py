@@ -29,7 +29,6 @@ from agent.config.read import FILE_BYTES_MAX
 from agent.config.settings import SiteSettings
 from agent.drivers.database.deferred_audit_entries import defer_entry
 from agent.drivers.database.sqlite_files import DamagedContent, check_pages, is_empty, open_copy
-from agent.drivers.database.totals_store import existing_totals
 from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system import keystore
 from agent.drivers.system.age_keys import BackupKey
@@ -37,6 +36,7 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.system.file_locks import FileLock
 from agent.drivers.system.state_files import open_replacement
 from agent.drivers.system.tensor_memory import list_memories
+from agent.features.streams.drivers.totals_store import existing_totals
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.logic.audit.sample_access import access_decision

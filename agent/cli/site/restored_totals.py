@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from agent.drivers.database.sqlite_files import damaged_path, remove_logs
-from agent.drivers.database.totals_store import DamagedTotals, existing_totals
 from agent.drivers.system.state_files import move_into_place
+from agent.features.streams.drivers.totals_store import DamagedTotals, existing_totals
 from agent.foundation.errors import StoreFault
 
 

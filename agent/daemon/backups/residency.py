@@ -8,8 +8,8 @@ from pathlib import Path
 
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.moves.border import forbidden_samples
-from agent.drivers.database.totals_store import existing_totals
 from agent.features.learning.drivers.sample_store import BEGUN_EMPTY, FILE_NAME, is_damaged, read_fact, read_origins
+from agent.features.streams.drivers.totals_store import existing_totals
 from agent.foundation.countries import folded
 from agent.foundation.errors import StoreFault
 from agent.logic.identity.claims import is_name

@@ -138,7 +138,7 @@ def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]
 
     if logs := _forbidden_logs(core, place):
         yield f"logs of models and jobs that may not be in {place}: {len(logs)}", logs
-    from agent.drivers.database import outbox  # noqa: PLC0415 - few sites move
+    from agent.features.streams.drivers import outbox  # noqa: PLC0415 - few sites move
 
     if any(core.settings.streams_dir.glob(f"{outbox.FILE_NAME}*")):  # only the stream worker can open it now
         yield f"any events of streams whose residency excludes {place}, also those that wait for a sink", []

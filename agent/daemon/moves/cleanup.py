@@ -112,7 +112,7 @@ def _delete(path: Path) -> None:
 
 
 def _delete_totals(path: Path, place: str, groups: Sequence[Group]) -> None:
-    from agent.drivers.database.totals_store import DamagedTotals, existing_totals  # noqa: PLC0415 - few sites move
+    from agent.features.streams.drivers.totals_store import DamagedTotals, existing_totals  # noqa: PLC0415 - few sites move
 
     with existing_totals(path) as store:
         try:
@@ -132,12 +132,12 @@ def _delete_usage(path: Path, place: str, groups: Sequence[Group]) -> None:
 
 
 def _delete_readings(path: Path, place: str, groups: Sequence[Group]) -> None:
-    from agent.drivers.database.inbox_store import keep_only_readings  # noqa: PLC0415 - few sites move
+    from agent.features.streams.drivers.inbox_store import keep_only_readings  # noqa: PLC0415 - few sites move
 
     keep_only_readings(path, lambda residency: is_within(place, residency, groups))
 
 
 def _delete_events(folder: Path, place: str, groups: Sequence[Group]) -> None:
-    from agent.drivers.database.outbox import keep_only_events  # noqa: PLC0415 - few sites move
+    from agent.features.streams.drivers.outbox import keep_only_events  # noqa: PLC0415 - few sites move
 
     keep_only_events(folder, lambda residency: is_within(place, residency, groups))

@@ -13,8 +13,8 @@ from agent.config.settings import SiteSettings
 from agent.daemon.core.printed_data import empty_logs
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.features.learning.drivers.sample_store import SampleStore, read_origins
+from agent.features.streams.logic.source_spec import finished_files_name
 from agent.foundation.state_entries import StateFolder
-from agent.logic.streams.source_spec import finished_files_name
 from agent.logic.training.origin_policy import may_be_in
 from agent.wire.internal.collected_data import LABELLED
 from agent.wire.origin import Origin

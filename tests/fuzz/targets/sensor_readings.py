@@ -1,12 +1,12 @@
 """MQTT messages, one a line, up to the request for a model. The first byte chooses the model and the fields."""
 
+from agent.features.streams.logic.sensor_gaps import GapFiller
+from agent.features.streams.logic.sensor_rows import RowMapper
+from agent.features.streams.logic.window_requests import window_request
+from agent.features.streams.logic.windows import Windows
 from agent.foundation.errors import UsageError
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
-from agent.logic.streams.sensor_gaps import GapFiller
-from agent.logic.streams.sensor_rows import RowMapper
-from agent.logic.streams.window_requests import window_request
-from agent.logic.streams.windows import Windows
 from tests.fuzz.mutations import mutate_text
 
 REFUSALS = (UsageError,)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 from daemon_cluster import ROOT, Daemon, wait_for
 
-from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.drivers.system.clock import wall_s
-from agent.logic.streams.totals import Quarter, Series, Totals, quarter_of
+from agent.features.streams.drivers.totals_store import Batch, TotalsStore
+from agent.features.streams.logic.totals import Quarter, Series, Totals, quarter_of
 
 PEOPLE = ROOT / "examples/people/people.onnx"
 

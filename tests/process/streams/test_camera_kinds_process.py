@@ -16,11 +16,11 @@ import numpy as np
 import pytest
 from aiohttp import web
 
-from agent.config.sections.streams import SourcePart
-from agent.logic.streams.picture_size import Fit
-from agent.logic.streams.source_spec import SourceSpec
-from agent.workers.streams.sources import connector, decoder
-from agent.workers.streams.sources.opening import open_source
+from agent.features.streams.logic.picture_size import Fit
+from agent.features.streams.logic.source_spec import SourceSpec
+from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.workers.sources import connector, decoder
+from agent.features.streams.workers.sources.opening import open_source
 from tests.cameras import MediaMtx, clip
 from tests.effort import only_first
 from tests.process.certificates import certificate

@@ -11,24 +11,24 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from agent.config.drawn_shapes import DrawnShapes
 from agent.config.sections.maintenance import MaintenancePart
-from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
-from agent.daemon.streams.supervisor import _sections
-from agent.drivers.database.totals_store import existing_totals
 from agent.drivers.processes.gateway_client import Answer
+from agent.features.streams.daemon.supervisor import _sections
+from agent.features.streams.drivers.totals_store import existing_totals
+from agent.features.streams.logic.stream_messages import StreamWorkerSettings
+from agent.features.streams.logic.totals import Series
+from agent.features.streams.settings.drawn_shapes import DrawnShapes
+from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.workers import stream_run
+from agent.features.streams.workers.sources import folder
+from agent.features.streams.workers.stream_model import InputRejected
+from agent.features.streams.workers.stream_worker import _site_settings
+from agent.features.streams.workers.totals_writer import TotalsWriter
 from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
-from agent.logic.streams.totals import Series
 from agent.wire.documents.stream import Stream
-from agent.wire.internal.stream_messages import StreamWorkerSettings
-from agent.workers.streams import stream_run
-from agent.workers.streams.sources import folder
-from agent.workers.streams.stream_model import InputRejected
-from agent.workers.streams.stream_worker import _site_settings
-from agent.workers.streams.totals_writer import TotalsWriter
 from tests.unit.virtual_time import until
 
 pytestmark = pytest.mark.process

@@ -10,7 +10,7 @@ from daemon_cluster import ROOT, scratch
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.features.learning.logic.learning_messages import LearningSettings
-from agent.wire.internal.stream_messages import TO_STREAM_WORKER, StreamWorkerSettings
+from agent.features.streams.logic.stream_messages import TO_STREAM_WORKER, StreamWorkerSettings
 from agent.wire.messagepack_codec import pack
 
 pytestmark = pytest.mark.process

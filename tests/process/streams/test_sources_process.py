@@ -24,10 +24,10 @@ import pytest
 from aiohttp import web
 from PIL import Image
 
-from agent.logic.streams.source_spec import SourceError, SourceSpec
-from agent.workers.streams.sources import camera, connector, decoder, faults, folder
-from agent.workers.streams.sources.messages import Connect
-from agent.workers.streams.sources.opening import open_source
+from agent.features.streams.logic.source_spec import SourceError, SourceSpec
+from agent.features.streams.workers.sources import camera, connector, decoder, faults, folder
+from agent.features.streams.workers.sources.messages import Connect
+from agent.features.streams.workers.sources.opening import open_source
 from tests.cameras import KEY_FRAME_EVERY, MediaMtx, clip
 from tests.effort import only_first, portion
 from tests.mosquitto import Mosquitto
@@ -336,7 +336,7 @@ def test_a_simulated_v4l2_device_is_read(tmp_path):
     (tmp_path / "video0").write_bytes(bytes([81, 90, 81, 240]) * (64 * 48 // 2))  # red, in YUYV
     script = f"""if True:
         import asyncio
-        from agent.workers.streams.sources import children, opening
+        from agent.features.streams.workers.sources import children, opening
         children._ENVIRONMENT["LD_PRELOAD"] = "{driver}"
         async def main():
             async with opening.open_source(opening.SourceSpec("usb", "/dev/video0", is_live=False)) as source:

@@ -16,9 +16,9 @@ from page_checks import AXE, accesses, check_layout, shows, status_of, texts
 
 from agent.config.sections.site import SitePart
 from agent.config.settings import SiteSettings
-from agent.drivers.database.totals_store import Batch, TotalsStore
+from agent.features.streams.drivers.totals_store import Batch, TotalsStore
+from agent.features.streams.logic.totals import Quarter, Series, Totals
 from agent.foundation.errors import AtollError
-from agent.logic.streams.totals import Quarter, Series, Totals
 from tests.cameras import clip
 
 pytestmark = pytest.mark.process

@@ -17,8 +17,8 @@ from year_observations import lasting_files
 from year_plan import FAULTS, LOSSES, ROUTINE, SPARED, STEPS_MIN, one_hub_plan, plan
 from year_violations import Violations
 
-from agent.drivers.database.outbox import Outbox
 from agent.drivers.system.clock import wall_s
+from agent.features.streams.drivers.outbox import Outbox
 from agent.logic.site.mesh.inbound_reachability import closed_reason
 from agent.wire.membership_records import Closed, Endpoint
 

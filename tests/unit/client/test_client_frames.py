@@ -3,8 +3,8 @@
 import pandas as pd
 import pytest
 
-from agent.cli.streams.counts import count_rows
 from agent.client import frames
+from agent.features.streams.cli.counts import count_rows
 
 
 @pytest.mark.parametrize(

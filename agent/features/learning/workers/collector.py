@@ -54,12 +54,12 @@ from agent.features.learning.workers.former_limits import (
 from agent.features.learning.workers.labelled_data import write_labelled
 from agent.features.learning.workers.observations import Input, Observation
 from agent.features.learning.workers.pictures import Picture
+from agent.features.streams.logic.windows import DeviceTable
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.model_names import Prediction, names_of
 from agent.logic.serving.onnx.class_labels import labels_in
-from agent.logic.streams.windows import DeviceTable
 from agent.wire.internal.collected_data import LABELLED, CollectionTerms
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, stays_within

@@ -9,13 +9,13 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.features.learning.drivers.sample_store import Sample
 from agent.features.learning.workers.collector import Collector
+from agent.features.streams.logic.device_alarms import class_in
+from agent.features.streams.logic.device_history import CURVES_MAX, KeptReading
+from agent.features.streams.logic.kept_readings_route import DEVICE_PATH
+from agent.features.streams.logic.sensor_values import number_of
+from agent.features.streams.logic.window_requests import key_for
 from agent.foundation.errors import Busy, UsageError
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.streams.device_alarms import class_in
-from agent.logic.streams.device_history import CURVES_MAX, KeptReading
-from agent.logic.streams.kept_readings_route import DEVICE_PATH
-from agent.logic.streams.sensor_values import number_of
-from agent.logic.streams.window_requests import key_for
 
 READINGS_MAX: Final = 10_000
 """The newest of each store, during which new requests wait: 50 days with the default ``samples_per_day``."""

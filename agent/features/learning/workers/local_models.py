@@ -15,6 +15,8 @@ from agent.drivers.processes.gateway_client import GatewayClient
 from agent.features.learning.logic.learning_messages import TappedRequest
 from agent.features.learning.workers.observations import Input, read_observations
 from agent.features.learning.workers.pictures import Picture
+from agent.features.streams.logic.model_requests import ModelRequest, frame_request
+from agent.features.streams.logic.window_requests import window_request
 from agent.foundation.errors import AtollError
 from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.model_signature import FREE, PYTHON, Signature, signature_of_metadata
@@ -23,8 +25,6 @@ from agent.logic.serving.plain_input_conversion import infer_request
 from agent.logic.serving.plain_output_conversion import JSON
 from agent.logic.serving.predictions import read_prediction
 from agent.logic.serving.python_function_signature import kinds_of
-from agent.logic.streams.model_requests import ModelRequest, frame_request
-from agent.logic.streams.window_requests import window_request
 from agent.wire.internal.calls import Caller
 
 APPLICATION: Final = "learning"

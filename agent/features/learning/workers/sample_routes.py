@@ -20,10 +20,10 @@ from agent.features.learning.workers.feedback import checked_feedback, copies_of
 from agent.features.learning.workers.forgetting import CONDITIONS, Forgetting
 from agent.features.learning.workers.logged_periods import LoggedPeriod, remember_periods
 from agent.features.learning.workers.waiting import SETTLED_BYTES_MAX, RecentRequests, end_wait, silent_label
+from agent.features.streams.logic.previews import LARGE, SMALL, preview
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.answer_reading import scaled
-from agent.logic.streams.previews import LARGE, SMALL, preview
 
 LISTED_MAX: Final = 100
 """More than a person labels before disputed samples, which come first, are likely to arrive."""

@@ -22,14 +22,14 @@ from agent.daemon.core.revoked_code import copy_revocations
 from agent.daemon.core.startup_state_loading import BOOT_EPOCH_JUMP, barred_because, raise_boot_epoch
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
-from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.drivers.system import age_encryption, keystore
 from agent.drivers.system.tensor_memory import TensorMemory, locate_memory, read_memory, write_memory
 from agent.features.learning.drivers.sample_store import Sample, SampleStore
+from agent.features.streams.drivers.totals_store import Batch, TotalsStore
+from agent.features.streams.logic.totals import Series, Totals
 from agent.foundation.database_write_requests import Put, Write
 from agent.logic.audit.hash_chain import AuditChain, Decision
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
-from agent.logic.streams.totals import Series, Totals
 
 if TYPE_CHECKING:
     from conftest import Atoll

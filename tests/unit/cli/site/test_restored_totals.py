@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 
 from agent.cli.site.restored_totals import restore_totals
-from agent.drivers.database.totals_store import Batch, TotalsStore
-from agent.logic.streams.totals import Quarter, Series, Totals
+from agent.features.streams.drivers.totals_store import Batch, TotalsStore
+from agent.features.streams.logic.totals import Quarter, Series, Totals
 
 DOOR = Series("people", "door", "line", "in")
 

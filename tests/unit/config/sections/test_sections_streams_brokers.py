@@ -1,6 +1,6 @@
 """Settings for brokers that cannot work together."""
 
-from agent.config.sections.streams import SinkPart, SourcePart, problems_of_brokers
+from agent.features.streams.settings.sections import SinkPart, SourcePart, problems_of_brokers
 
 
 def test_a_client_id_is_refused_if_it_is_taken_at_that_broker_or_has_no_effect():

@@ -10,7 +10,7 @@ import pytest
 from agent.config.read import parse
 from agent.daemon.moves.cleanup import FILE_NAME, Cleanup, clean_up_after_move, schedule_cleanup
 from agent.drivers.blobs.blob_store import BlobStore
-from agent.drivers.database.outbox import Outbox
+from agent.features.streams.drivers.outbox import Outbox
 from agent.foundation.errors import StoreFault
 
 

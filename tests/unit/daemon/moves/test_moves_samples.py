@@ -5,12 +5,12 @@ from contextlib import closing
 
 from agent.config.sections.datasets import DatasetPart
 from agent.config.sections.site import SitePart
-from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
 from agent.daemon.moves.samples import delete_samples, former_file_lists, plan_samples
 from agent.features.learning.drivers.sample_store import Sample, SampleStore
+from agent.features.streams.settings.sections import SourcePart
+from agent.features.streams.workers.stream_run import source_spec
 from agent.wire.origin import Origin
-from agent.workers.streams.stream_run import source_spec
 
 
 def site(folder, residency=(), **sources):

@@ -6,9 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from agent.drivers.database import outbox, store_schema, totals_store
+from agent.drivers.database import store_schema
 from agent.drivers.database.sqlite_files import NewerStore, open_existing, open_store
 from agent.features.learning.drivers import sample_store
+from agent.features.streams.drivers import outbox, totals_store
 from agent.features.web_ui.drivers import history_file
 from agent.foundation.errors import StoreFault
 

@@ -8,23 +8,23 @@ import pytest
 
 from agent.config.admitted_sites import admits
 from agent.drivers.database.audit_write_ahead_journal import read_journal
-from agent.drivers.database.totals_store import Batch, DamagedTotals, TotalsStore
 from agent.drivers.datasets.labelled_residency import MARKS, is_outdated
 from agent.drivers.system.machine_file import LastMachine, read_last_machine, write_last_machine
 from agent.drivers.telemetry.recent_log import keep_origins, withheld_until
 from agent.features.learning.drivers.open_erasures import OpenErasure, OpenErasures
 from agent.features.learning.drivers.sample_store import Sample, SampleStore, read_origins
+from agent.features.streams.drivers.totals_store import Batch, DamagedTotals, TotalsStore
+from agent.features.streams.logic.totals import Series, Totals
+from agent.features.streams.workers.known_devices import KnownDevices
+from agent.features.streams.workers.stopped_streams import StoppedStreams
 from agent.foundation.errors import Corruption
 from agent.installer.version_folders import VersionFolders
-from agent.logic.streams.totals import Series, Totals
 from agent.logic.training.origin_policy import ANYONE
 from agent.logic.training.trainer_messages import LocalData
 from agent.logic.upgrades.version_switch import StoreJournal
 from agent.wire.installer_messages import Journal
 from agent.wire.origin import Origin
 from agent.workers.data.job_rows import RowsGone, read_rows
-from agent.workers.streams.known_devices import KnownDevices
-from agent.workers.streams.stopped_streams import StoppedStreams
 from tests.unit.damaged_files import each_damage, spoil
 from tests.unit.features.learning.drivers.test_erasure_record import backed_up, restore
 from tests.unit.features.learning.workers.test_collector import written

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from agent.features.streams.logic.window_requests import bindings
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.notation import Notation, parse_notation
 from agent.logic.serving.named.model_names import Column, ModelNames
 from agent.logic.serving.named.questions import read_question
-from agent.logic.streams.window_requests import bindings
 from agent.logic.training.data_report_filter import data_report
 from agent.logic.training.egress_policy import GUARDED, EgressPolicy
 from agent.logic.training.trainer_messages import LocalData, UseReply

@@ -7,8 +7,8 @@ import pytest
 from agent.drivers.system.clock import wall_s
 from agent.features.learning.drivers.sample_store import Sample
 from agent.features.learning.workers.fleet_forgetting import FleetForgetting
+from agent.features.streams.workers.person_search import PersonSearch
 from agent.wire.erasure_messages import SearchTerms
-from agent.workers.streams.person_search import PersonSearch
 from tests.unit.features.learning.workers.test_forgetting import forget, visit
 from tests.unit.features.learning.workers.test_waiting import Site
 
