@@ -18,12 +18,13 @@ from typing import Any
 from agent.cli import parser
 from agent.cli.main import verb_of
 from agent.cli.shared import unexpected_errors
+from agent.drivers.system.feature_registry import list_features
 from agent.foundation import errors
 
 PUSH = "models.push:push"
 ROUND = "\x1eround "
 """Begins a line of standard error that tells the progress."""
-PRINT_LINES = ("cluster.site_logs:", "jobs.status:watch", "streams.watch:")
+PRINT_LINES = ("cluster.site_logs:", "jobs.status:watch")
 """Commands that print JSON line by line. Their result is a list, even if it has one element."""
 
 
@@ -93,9 +94,15 @@ def _text(value: Any) -> str:
     return f"{Decimal(str(value)).normalize():f}" if isinstance(value, float) else str(value)
 
 
+def _prints_lines(run: str) -> bool:
+    return run.startswith(PRINT_LINES) or any(
+        run in map(feature.qualify, feature.manifest.commands.print_lines) for feature in list_features()
+    )
+
+
 def _result(output: bytes, args: argparse.Namespace) -> Any:
     try:
-        if args.run.startswith(PRINT_LINES) or getattr(args, "watch", False):
+        if _prints_lines(args.run) or getattr(args, "watch", False):
             return [json.loads(line) for line in output.splitlines()]
         return json.loads(output or b"null")
     except ValueError:

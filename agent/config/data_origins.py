@@ -1,13 +1,22 @@
 """The origins that a site's settings define."""
 
+from collections.abc import Callable
+from functools import cache
+
 from agent.config.settings import SiteSettings
+from agent.drivers.system.feature_registry import load_all
 from agent.logic.bundles.column_kinds import column_name
 from agent.wire.origin import Origin
 
 
+@cache
+def _load_listers() -> list[Callable[[SiteSettings], list[Origin]]]:
+    return load_all(lambda manifest: manifest.source_origins)
+
+
 def source_origins(settings: SiteSettings) -> list[Origin]:
     """Return the origin of each source."""
-    return [Origin("source", name, source.residency) for name, source in settings.sources.items()]
+    return [origin for list_origins in _load_listers() for origin in list_origins(settings)]
 
 
 def dataset_origin(settings: SiteSettings, name: str) -> Origin:

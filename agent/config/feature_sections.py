@@ -1,12 +1,13 @@
 """Adds the sections that features declare to the settings. The section of an absent feature is an unknown one."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple, TypeVar
 
+from agent.config.field_validators import IS_NAME
 from agent.drivers.system.feature_registry import list_features, load
-from agent.foundation.setting_declaration import section
-from agent.foundation.toml_reading import Problem
+from agent.foundation.setting_declaration import NamedTables, named_tables, section
+from agent.foundation.toml_reading import Keys, LengthLimit, Problem
 
 T = TypeVar("T")
 
@@ -16,7 +17,9 @@ class LoadedSection(NamedTuple):
 
     name: str
     before: str
-    check: Callable[[Any], Iterable[Problem]] | None
+    check: Callable[..., Iterable[Problem]] | None
+    also_checked: tuple[str, ...]
+    tables: NamedTables | None
 
 
 @cache
@@ -26,7 +29,9 @@ def load_sections() -> dict[type[Any], LoadedSection]:
     for feature in list_features():
         for declared in feature.manifest.settings:
             check = load(feature.qualify(declared.check)) if declared.check else None
-            sections[load(feature.qualify(declared.part))] = LoadedSection(declared.name, declared.before, check)
+            tables = load(feature.qualify(declared.tables)) if declared.tables else None
+            part = load(feature.qualify(declared.part))
+            sections[part] = LoadedSection(declared.name, declared.before, check, declared.also_checked, tables)
     return sections
 
 
@@ -37,14 +42,22 @@ def with_feature_sections(settings: type[T]) -> type[T]:
     for part, loaded in load_sections().items():
         assert loaded.name not in kinds, f"the section [{loaded.name}] is declared twice"
         names.insert(names.index(loaded.before) if loaded.before else len(names), loaded.name)
-        kinds[loaded.name] = part
-        setattr(settings, loaded.name, section(part))
+        kinds[loaded.name], default = _declare_field(part, loaded.tables)
+        setattr(settings, loaded.name, default)
     settings.__annotations__ = {name: kinds[name] for name in names}
     return settings
+
+
+def _declare_field(part: type[Any], tables: NamedTables | None) -> tuple[object, object]:
+    """Return the annotation and the default of a section's field."""
+    if tables is None:
+        return part, section(part)
+    kind = Annotated[Mapping[str, part], LengthLimit(tables.count_max), Keys(IS_NAME)]  # type: ignore[valid-type]
+    return kind, named_tables(example=tables.example, is_live=tables.is_live, stricter=tables.stricter)
 
 
 def problems_of_features(settings: object) -> Iterator[Problem]:
     """Yield the problems of keys that do not fit together, in the sections of features."""
     for loaded in load_sections().values():
         if loaded.check:
-            yield from loaded.check(getattr(settings, loaded.name))
+            yield from loaded.check(*(getattr(settings, name) for name in (loaded.name, *loaded.also_checked)))

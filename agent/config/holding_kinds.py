@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from agent.config.settings import SiteSettings
-from agent.features.streams.settings import drawn_shapes
 
 Operation = Literal["deploy", "drain", "move", "retire", "backup", "restore"]
 """``deploy`` is any change of the catalog: push, apply, rollback, and the removal or retirement of a model."""
 
 NAMES_SHOWN_MAX: Final = 20
+DRAWINGS_FILE: Final = "drawn_shapes.json"
+"""In the folder of the site's keys."""
 
 
 class Outcome(NamedTuple):
@@ -232,7 +233,7 @@ DRAWINGS: Final = HoldingKind(
     retire=Outcome("warn", "draw them again at the site that gets its cameras"),
     backup=KEEP,
     restore=KEEP,
-    paths=lambda settings: settings.identity_dir.glob(drawn_shapes.FILE_NAME),
+    paths=lambda settings: settings.identity_dir.glob(DRAWINGS_FILE),
 )
 SNAPSHOTS: Final = HoldingKind(
     name="snapshots",

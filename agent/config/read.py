@@ -12,7 +12,6 @@ from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.sections.datasets import NO_PATH, DatasetPart
 from agent.config.settings import SiteSettings
 from agent.drivers.system.feature_registry import list_features
-from agent.features.streams.settings.sections import problems_of_brokers, problems_of_endpoints
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
@@ -121,9 +120,6 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from _problems_of_launcher(settings)
     yield from _problems_of_datasets(settings)
     yield from _problems_of_backups(settings)
-    yield from problems_of_endpoints("sources", settings.sources)
-    yield from problems_of_endpoints("sinks", settings.sinks)
-    yield from problems_of_brokers(settings.sources, settings.sinks)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
     for name in sorted({other for other in names if names.count(other) > 1}):
         yield Problem(("serving", "shares"), f"serving.shares has {name!r} twice; give it once")

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from agent.config.settings import SiteSettings
-from agent.features.streams.settings.sections import SourcePart
+from agent.foundation.setting_declaration import NamesPath
 from agent.foundation.toml_reading import Problem
 
 _DEVICES: Final = Path("/dev")
@@ -48,7 +48,7 @@ def _named_paths(value: object) -> Iterator[Path]:
     """Yield every setting that is a single path: the state folder, data sets, and files with keys and passwords."""
     if isinstance(value, Path):
         yield value
-    elif isinstance(value, SourcePart) and value.path is not None:
+    elif isinstance(value, NamesPath) and value.path is not None:
         yield value.path
     elif isinstance(value, Mapping):
         for child in value.values():

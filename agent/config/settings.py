@@ -36,7 +36,6 @@ from agent.config.sections.site import (
 )
 from agent.config.sections.strictness import is_withdrawn
 from agent.config.sections.training import TrainingPart
-from agent.features.streams.settings.sections import SINKS_MAX, SOURCES_MAX, SinkPart, SourcePart
 from agent.foundation.setting_declaration import named_tables, section
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit
@@ -70,12 +69,6 @@ class SiteSettings:
     upstreams: Annotated[Mapping[str, UpstreamPart], LengthLimit(UPSTREAMS_MAX), Keys(IS_NAME)] = named_tables(
         example="big", is_live=True, stricter=no_longer_public
     )
-    sources: Annotated[Mapping[str, SourcePart], LengthLimit(SOURCES_MAX), Keys(IS_NAME)] = named_tables(
-        example="door", is_live=True, stricter=is_withdrawn
-    )
-    sinks: Annotated[Mapping[str, SinkPart], LengthLimit(SINKS_MAX), Keys(IS_NAME)] = named_tables(
-        example="shop", is_live=True, stricter=is_withdrawn
-    )
     snapshots: SnapshotsPart = section(SnapshotsPart)
     remote_access: RemoteAccessPart = section(RemoteAccessPart)
     hardware: HardwarePart = section(HardwarePart)
@@ -97,6 +90,11 @@ class SiteSettings:
     def get_section(self, part: type[T]) -> T:
         """Return the section of a feature, by its dataclass."""
         found: T = getattr(self, load_sections()[part].name)
+        return found
+
+    def get_tables(self, part: type[T]) -> Mapping[str, T]:
+        """Return the tables of a feature's section with free names, by their dataclass."""
+        found: Mapping[str, T] = getattr(self, load_sections()[part].name)
         return found
 
     @property

@@ -40,7 +40,6 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.streams.daemon.feature import wire_streams
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 
@@ -127,7 +126,6 @@ async def _start(
     hardware.sensors.judge_gpus_apart(core.hardware.gpus, placer.ledger.training, placer.take_heat)
     core.add(wire_placement(core, models.inference))
     core.add(wire_storage(core, audit.log))
-    core.add(wire_streams(core, audit.log))
     for wire in _EARLY_WIRINGS:
         core.add(await wire(core))
     core.add(wire_moves(core, trust, audit.log))

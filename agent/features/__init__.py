@@ -6,6 +6,7 @@ The core imports none of them: ``agent.drivers.system.feature_registry`` finds t
 # fmt: off
 NAMES = (
     "demo",
+    "streams",
     "learning",
     "erasure",
     "fleet_settings",

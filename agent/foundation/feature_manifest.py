@@ -33,6 +33,10 @@ class Commands(NamedTuple):
     """The verbs that the table adds."""
     need_linux: tuple[Reference, ...] = ()
     """The functions that set up, run or examine a site on this machine."""
+    need_sandbox: tuple[Reference, ...] = ()
+    """The functions that run a site's workers on this machine, and so need Linux too."""
+    print_lines: tuple[Reference, ...] = ()
+    """The functions that print JSON line by line, so that the Python client returns a list."""
 
 
 class Section(NamedTuple):
@@ -45,6 +49,10 @@ class Section(NamedTuple):
     """Takes the section, and yields a ``Problem`` for keys that do not fit together."""
     before: str = ""
     """The core's section that follows it in the example file and the manual; empty: it comes last."""
+    also_checked: tuple[str, ...] = ()
+    """Other sections, which ``check`` takes after this one."""
+    tables: Reference = ""
+    """A ``NamedTables``, if the section consists of tables with free names. ``SiteSettings.get_tables`` reads them."""
 
 
 class Manifest(NamedTuple):
@@ -59,6 +67,8 @@ class Manifest(NamedTuple):
     """For ``atoll doctor``. Each takes a data set's name, its settings and the folder of samples, and returns the
     ``Finding`` of a problem, or None."""
     settings: tuple[Section, ...] = ()
+    source_origins: tuple[Reference, ...] = ()
+    """Each takes the ``SiteSettings``, and returns an ``Origin`` for each source of live data that they name."""
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
     gateway_routes: tuple[Reference, ...] = ()

@@ -3,8 +3,10 @@
 The sections are in ``agent.config.sections``. This module is below them because pure code owns one: ``PrivacyFloor``.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, Field, field
+from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final, Literal, NamedTuple, TypeVar, cast
 
@@ -97,6 +99,26 @@ def named_tables(*, example: str, is_live: bool = False, stricter: IsStricter | 
     """
     declared = Declaration(is_live=is_live, stricter=stricter, example=example)
     return field(default_factory=lambda: MappingProxyType({}), metadata={Declaration: declared})
+
+
+class NamedTables(NamedTuple):
+    """The same for a feature's ``Section``. The other fields are the arguments of ``named_tables``."""
+
+    count_max: int
+    example: str
+    is_live: bool = False
+    stricter: IsStricter | None = None
+
+
+class NamesPath(ABC):
+    """A table whose keys may stand for a file or folder, as a URL can. The sandbox hides it like all named paths."""
+
+    __slots__ = ()
+
+    @property
+    @abstractmethod
+    def path(self) -> Path | None:
+        """That file or folder, if there is one."""
 
 
 def declaration_of(entry: Field[Any]) -> Declaration:

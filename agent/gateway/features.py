@@ -3,7 +3,6 @@
 from typing import Final
 
 from agent.drivers.system.feature_registry import load_all
-from agent.features.streams.gateway.stream_events import stream_routes
 from agent.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.gateway_parts import Gateway
@@ -18,7 +17,6 @@ CORE_ROUTES: Final = (
     open_inference_routes,  # first, because aiohttp tries routes with a common prefix in order
     openai_routes,
     blob_routes,
-    stream_routes,
     usage_routes,
     limit_routes,
     site_choice_routes,

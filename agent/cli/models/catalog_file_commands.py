@@ -40,7 +40,6 @@ from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
-from agent.features.streams.cli.stream_checks import check_streams
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.logic.catalog.immutable_versions import content_differs
 from agent.logic.catalog.pruning import list_paused_by_command
@@ -119,7 +118,8 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         differing = {key: body for key, body in wanted.items() if present.get(key) != body}
         bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
         bodies.sort(key=_submit_order)
-        check_streams(client, bodies)
+        for hooks in load_hooks():
+            hooks.check(client, bodies)
         check_applications(client, bodies, present)
         check_fallbacks(client, bodies, present)
         if bodies or pruning.records:

@@ -1,6 +1,6 @@
-"""What features add to ``atoll apply``, ``diff`` and ``rollback``."""
+"""What features add to ``atoll apply``, ``diff``, ``rollback`` and ``model push``."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from agent.cli.shared.client import AdminClient
@@ -16,6 +16,10 @@ class CatalogHooks:
 
     complete: Callable[[AdminClient, Documents, Documents], Documents] = lambda _client, wanted, _present: wanted
     """Takes the wanted and the present documents, and returns the wanted ones with what a file does not say."""
+    check: Callable[[AdminClient, Sequence[Body]], None] = lambda *_: None
+    """Takes the changed documents before they are signed, and raises ``UsageError`` if one cannot work."""
+    warn_of_version: Callable[[AdminClient, str, str], None] = lambda *_: None
+    """Takes the name and the metadata of a model that is being pushed, and names the documents that it would harm."""
     list_warnings: Callable[[AdminClient, Collection[Body], Collection[Body]], list[str]] = lambda *_: []
     """Takes the changed and the present documents, and returns what the operator is warned of before signing."""
     is_unproven: Callable[[AdminClient, Body], bool] = lambda *_: False

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from agent.cli.models.catalog_hooks import load_hooks
 from agent.cli.models.changed_names import warn_of_changed_names
 from agent.cli.models.hugging_face.torch_files import read_defaults
 from agent.cli.models.hugging_face.trial_photos import trial_photos
@@ -29,7 +30,6 @@ from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
 from agent.cli.shared.reporting import Reporter, note, reporting_to
 from agent.drivers.system.state_files import replace_file
-from agent.features.streams.cli.stream_checks import warn_of_unfit_streams
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.catalog.rollout import is_rollout
 from agent.logic.identity.publisher_scope import check_model, check_place, check_upstream
@@ -299,7 +299,8 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             note(f"atoll: the model is published without a test load: {clean(reason)}")
         if metadata := found.get("metadata"):
             plan.metadata = metadata
-            warn_of_unfit_streams(client, version.name, metadata)
+            for hooks in load_hooks():
+                hooks.warn_of_version(client, version.name, metadata)
             if plan.former_version not in ("", version.version):
                 warn_of_changed_names(client, version.name, metadata)
         # A version that is published already keeps its answers.

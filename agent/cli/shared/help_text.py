@@ -13,7 +13,7 @@ GROUPS = {
     "Work from a laptop or a pipeline": "invite login logout context",
     "Serve models": "model infer chat embed rerank rollout route app usage limits",
     "Train models": "job dataset",
-    "Watch cameras and sensors": "stream source",
+    "Watch cameras and sensors": "",
     "Configure the cluster": "apply diff get history rollback",
     "Inspect and troubleshoot": "status members doctor logs peers hw support-bundle version",
     "Operate sites": "site enrol reload restart drain undrain stop leave upgrade backup backups restore recover blobs",
@@ -66,7 +66,7 @@ def group_verbs() -> dict[str, list[str]]:
     for verb in list_feature_verbs():
         names = groups[verb.group]
         names.insert(names.index(verb.before) if verb.before else len(names), verb.name)
-    return groups
+    return {title: names for title, names in groups.items() if names}
 
 
 def examples_section(examples: Sequence[str]) -> str | None:

@@ -13,14 +13,7 @@ _TRIAL: Final = (
     "it runs the workers of a site on this machine, and their sandbox exists only on Linux",
     "run it on a machine with Linux, which may be a virtual one; see docs/operate/platforms.md",
 )
-_REASONS: Final = {
-    "site.": _SITE,
-    "recovery.": _SITE,
-    "doctor.": _SITE,
-    "jobs.trial:": _TRIAL,
-    "streams.source_try:": _TRIAL,
-    "streams.stream_try:": _TRIAL,
-}
+_REASONS: Final = {"site.": _SITE, "recovery.": _SITE, "doctor.": _SITE, "jobs.trial:": _TRIAL}
 """Why, and what to do, by the beginning of a command's ``module:function``."""
 _PORTABLE: Final = frozenset(
     {"site.lifecycle:version", "site.backup_commands:make_key", "site.backup_commands:list_backups"}
@@ -35,3 +28,5 @@ def check_platform(run: str) -> None:
     for feature in list_features():
         if run in map(feature.qualify, feature.manifest.commands.need_linux):
             require_linux("this command", *_SITE)
+        if run in map(feature.qualify, feature.manifest.commands.need_sandbox):
+            require_linux("this command", *_TRIAL)

@@ -4,6 +4,7 @@ import importlib.util
 import shutil
 from dataclasses import replace
 
+from agent.config.data_origins import source_origins
 from agent.config.settings import SiteSettings
 from agent.drivers.hardware.sysfs_facts import usable_memory_bytes
 from agent.drivers.processes.file_confinement import can_confine_files
@@ -47,7 +48,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         package_advice=package_advice,
         wheel_tags=wheel_tags(),
         jobs_kept=settings.training.jobs_kept,
-        sources=tuple(settings.sources),
+        sources=tuple(origin.name for origin in source_origins(settings)),
         transfer_hours=settings.membership.transfers if settings.membership.link == "metered" else "",
         second_of_day=second_of_day,
         program=program,

@@ -3,6 +3,7 @@
 from agent.foundation.feature_manifest import Commands, Manifest, Verb
 
 MANIFEST = Manifest(
+    requires=("streams",),
     commands=Commands("cli/commands.txt", verbs=(Verb("label", "Train models"), Verb("learning", "Train models"))),
     dataset_checks=("cli.required_cases:find_unusable_cases",),
     gateway_routes=("gateway.feedback:feedback_routes",),

@@ -8,6 +8,7 @@ from contextlib import suppress
 
 import orjson
 
+from agent.config.data_origins import source_origins
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
@@ -23,7 +24,6 @@ from agent.foundation.ids import JobId
 from agent.logic.identity.claims import is_name
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.messagepack_codec import pack
-from agent.wire.origin import Origin
 
 WORKER = "agent.features.learning.workers.learning_worker"
 FOLLOW_EVERY_S = 1.0
@@ -149,7 +149,7 @@ class LearningSupervisor(WorkerClient):
             tuple(dataset.collection_terms(name) for name, dataset in settings.datasets.items() if dataset.collect),
             tuple(sorted({*self.training().values()})),
             watched=follow_comparisons(self._core, self.status, self._elsewhere),
-            sources=tuple(Origin("source", name, source.residency) for name, source in settings.sources.items()),
+            sources=tuple(source_origins(settings)),
             groups=self._core.site.trust.groups,
             outside=tuple(sorted({version.name for version in versions if version.upstream_name in public})),
             era=self.journal.journal.eras[0],

@@ -16,6 +16,7 @@ from agent.cli.shared.text_files import unwritable
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
+from agent.features.streams.settings.sections import SourcePart
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.wire.documents.stream import Stream
 
@@ -27,7 +28,7 @@ START_S_MAX: Final = 120.0
 def try_source(args: argparse.Namespace) -> int:
     """Read the source for a while, report what has arrived, and save the last frame."""
     settings = effective_settings(args)
-    sources = DrawnShapes(settings.identity_dir).applied(settings.sources)
+    sources = DrawnShapes(settings.identity_dir).applied(settings.get_tables(SourcePart))
     if (part := sources.get(args.name)) is None:
         raise NotFound(
             "this site has no source of that name",  # not repeated: it may be an address with a password

@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from functools import cache
 
+from agent.cli.models.catalog_hooks import CatalogHooks
 from agent.cli.shared.catalog_document_submission import unpack_body
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import clean
@@ -68,3 +69,6 @@ def _misfits(cases: Sequence[tuple[Stream, str, bool]]) -> Iterator[UsageError]:
 
 def _note(text: str) -> None:
     note(f"note: {clean(text)}")
+
+
+HOOKS = CatalogHooks(check=check_streams, warn_of_version=warn_of_unfit_streams)

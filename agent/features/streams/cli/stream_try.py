@@ -76,16 +76,20 @@ def _stream(file: Path, name: str | None) -> Stream:
 
 def _source(settings: SiteSettings, stream: Stream, name: str | None) -> tuple[str | None, SourcePart]:
     """Return the source that the video stands for; one without lines and zones if the stream has none here."""
-    names = [source for source in settings.sources if (source == name if name else fnmatchcase(source, stream.source))]
+    names = [
+        source
+        for source in settings.get_tables(SourcePart)
+        if (source == name if name else fnmatchcase(source, stream.source))
+    ]
     if len(names) > 1 or (name and not names):
         raise UsageError(
             "several sources match the stream" if names else f"this site has no source {name}",
-            why=f"this site has {', '.join(names or settings.sources) or 'none'}",
+            why=f"this site has {', '.join(names or settings.get_tables(SourcePart)) or 'none'}",
             mend="say with --source whose lines and zones apply",
         )
     if not names:
         return None, SourcePart()
-    return names[0], DrawnShapes(settings.identity_dir).applied(settings.sources)[names[0]]
+    return names[0], DrawnShapes(settings.identity_dir).applied(settings.get_tables(SourcePart))[names[0]]
 
 
 def _show_progress(text: bytes) -> None:

@@ -172,7 +172,7 @@ class Counts:
         return day_start(first.date(), self._zone)
 
     def _source(self, series: Series) -> SourcePart:
-        return self.settings.sources.get(series.source) or SourcePart()
+        return self.settings.get_tables(SourcePart).get(series.source) or SourcePart()
 
     def _text(self, unix_s: float) -> str:
         return local(unix_s, self._zone).isoformat()

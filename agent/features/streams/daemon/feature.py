@@ -9,21 +9,23 @@ from agent.daemon.api.derived import answer_with, figures_of, itemized, no_data
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.audit.access_log import AccessLog
+from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.drivers.database.audit_log import AuditLog
 from agent.features.streams.daemon.holdings import SnapshotExpiry, stream_holdings
 from agent.features.streams.daemon.page import VIEWS, PageStreams
 from agent.features.streams.daemon.site_counts import SiteCounts
 from agent.features.streams.daemon.status import StreamStatus
 from agent.features.streams.daemon.supervisor import StreamSupervisor
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
+from agent.features.streams.settings.sections import SourcePart
 from agent.wire.documents.stream import Stream
 from agent.wire.question_types import SiteStreams
 from agent.wire.questions import COUNTS, STREAMS
 
 
-def wire_streams(core: Core, audit: AuditLog) -> Feature:
-    """``audit`` records the events that go to public sinks, and who sees pictures."""
+async def wire_streams(core: Core) -> Feature:
+    """The audit log records the events that go to public sinks, and who sees pictures."""
+    audit = core.get_feature(AuditFeature).log
     status = StreamStatus()
     shapes = DrawnShapes(core.settings.identity_dir)
     supervisor = StreamSupervisor(core, audit, status, shapes)
@@ -39,7 +41,7 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
         unmatched = {
             stream.name: stream.source
             for stream in streams
-            if stream.is_active and not any(map(stream.reads, core.settings.sources))
+            if stream.is_active and not any(map(stream.reads, core.settings.get_tables(SourcePart)))
         }
         rows = status.listing(takes_null=bool(arguments.get("takes_null")))
         return {

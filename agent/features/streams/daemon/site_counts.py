@@ -45,7 +45,7 @@ class SiteCounts:
 
     def findings(self) -> Iterable[Finding]:
         """Return the warnings about lines and zones."""
-        lost = [*self._shapes.cropped_away(self._core.settings.sources)]
+        lost = [*self._shapes.cropped_away(self._core.settings.get_tables(SourcePart))]
         cropped = for_each("stream-shapes", "advice", lost, "draw it again, or widen the crop") if lost else ()
         return [*cropped, *(self._counts().findings() if self._counting() else ())]
 
@@ -61,7 +61,7 @@ class SiteCounts:
             await asyncio.sleep(METRICS_EVERY_S)
 
     def _counting(self) -> dict[tuple[str, str], SourcePart]:
-        sources = self._shapes.applied(self._core.settings.sources)
+        sources = self._shapes.applied(self._core.settings.get_tables(SourcePart))
         streams = [stream for stream in self._core.site.catalog.of_kind(Stream) if stream.events == "tracks"]
         return {(stream.name, name): part for stream in streams for name, part in sources.items() if stream.reads(name)}
 

@@ -20,6 +20,7 @@ from agent.features.streams.logic.line_sides import inside_of, shape_warnings
 from agent.features.streams.logic.liveness import NAME_CHARS_MAX
 from agent.features.streams.logic.total_periods import local
 from agent.features.streams.settings.drawn_shapes import DrawnShapes, checked_shapes, shapes_of
+from agent.features.streams.settings.sections import SourcePart
 from agent.foundation.errors import NotFound, UsageError
 from agent.wire.origin import Origin
 from agent.wire.question_types import LatestEvents
@@ -105,7 +106,7 @@ class SourceAccess:
 
     def shapes(self, name: str) -> Json:
         """Return the shapes in effect and those of the settings, each line with its inside."""
-        sources = self._core.settings.sources
+        sources = self._core.settings.get_tables(SourcePart)
         source = self._shapes.applied(sources)[self._origin(name).name]
         applied, configured = (
             shapes_of(part)
@@ -116,7 +117,7 @@ class SourceAccess:
         return applied | {"configured": configured, "warnings": warnings}
 
     def _origin(self, name: str) -> Origin:
-        if (source := self._core.settings.sources.get(name)) is None:
+        if (source := self._core.settings.get_tables(SourcePart).get(name)) is None:
             raise NotFound(f"this site has no source {name[:80]!r}")
         return Origin("source", name, source.residency)
 
@@ -132,7 +133,7 @@ class SourceAccess:
                 if before[kind].get(key) != after[kind].get(key)
             }
             await self._access.record(requester, f"source {name}", "drew", ", ".join(sorted(changed)))
-            await asyncio.to_thread(self._shapes.save, self._core.settings.sources, name, shapes)
+            await asyncio.to_thread(self._shapes.save, self._core.settings.get_tables(SourcePart), name, shapes)
         self._on_drawn()
         return self.shapes(name)
 

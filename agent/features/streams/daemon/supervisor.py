@@ -28,6 +28,7 @@ from agent.features.streams.logic.stream_messages import (
     StreamWorkerSettings,
 )
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
+from agent.features.streams.settings.sections import SinkPart, SourcePart
 from agent.foundation.errors import AtollError
 from agent.logic.audit.hash_chain import Decision
 from agent.logic.audit.sink_batches import permitted
@@ -63,7 +64,7 @@ class StreamSupervisor:
 
     async def forget_readings(self) -> None:
         """Have the worker drop the readings that it remembers of devices."""
-        sources = self._core.settings.sources.values()
+        sources = self._core.settings.get_tables(SourcePart).values()
         if self.worker.process and any(part.url_file or part.url.lower().startswith("mqtt") for part in sources):
             await self._erase("/forget-readings", {})
 
@@ -84,7 +85,9 @@ class StreamSupervisor:
         runs = tuple((run.stream, run.source) for run in plan if run.may_run)
         self._may_have_events |= bool(runs)
         # The worker deletes the inbox once it has ended the sessions of former sources.
-        is_owing = (core.settings.sinks and self._may_have_events) or os.path.exists(core.settings.inbox_path)  # noqa: PTH110 - never raises
+        is_owing = (core.settings.get_tables(SinkPart) and self._may_have_events) or os.path.exists(
+            core.settings.inbox_path
+        )  # noqa: PTH110 - never raises
         if not (runs or self._erasures or is_owing):
             return Demand(None, FOLLOW_EVERY_S if plan else None)
         name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
@@ -137,8 +140,8 @@ def _sections(settings: SiteSettings, shapes: DrawnShapes) -> bytes:
         "network": table(settings.network),
         "maintenance": {"time_zone": zone} if (zone := settings.maintenance.time_zone) else {},
         "storage": table(settings.storage),
-        "sources": {name: table(part) for name, part in shapes.applied(settings.sources).items()},
+        "sources": {name: table(part) for name, part in shapes.applied(settings.get_tables(SourcePart)).items()},
         "snapshots": table(settings.snapshots),
-        "sinks": {name: table(part) for name, part in settings.sinks.items()},
+        "sinks": {name: table(part) for name, part in settings.get_tables(SinkPart).items()},
     }
     return json.dumps(sections, default=str).encode()

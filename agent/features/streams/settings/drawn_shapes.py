@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from agent.config.holding_kinds import DRAWINGS_FILE
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import keep_beside_keys
 from agent.drivers.system.state_files import read_state_file, require_type
@@ -19,7 +20,7 @@ from agent.features.streams.settings.sections import SourcePart
 from agent.foundation.errors import Corruption, UsageError
 from agent.foundation.toml_reading import keys_of, listed, read_table
 
-FILE_NAME: Final = "drawn_shapes.json"
+FILE_NAME: Final = DRAWINGS_FILE
 
 _log = logging.getLogger("atoll.streams")
 

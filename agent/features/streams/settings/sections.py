@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
 from agent.config.sections.maintenance import is_time_zone
 from agent.config.sections.pasted_secrets import token_in_camera_url, token_in_url
-from agent.config.sections.strictness import is_turned_off
+from agent.config.sections.strictness import is_turned_off, is_withdrawn
 from agent.features.streams.logic.sink_addresses import sink_url, topic_of
 from agent.features.streams.logic.source_spec import SILENT_AFTER_S, Framing, SourceSpec
 from agent.features.streams.settings.sensor_fields import (
@@ -23,7 +23,7 @@ from agent.features.streams.settings.sensor_fields import (
     message_path,
     sensor_fields,
 )
-from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, setting
+from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, NamedTables, NamesPath, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
 
 SOURCES_MAX = 128
@@ -133,7 +133,7 @@ _ARE_ZONES = _Shapes(3, CORNERS_MAX, f"a zone has 3 to {CORNERS_MAX} different c
 
 
 @dataclass(frozen=True, slots=True)
-class SourcePart:
+class SourcePart(NamesPath):
     """A camera, video file, directory or sensor that streams may read."""
 
     url: Annotated[str, LengthLimit(2048), _source_url] = setting(
@@ -321,6 +321,19 @@ class SinkPart:
 
 
 _NEEDS = (("key_file", "certificate_file"), ("public", "jurisdiction"))
+
+
+SOURCES = NamedTables(SOURCES_MAX, example="door", is_live=True, stricter=is_withdrawn)
+SINKS = NamedTables(SINKS_MAX, example="shop", is_live=True, stricter=is_withdrawn)
+
+
+def problems_of_sinks_and_sources(
+    sinks: Mapping[str, SinkPart], sources: Mapping[str, SourcePart]
+) -> Iterator[Problem]:
+    """Yield the keys that do not fit together."""
+    yield from problems_of_endpoints("sources", sources)
+    yield from problems_of_endpoints("sinks", sinks)
+    yield from problems_of_brokers(sources, sinks)
 
 
 def problems_of_endpoints(section: str, parts: Mapping[str, SourcePart | SinkPart]) -> Iterator[Problem]:

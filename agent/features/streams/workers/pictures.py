@@ -56,7 +56,7 @@ class Pictures:
             path
             for event in events
             if (path := snapshot_path(settings, event | {"stream": stream}))
-            and is_notable(event, settings.sources[event["source"]])
+            and is_notable(event, settings.get_tables(SourcePart)[event["source"]])
             and event["at"] == round(frame.happened_at, 3)  # the end of a track is dated back to an earlier frame
         }
         if not paths:
@@ -101,7 +101,7 @@ class Pictures:
         return path if path and is_kept(self.settings, path, wall_s()) else None
 
     async def _events(self, stream: str, source: str, before: int | None, count: int, device: str = "") -> list[Event]:
-        if (part := self.settings.sources.get(source)) is None:
+        if (part := self.settings.get_tables(SourcePart).get(source)) is None:
             return []
 
         def is_wanted(body: bytes) -> bool:

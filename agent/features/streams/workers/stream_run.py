@@ -63,7 +63,7 @@ RECENT_MAX: Final = 50
 
 def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
     """Return how a stream connects to its source. Any other change applies without a new connection."""
-    part = settings.sources[source]
+    part = settings.get_tables(SourcePart)[source]
     if part.url.startswith("/") and not part.time_zone:  # a shop's recorder shows the shop's time
         part = replace(part, time_zone=settings.maintenance.time_zone or "")
     state_file = settings.streams_dir / finished_files_name(stream, source, part.url)

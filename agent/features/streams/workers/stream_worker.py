@@ -37,6 +37,7 @@ from agent.features.streams.logic.stream_messages import (
     StreamReport,
     StreamWorkerSettings,
 )
+from agent.features.streams.settings.sections import SinkPart, SourcePart
 from agent.features.streams.workers.device_states import DeviceStates
 from agent.features.streams.workers.inboxes import Condition, Inboxes, Readers
 from agent.features.streams.workers.known_devices import KnownDevices
@@ -123,7 +124,7 @@ class StreamWorker:
 
     def _configure(self, wanted: StreamWorkerSettings) -> None:
         settings = self._pictures.settings = _site_settings(wanted)
-        self._delivery.configure(settings.sinks, self._proxy, has_streams=bool(wanted.runs))
+        self._delivery.configure(settings.get_tables(SinkPart), self._proxy, has_streams=bool(wanted.runs))
         self._delivery.limit(settings.storage.outbox_mib << 20)
         specs = {(stream.name, source): source_spec(stream.name, source, settings) for stream, source in wanted.runs}
         devices = self._devices.follow(specs.values())
@@ -134,11 +135,11 @@ class StreamWorker:
         readers: dict[str, Readers] = {}
         for stream, source in wanted.runs:
             windows = {other.name: other.window for other, name in wanted.runs if name == source}
-            residency = settings.sources[source].residency
+            residency = settings.get_tables(SourcePart)[source].residency
             readers[source] = Readers(specs[stream.name, source], residency, windows, devices[source])
         self._inboxes.follow(readers, wanted.restored_s)
         for (stream, source), normal in zip(wanted.runs, wanted.normal_answers, strict=True):
-            key, part = (stream.name, source), settings.sources[source]
+            key, part = (stream.name, source), settings.get_tables(SourcePart)[source]
             self._delivery.adopt(stream.name, stream.sink, part.residency)  # the plan has allowed this label there
             if key not in self._runs:
                 run = StreamRun(stream, part, specs[key], self._client, self._delivery)

@@ -1,0 +1,27 @@
+"""What streams add to the core."""
+
+from agent.foundation.feature_manifest import Commands, Manifest, Section, Verb
+
+MANIFEST = Manifest(
+    commands=Commands(
+        "cli/commands.txt",
+        verbs=(Verb("stream", "Watch cameras and sensors"), Verb("source", "Watch cameras and sensors")),
+        need_sandbox=("cli.source_try:try_source", "cli.stream_try:try_stream"),
+        print_lines=("cli.watch:watch",),
+    ),
+    catalog_hooks=("cli.stream_checks:HOOKS",),
+    settings=(
+        Section("sources", "settings.sections:SourcePart", before="snapshots", tables="settings.sections:SOURCES"),
+        Section(
+            "sinks",
+            "settings.sections:SinkPart",
+            check="settings.sections:problems_of_sinks_and_sources",
+            also_checked=("sources",),
+            before="snapshots",
+            tables="settings.sections:SINKS",
+        ),
+    ),
+    source_origins=("settings.origins:list_origins",),
+    gateway_routes=("gateway.stream_events:stream_routes",),
+    early_daemon=("daemon.feature:wire_streams",),
+)
