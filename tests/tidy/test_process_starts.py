@@ -15,8 +15,8 @@ SUPERVISED = {
     "features/web_ui/daemon/page/commands.py": 1,  # a command, which converses with the web UI
     "features/web_ui/daemon/page/deployment.py": 1,  # a push, which converses with the web UI
     "drivers/hardware/gpu_sensors.py": 1,
-    "drivers/launcher/attempt.py": 1,  # the guard, which outlives the agent
-    "drivers/launcher/guard.py": 1,  # the operator's launcher
+    "features/launcher/drivers/attempt.py": 1,  # the guard, which outlives the agent
+    "features/launcher/drivers/guard.py": 1,  # the operator's launcher
     "drivers/processes/child_process.py": 1,  # the gateway and the workers of models
     "drivers/training/worker_process.py": 1,
     "workers/streams/sources/children.py": 1,  # connectors and decoders

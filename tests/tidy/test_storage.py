@@ -25,7 +25,7 @@ OTHER_RENAMES = {
     "cli/jobs/trial_runner.py": 2,  # from here on: large working files
     "daemon/storage/database_copy.py": 1,
     "drivers/training/aggregation_process.py": 2,
-    "drivers/training/launched_round.py": 1,
+    "features/launcher/drivers/launched_round.py": 1,
     "workers/convert/model_builder.py": 1,
     "workers/training/hugging_face/publishing.py": 1,
     "drivers/blobs/file_writing.py": 2,  # from here on: the new name is the change
@@ -55,9 +55,9 @@ OTHER_OVERWRITES = {
     "config/example.py": 1,  # from here on: a command's output
     "workers/streams/annotated_video.py": 1,
     "features/web_ui/daemon/page/deployment.py": 1,  # from here on: working files of another process
-    "drivers/launcher/attempt_folder.py": 2,
-    "drivers/launcher/guard.py": 1,
-    "drivers/launcher_rank.py": 2,
+    "features/launcher/drivers/attempt_folder.py": 2,
+    "features/launcher/drivers/guard.py": 1,
+    "features/launcher/drivers/rank.py": 2,
     "drivers/processes/files_passed_to_workers.py": 1,
     "drivers/training/row_files.py": 1,
     "drivers/training/secure_sums.py": 2,

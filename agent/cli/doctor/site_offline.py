@@ -13,7 +13,6 @@ from pathlib import Path
 from agent.cli.doctor.addresses import address_finding, ports_finding, proxy_finding, seeds_finding
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
-from agent.cli.doctor.launcher import launcher_finding
 from agent.cli.doctor.state_files import find_damage
 from agent.cli.doctor.upstreams import upstream_finding
 from agent.cli.shared.output import size
@@ -22,6 +21,7 @@ from agent.drivers.network.gateway_certificate import SERVED_DAYS_MIN, ServedCer
 from agent.drivers.system.clock import wall
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.installed_packages import version_of
+from agent.features.launcher.cli.doctor import launcher_finding
 from agent.foundation.disk_space import FREE_BYTES_MIN, fills_up
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.text_file_encoding import plain_pem

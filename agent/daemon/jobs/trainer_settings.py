@@ -3,10 +3,10 @@
 from agent.config.sections.training import CodePart, TrainingPart
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import keys_with_values
-from agent.drivers.launcher.attempt import Launcher
 from agent.drivers.system.python_command import without_python_settings
 from agent.drivers.training.code_resource_monitor import CodeLimits
 from agent.drivers.training.processes import Trainers
+from agent.features.launcher.drivers.attempt import Launcher
 from agent.logic.hardware.runtime_settings import Hardware
 
 SYSTEMD_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_", "CREDENTIALS_DIRECTORY")

@@ -23,7 +23,6 @@ from functools import partial
 from pathlib import Path
 from zlib import crc32
 
-from agent.drivers.launcher.attempt import LOOK_S, Launcher, delete_earlier_attempts
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
@@ -46,6 +45,7 @@ from agent.drivers.training.trainer_client import (
 )
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training.worker_process import WorkerProcess
+from agent.features.launcher.drivers.attempt import LOOK_S, Launcher, delete_earlier_attempts
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.ids import JobId
 from agent.foundation.valid_name_patterns import JOB_ID
@@ -319,7 +319,7 @@ class Trainers:
         advanced: Callable[[TrainProgress], object],
     ) -> TrainReply:
         if self._launcher is not None and trainer.code is not None and not job.privacy.epsilon:
-            from agent.drivers.training.launched_round import launched_round  # noqa: PLC0415 - loaded on first use
+            from agent.features.launcher.drivers.launched_round import launched_round  # noqa: PLC0415 - loaded on first use
 
             site = (self._launcher, self._attempts_of(job.id), self._device)
             # In this order, so that the time in the engine's queue does not count as training.

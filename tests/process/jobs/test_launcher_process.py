@@ -21,8 +21,8 @@ from rack import ADDRESSES, NODES, Rack, pretended_rack
 from safetensors.numpy import load_file
 from wheel_files import make_wheel
 
-from agent.cli.doctor.launcher import launcher_finding
 from agent.config.layers import read_own
+from agent.features.launcher.cli.doctor import launcher_finding
 from tests import without_landlock
 from tests.unit.workers.tiny_bases import tiny_base
 

@@ -1,6 +1,6 @@
 """Runs the launcher for one attempt, and cleans up after it, also if the agent is killed.
 
-``python -m agent.drivers.launcher.guard FOLDER COMMAND...``. The agent sends each new phase as a line to standard
+``python -m agent.features.launcher.drivers.guard FOLDER COMMAND...``. The agent sends each new phase as a line to standard
 input. This process repeats the phase in a file every second, from which the ranks know that the agent is alive. When
 the input ends, the launcher is cancelled and the folder deleted.
 """
@@ -17,7 +17,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from agent.logic.training.launched_ranks import DONE, ENDED, PHASE, WAIT
+from agent.features.launcher.logic.launched_ranks import DONE, ENDED, PHASE, WAIT
 
 LOOK_S: Final = 0.2
 BEAT_LOOKS: Final = 5

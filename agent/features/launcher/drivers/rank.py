@@ -20,9 +20,9 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.trainer_client import WAITING_LOOKS, check_confined
 from agent.drivers.training.worker_process import WorkerProcess
+from agent.features.launcher.logic import launched_ranks as names
+from agent.features.launcher.logic.launched_ranks import MESSAGE_BYTES_MAX, SILENT_S_MAX, Order, RankState
 from agent.foundation.errors import Malformed
-from agent.logic.training import launched_ranks as names
-from agent.logic.training.launched_ranks import MESSAGE_BYTES_MAX, SILENT_S_MAX, Order, RankState
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
     LoadReply,

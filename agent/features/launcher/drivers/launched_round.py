@@ -14,15 +14,15 @@ from pathlib import Path
 from typing import Final
 
 from agent import __version__
-from agent.drivers.launcher.attempt import LOOK_S, Attempt, Launcher
 from agent.drivers.processes.job_logs import shorten
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.code_resource_monitor import FILES_MAX, FIRST_CPU_S, PROGRESS_EVERY_S, share_done, size_of
 from agent.drivers.training.trainer_client import JobTrainer
+from agent.features.launcher.drivers.attempt import LOOK_S, Attempt, Launcher
+from agent.features.launcher.logic import launched_ranks as names
+from agent.features.launcher.logic.launched_ranks import HostsFailed, Order, unfit_hosts
 from agent.logic.bundles.code_bundle import CHECKPOINT
-from agent.logic.training import launched_ranks as names
 from agent.logic.training.code_report_filter import EXCEEDED
-from agent.logic.training.launched_ranks import HostsFailed, Order, unfit_hosts
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
     ForkRequest,

@@ -11,11 +11,20 @@ from agent.cli.doctor.findings import Finding, fine, not_measured, problem
 from agent.cli.doctor.service import lacks_launcher_drop_in
 from agent.config.settings import SiteSettings
 from agent.daemon.jobs.trainer_settings import launcher_of
-from agent.drivers.launcher.attempt import LOOK_S, Attempt, Launcher
 from agent.drivers.processes.job_logs import end_of
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.trainer_client import is_confined
-from agent.logic.training.launched_ranks import DONE, GO, WORK, Order, QueueTooLong, RankState, host_names, unfit_hosts
+from agent.features.launcher.drivers.attempt import LOOK_S, Attempt, Launcher
+from agent.features.launcher.logic.launched_ranks import (
+    DONE,
+    GO,
+    WORK,
+    Order,
+    QueueTooLong,
+    RankState,
+    host_names,
+    unfit_hosts,
+)
 from agent.logic.training.trainer_messages import AttemptFailed, ForkRequest, Rank
 
 QUEUE_S_MAX, START_S_MAX = 30.0, 60.0

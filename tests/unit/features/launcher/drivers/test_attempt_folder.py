@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from agent.drivers.launcher.attempt import delete_earlier_attempts
-from agent.drivers.launcher.attempt_folder import AttemptFolder
+from agent.features.launcher.drivers.attempt import delete_earlier_attempts
+from agent.features.launcher.drivers.attempt_folder import AttemptFolder
 
 
 @pytest.fixture

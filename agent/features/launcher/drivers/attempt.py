@@ -14,12 +14,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from agent.drivers.launcher.attempt_folder import AttemptFolder
 from agent.drivers.processes.job_logs import KEPT_BYTES
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.python_command import module_command
-from agent.foundation.errors import Malformed
-from agent.logic.training.launched_ranks import (
+from agent.features.launcher.drivers.attempt_folder import AttemptFolder
+from agent.features.launcher.logic.launched_ranks import (
     ENDED,
     LOG,
     MESSAGE_BYTES_MAX,
@@ -32,6 +31,7 @@ from agent.logic.training.launched_ranks import (
     RankState,
     RankWatch,
 )
+from agent.foundation.errors import Malformed
 from agent.wire.messagepack_codec import pack, unpack
 
 LOOK_S: Final = 0.2
@@ -100,7 +100,7 @@ class Attempt:
         for name in (PHASE, *(pattern.format(number) for pattern in (STATE, LOG) for number in range(count))):
             self.folder.create(name).close()
         command = [argument.replace("{processes}", str(count)) for argument in self._launcher.command]
-        guard = module_command("agent.drivers.launcher.guard", str(path), *command, *RANK_PROGRAM, str(path))
+        guard = module_command("agent.features.launcher.drivers.guard", str(path), *command, *RANK_PROGRAM, str(path))
         with self._log.open("ab") as log:
             # Not asyncio's kind of process, which is killed when the agent stops.
             self._guard = subprocess.Popen(

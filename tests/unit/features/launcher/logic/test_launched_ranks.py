@@ -4,8 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.logic.bundles.code_failure_location import CodeFault
-from agent.logic.training.launched_ranks import (
+from agent.features.launcher.logic.launched_ranks import (
     CAUSE_S_MAX,
     SILENT_S_MAX,
     HostsFailed,
@@ -14,6 +13,7 @@ from agent.logic.training.launched_ranks import (
     RankWatch,
     unfit_hosts,
 )
+from agent.logic.bundles.code_failure_location import CodeFault
 from agent.logic.training.trainer_messages import AttemptFailed, RequestFailed
 
 N1, N2 = RankState("n1", "1"), RankState("n2", "1")

@@ -1,0 +1,1 @@
+"""The check of the launcher in ``atoll doctor``."""

@@ -1,0 +1,1 @@
+"""Makes the launcher from the settings."""

@@ -1,0 +1,1 @@
+"""What a site and its ranks tell each other."""
