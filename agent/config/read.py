@@ -12,6 +12,7 @@ from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.sections.datasets import NO_PATH, DatasetPart
 from agent.config.sections.streams import problems_of_brokers, problems_of_endpoints
 from agent.config.settings import SiteSettings
+from agent.drivers.system.training_extensions import has_launcher
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
@@ -189,6 +190,10 @@ def _problems_of_page(settings: SiteSettings) -> Iterator[Problem]:
 def _problems_of_launcher(settings: SiteSettings) -> Iterator[Problem]:
     part, section = settings.training.launcher, ("training", "launcher")
     if not part.command:
+        return
+    if not has_launcher():
+        told = "training.launcher.command is set, but this program was built without a launcher; remove the command"
+        yield Problem((*section, "command"), told)
         return
     if part.folder is None:
         yield Problem(section, "training.launcher lacks folder, which this machine and all hosts must share")

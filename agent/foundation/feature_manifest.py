@@ -47,6 +47,25 @@ class Section(NamedTuple):
     """The core's section that follows it in the example file and the manual; empty: it comes last."""
 
 
+class Launcher(NamedTuple):
+    """Trains rounds on a site's hosts. It is imported only where ``[training.launcher]`` has a command."""
+
+    make: Reference
+    """Takes the ``SiteSettings`` and the site's secret for training, and returns a ``RoundLauncher``."""
+    check: Reference
+    """Takes the ``SiteSettings``, and returns a ``Finding`` for ``atoll doctor``."""
+
+
+class Training(NamedTuple):
+    """A feature's part of training.
+
+    Each kind of entry names one piece of code for each process that takes part, so no process imports another's.
+    What a job or a site's settings ask for, and no feature has registered, is refused.
+    """
+
+    launchers: tuple[Launcher, ...] = ()
+
+
 class Manifest(NamedTuple):
     """What a feature adds to the core."""
 
@@ -56,6 +75,7 @@ class Manifest(NamedTuple):
     catalog_hooks: tuple[Reference, ...] = ()
     """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
     settings: tuple[Section, ...] = ()
+    training: Training = Training()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
     gateway_routes: tuple[Reference, ...] = ()

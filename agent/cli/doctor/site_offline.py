@@ -21,7 +21,7 @@ from agent.drivers.network.gateway_certificate import SERVED_DAYS_MIN, ServedCer
 from agent.drivers.system.clock import wall
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.installed_packages import version_of
-from agent.features.launcher.cli.doctor import launcher_finding
+from agent.drivers.system.training_extensions import load_launcher
 from agent.foundation.disk_space import FREE_BYTES_MIN, fills_up
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.text_file_encoding import plain_pem
@@ -64,7 +64,7 @@ def site_findings(settings: SiteSettings, *, is_running: bool, config: Path | No
     for name, bound in settings.datasets.items():
         yield guarded(f"dataset {name}", partial(dataset_finding, name, bound, settings.samples_dir))
     if settings.training.launcher.command:
-        yield guarded("launcher", partial(launcher_finding, settings))
+        yield guarded("launcher", partial(load_launcher(lambda launcher: launcher.check), settings))
     if settings.tracing.collector is not None:
         yield guarded("tracing", partial(_tracing, settings))
     for name, part in settings.upstreams.items():

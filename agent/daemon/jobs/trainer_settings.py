@@ -1,16 +1,14 @@
 """Makes the site's trainers with the limits of its settings."""
 
+from collections.abc import Callable
+
 from agent.config.sections.training import CodePart, TrainingPart
 from agent.config.settings import SiteSettings
-from agent.config.shown_settings import keys_with_values
-from agent.drivers.system.python_command import without_python_settings
+from agent.drivers.system.training_extensions import load_launcher
 from agent.drivers.training.code_resource_monitor import CodeLimits
+from agent.drivers.training.launcher_interface import RoundLauncher
 from agent.drivers.training.processes import Trainers
-from agent.features.launcher.drivers.attempt import Launcher
 from agent.logic.hardware.runtime_settings import Hardware
-
-SYSTEMD_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_", "CREDENTIALS_DIRECTORY")
-"""What systemd tells only the agent; each is a name or the beginning of names."""
 
 
 def trainers_of(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Trainers:
@@ -27,25 +25,15 @@ def trainers_of(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Tr
         device=settings.hardware.device_settings(),
         code_limits=_code_limits(part.code),
         is_at_site=True,
-        launcher=launcher_of(settings),
+        launcher=_make_launcher(settings, secret),
     )
 
 
-def launcher_of(settings: SiteSettings) -> Launcher | None:
-    """Return the site's launcher, if it has one. Engines pass its environment to the hosts, so that has no secrets."""
-    part = settings.training.launcher
-    if not part.command or part.folder is None:
+def _make_launcher(settings: SiteSettings, secret: bytes) -> RoundLauncher | None:
+    if not settings.training.launcher.command:
         return None
-    secret = {value for key, value, _ in keys_with_values(settings) if key.endswith("_variable")}
-    kept = {
-        name: text
-        for name, text in without_python_settings().items()
-        if name not in secret and not name.startswith(SYSTEMD_VARIABLES)
-    }
-    is_open, wait_s = part.network == "open", 60.0 * part.wait_minutes
-    return Launcher(
-        part.command, part.folder, part.processes, part.threads, wait_s, is_open, kept, settings.samples_dir
-    )
+    make: Callable[[SiteSettings, bytes], RoundLauncher] = load_launcher(lambda launcher: launcher.make)
+    return make(settings, secret)
 
 
 def limit_trainers(trainers: Trainers, part: TrainingPart) -> None:

@@ -11,17 +11,14 @@ starts a new process.
 
 import asyncio
 import contextlib
-import hmac
 import os
 import shutil
 import stat
 import sys
-import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from zlib import crc32
 
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import JobLogs, append
@@ -31,6 +28,7 @@ from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.gate_process import Gate
 from agent.drivers.training.isolated_training import READER, WEIGHT, IsolatedRound
+from agent.drivers.training.launcher_interface import RoundLauncher
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.secure_sums import SecureSums
 from agent.drivers.training.sum_secrets import SumSecrets
@@ -45,7 +43,6 @@ from agent.drivers.training.trainer_client import (
 )
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.features.launcher.drivers.attempt import LOOK_S, Launcher, delete_earlier_attempts
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.ids import JobId
 from agent.foundation.valid_name_patterns import JOB_ID
@@ -176,7 +173,7 @@ class Trainers:
         secret: bytes = b"",
         is_trial: bool = False,
         is_at_site: bool = False,
-        launcher: Launcher | None = None,
+        launcher: RoundLauncher | None = None,
     ) -> None:
         """``jobs_dir`` is created if missing; ``memory_bytes`` limits each process's private memory.
 
@@ -186,9 +183,7 @@ class Trainers:
         ``is_at_site``: others may read the errors, so the text of those about data goes only to the job's log.
         ``launcher``: trains the rounds of own code on the site's hosts, unless the job has ``epsilon``.
         """
-        self._launcher, self._device = launcher, device
-        self._attempt_prefix = f"{hmac.digest(secret, b'launcher', 'sha256').hex()[:8]}-{os.urandom(4).hex()}-"
-        """Names this site and this run of its agent in the shared folder, which other sites may use too."""
+        self._launcher = launcher
         self._secret, self._is_trial, self._is_at_site = secret, is_trial, is_at_site
         self._jobs_dir = jobs_dir.absolute()
         self._packages = UnpackedWheels(packages_dir or self._jobs_dir / ".packages")
@@ -319,11 +314,9 @@ class Trainers:
         advanced: Callable[[TrainProgress], object],
     ) -> TrainReply:
         if self._launcher is not None and trainer.code is not None and not job.privacy.epsilon:
-            from agent.features.launcher.drivers.launched_round import launched_round  # noqa: PLC0415 - loaded on first use
-
-            site = (self._launcher, self._attempts_of(job.id), self._device)
+            launching = self._launcher.launch(job.id, trainer, request, parameters, advanced)
             # In this order, so that the time in the engine's queue does not count as training.
-            async with launched_round(*site, trainer, request, parameters, advanced) as launched, _time_for_round(job):
+            async with launching as launched, _time_for_round(job):
                 return await launched.train(request)
         with contextlib.ExitStack() as files:
             given = [files.enter_context(opened(path)) for path in parameters if path]
@@ -651,7 +644,7 @@ class Trainers:
         """
         from agent.drivers.training.work_folder_erasure import erase_work  # noqa: PLC0415 - loaded on first use
 
-        slot, launcher, attempts = self._slots.get(job_id, _Slot()), self._launcher, f"{self._attempts_of(job_id)}*"
+        slot, launcher = self._slots.get(job_id, _Slot()), self._launcher
         self._erasing.append(job_id)
         try:
             await self.end_row_trials(lambda tried: tried.id == job_id)
@@ -659,27 +652,21 @@ class Trainers:
             # An interrupted round holds the lock while it fetches checkpoints and output from the hosts.
             async with asyncio.timeout(ERASE_S_MAX), slot.lock:
                 await asyncio.to_thread(erase_work, self._path(job_id))
-                while launcher is not None and await asyncio.to_thread(any, launcher.folder.glob(attempts)):  # noqa: ASYNC110 - the guard deletes them
-                    await asyncio.sleep(LOOK_S)
+                if launcher is not None:
+                    await launcher.wait_until_deleted(job_id)
         except TimeoutError:
-            mend = (f"delete {launcher.folder / attempts}, and " if launcher else "") + "run the command again"
+            mend = (f"delete {launcher.locate_copies(job_id)}, and " if launcher else "") + "run the command again"
             raise Busy(f"job {job_id} still has a copy of its rows", why="its round does not end", mend=mend) from None
         finally:
             self._erasing.remove(job_id)
-
-    def _attempts_of(self, job_id: str) -> str:
-        """Return how the names of the job's folders in the launcher's folder begin."""
-        return f"{self._attempt_prefix}{crc32(job_id.encode()):08x}-"
 
     async def tidy(self, keep: Collection[str]) -> None:
         """Delete folders of other jobs, which a previous run may have left."""
         for name in await asyncio.to_thread(_folders, self._jobs_dir):
             if name not in keep and JOB_ID.fullmatch(name):
                 await self.release(name)
-        if self._launcher is not None:  # not awaited, because a shared folder whose server is down blocks for ever
-            threading.Thread(
-                target=delete_earlier_attempts, args=(self._launcher.folder, self._attempt_prefix), daemon=True
-            ).start()
+        if self._launcher is not None:
+            self._launcher.tidy()
 
     async def close(self) -> None:
         """End all processes; current and later calls fail."""

@@ -18,9 +18,9 @@ from safetensors.torch import save_file
 from torch import Tensor, nn
 
 from agent.drivers.system.state_files import move_into_place
-from agent.features.launcher.logic.launched_ranks import is_lost_peer
 from agent.foundation.errors import Unreachable
 from agent.logic.bundles.code_bundle import CHECKPOINT
+from agent.logic.training.lost_peers import is_lost_peer
 from agent.workers.training.seeding import random_state, restore_random_state
 from agent.workers.training.state_dicts import frozen_names
 

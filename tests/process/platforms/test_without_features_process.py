@@ -70,6 +70,9 @@ def test_a_site_without_the_feature_joins_serves_and_trains(name):
         for section in FEATURES[name].settings:
             shop.configure(f"[{section.name}]")
             assert f"unknown section {section.name!r}" in shop.cli("run", ok=False).stderr
+        if FEATURES[name].training.launchers:
+            shop.configure('[training.launcher]\ncommand = ["srun"]\nfolder = "/shared/atoll"')
+            assert "built without a launcher" in shop.cli("run", ok=False).stderr
 
         bind_digits = digits(samples=200)
         bind_digits(hub)

@@ -10,10 +10,10 @@ from agent import __version__
 from agent.cli.doctor.findings import Finding, fine, not_measured, problem
 from agent.cli.doctor.service import lacks_launcher_drop_in
 from agent.config.settings import SiteSettings
-from agent.daemon.jobs.trainer_settings import launcher_of
 from agent.drivers.processes.job_logs import end_of
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.trainer_client import is_confined
+from agent.features.launcher.daemon.launcher_settings import launcher_of
 from agent.features.launcher.drivers.attempt import LOOK_S, Attempt, Launcher
 from agent.features.launcher.logic.launched_ranks import (
     DONE,
@@ -36,7 +36,6 @@ MANUAL = "see docs/operate/many-machines.md"
 def launcher_finding(settings: SiteSettings) -> Finding:
     """Start as many ranks as a job may get."""
     launcher = launcher_of(settings)
-    assert launcher is not None, "checked by the caller"
     if lacks_launcher_drop_in(launcher.folder):
         return problem(f"the agent's systemd unit has no drop-in launcher.conf that names {launcher.folder}", MANUAL)
     with tempfile.TemporaryDirectory() as name:

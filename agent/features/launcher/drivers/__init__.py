@@ -1,1 +1,1 @@
-"""Hands a round of training to the engine of a site with many hosts, such as Slurm or Kubernetes."""
+"""Runs the operator's launcher, and the ranks that it starts on the hosts."""

@@ -183,7 +183,3 @@ def main() -> None:
             f"{host}: rank {number} cannot use {error.filename}: {error.strerror}. The attempt is over, the launcher"
             " has started too many ranks, or this host does not share the directory with the agent's user"
         )
-
-
-if __name__ == "__main__":
-    main()

@@ -3,7 +3,6 @@
 The ranks may run another version of Atoll, which the site must find out. So fields are only ever appended here.
 """
 
-import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -11,6 +10,7 @@ from typing import Annotated, Final
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.code_bundle import RANKS_MAX
 from agent.logic.training.code_report_filter import NO_MEMORY
+from agent.logic.training.lost_peers import is_lost_peer
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
     ForkRequest,
@@ -44,9 +44,6 @@ HOSTS_SHOWN: Final = 8
 NO_HOSTS: Final = "the site's engine did not provide the hosts in time"
 HOSTS_FAILED: Final = "training failed on the site's hosts"
 """What other sites are told. The names of hosts stay at the site."""
-_LOST_PEER: Final = re.compile(
-    r"gloo/transport|Connection (closed|reset) by peer|DistNetworkError|ncclRemoteError|remote process exited"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,11 +89,6 @@ class QueueTooLong(AttemptFailed):
     """The ranks have not started in the time that the operator allows."""
 
     is_final = True
-
-
-def is_lost_peer(reason: str) -> bool:
-    """Whether an error of ``torch.distributed`` only says that another rank is gone."""
-    return bool(_LOST_PEER.search(reason))
 
 
 def host_names(states: Iterable[RankState]) -> str:
