@@ -1,8 +1,8 @@
 """Runs the launcher for one attempt, and cleans up after it, also if the agent is killed.
 
-``python -m agent.features.launcher.drivers.guard FOLDER COMMAND...``. The agent sends each new phase as a line to standard
-input. This process repeats the phase in a file every second, from which the ranks know that the agent is alive. When
-the input ends, the launcher is cancelled and the folder deleted.
+``python -m agent.features.launcher.drivers.guard FOLDER COMMAND...``. The agent sends each new phase as a line to
+standard input. This process repeats the phase in a file every second, from which the ranks know that the agent is
+alive. When the input ends, the launcher is cancelled and the folder deleted.
 """
 
 import os
