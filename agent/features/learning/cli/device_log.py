@@ -204,7 +204,7 @@ class DeviceLog:
         return renamed
 
     def joined(self, readings: Iterable[Sequence[Any]], task: Task) -> list[list[Any]]:
-        """Return the labelled ones of the site's readings, as ``agent.features.learning.workers.sample_routes`` has both."""
+        """Return the labelled ones of the site's readings, as the worker's ``sample_routes`` has both."""
         found = {}
         for device, at, _, *address in readings:
             periods = self._periods.get(plain_cell(device), [])

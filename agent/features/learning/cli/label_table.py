@@ -82,7 +82,7 @@ class LabelTable:
                 raise self._error(line, f"line {first.number} has another label for it", "keep one, or add `row`")
 
     def joined(self, rows: Iterable[Sequence[Any]], task: Task) -> list[list[Any]]:
-        """Return the labelled ones of the site's rows, as ``agent.features.learning.workers.sample_routes`` has both."""
+        """Return the labelled ones of the site's rows, as the worker's ``sample_routes`` has both."""
         matches = self._match_rows(rows)
         self.unknown += len(self._lines) - len(matches)
         labels = self._parse_labels(matches, task)

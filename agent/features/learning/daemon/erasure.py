@@ -35,7 +35,7 @@ _OF_EVENTS = {"before", "since", "source", "unsearchable", "similar", "all"}
 
 
 async def search_table(part: DatasetPart, column: str, keys: Sequence[str], similar: str) -> list[Json] | None:
-    """Return what ``agent.features.learning.workers.person_search`` finds in a data set's ``path``; None if it cannot be read."""
+    """Return what the process ``person_search`` finds in a data set's ``path``; None if it cannot be read."""
     order = {"path": str(part.path), "query": part.query, "column": column, "keys": keys, "similar": similar}
     done = await run_reader("agent.features.learning.workers.person_search", orjson.dumps(order))
     return None if done.failure else list(orjson.loads(done.output))

@@ -1,6 +1,6 @@
 """The samples of one data set that collects: an SQLite file, and a file for each picture.
 
-Jobs never see these files, only the labelled copy that ``agent.features.learning.workers.labelled_data`` writes beside them.
+Jobs never see these files, only the labelled copy that the worker's ``labelled_data`` writes beside them.
 """
 
 import math

@@ -85,9 +85,8 @@ class StreamSupervisor:
         runs = tuple((run.stream, run.source) for run in plan if run.may_run)
         self._may_have_events |= bool(runs)
         # The worker deletes the inbox once it has ended the sessions of former sources.
-        is_owing = (core.settings.get_tables(SinkPart) and self._may_have_events) or os.path.exists(
-            core.settings.inbox_path
-        )  # noqa: PTH110 - never raises
+        may_owe_events = core.settings.get_tables(SinkPart) and self._may_have_events
+        is_owing = may_owe_events or os.path.exists(core.settings.inbox_path)  # noqa: PTH110 - never raises
         if not (runs or self._erasures or is_owing):
             return Demand(None, FOLLOW_EVERY_S if plan else None)
         name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
