@@ -19,12 +19,12 @@ from agent.cli.shared.text_files import read_text
 from agent.cli.site.backup_samples import datasets_in, restore_samples
 from agent.cli.site.new_site_files import write_new_settings
 from agent.cli.site.restore import keep_restrictions, make_replaced_folder, move_site
-from agent.cli.site.restored_totals import restore_totals
-from agent.cli.site.restored_usage import restore_usage
 from agent.config.initial_config_file import render, with_values
 from agent.config.read import FILE_BYTES_MAX, parse
 from agent.daemon.core.note_state import SECRET_FILE
 from agent.daemon.core.startup_state_loading import mark_restored
+from agent.daemon.state.restored_totals import restore_totals
+from agent.daemon.state.restored_usage import restore_usage
 from agent.drivers.database import sample_store
 from agent.drivers.database.former_audit_logs import keep_log, list_logs
 from agent.drivers.system import keystore

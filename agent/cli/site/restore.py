@@ -24,11 +24,11 @@ from agent.cli.site.backup_samples import datasets_in, restore_samples
 from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir, require_stopped, write_new_settings
 from agent.cli.site.packaged_service import is_packaged
 from agent.cli.site.restored_audit_log import copy_later_entries, keep_audit_log
-from agent.cli.site.restored_totals import restore_totals
-from agent.cli.site.restored_usage import restore_usage
 from agent.config.holding_kinds import AUDIT_LOG, KINDS, LOCAL_MODELS
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
+from agent.daemon.state.restored_totals import restore_totals
+from agent.daemon.state.restored_usage import restore_usage
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for, replace_newer
 from agent.drivers.database.store_schema import SCHEMA_VERSION

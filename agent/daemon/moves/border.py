@@ -95,7 +95,7 @@ async def deletions(core: Core, place: str) -> list[str]:
 
 
 async def _plan_samples(core: Core, place: str) -> tuple[list[str], list[str]]:
-    from agent.daemon.moves.samples import plan_samples  # noqa: PLC0415 - few sites ever move
+    from agent.daemon.state.sample_moves import plan_samples  # noqa: PLC0415 - few sites ever move
 
     deleted = {folder.name for folder, _ in forbidden_samples(core, place)}
     return await asyncio.to_thread(plan_samples, core.settings, place, core.site.trust.groups, deleted)
@@ -134,7 +134,7 @@ def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
 
 def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]]]:
     """Yield what the site has recorded itself, for people and as files."""
-    from agent.daemon.moves.samples import former_file_lists  # noqa: PLC0415 - few sites ever move
+    from agent.daemon.state.sample_moves import former_file_lists  # noqa: PLC0415 - few sites ever move
 
     if logs := _forbidden_logs(core, place):
         yield f"logs of models and jobs that may not be in {place}: {len(logs)}", logs

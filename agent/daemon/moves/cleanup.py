@@ -53,7 +53,7 @@ async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequen
     file = settings.identity_dir / FILE_NAME
     if not file.exists():
         return
-    from agent.daemon.moves.samples import delete_samples  # noqa: PLC0415 - few sites ever move
+    from agent.daemon.state.sample_moves import delete_samples  # noqa: PLC0415 - few sites ever move
 
     try:
         data = await asyncio.to_thread(file.read_bytes)

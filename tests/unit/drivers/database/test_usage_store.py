@@ -6,8 +6,8 @@ from datetime import datetime
 
 import pytest
 
-from agent.cli.site.restored_usage import restore_usage
 from agent.daemon.moves.cleanup import _delete_usage
+from agent.daemon.state.restored_usage import restore_usage
 from agent.drivers.database.usage_store import DamagedUsage, UsageStore
 from agent.logic.serving.usage.query import KEPT_DAYS
 from agent.wire.usage_records import LEDGER_S

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from agent.cli.site.restored_totals import restore_totals
+from agent.daemon.state.restored_totals import restore_totals
 from agent.drivers.database.totals_store import Batch, TotalsStore
 from agent.logic.streams.totals import Quarter, Series, Totals
 
