@@ -56,6 +56,8 @@ class Manifest(NamedTuple):
     catalog_hooks: tuple[Reference, ...] = ()
     """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
     settings: tuple[Section, ...] = ()
+    state: tuple[Reference, ...] = ()
+    """Each is a tuple of ``StateStore``: how its files are checked, backed up, restored, moved and erased."""
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
     request_counters: tuple[Reference, ...] = ()

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from agent.config.settings import SiteSettings
 from agent.cli.recovery.database import add_mesh, add_state, opened
 from agent.cli.recovery.report import Report, list_changed_settings, listed
 from agent.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
@@ -23,8 +24,7 @@ from agent.config.initial_config_file import render, with_values
 from agent.config.read import FILE_BYTES_MAX, parse
 from agent.daemon.core.note_state import SECRET_FILE
 from agent.daemon.core.startup_state_loading import mark_restored
-from agent.daemon.state.restored_totals import restore_totals
-from agent.daemon.state.restored_usage import restore_usage
+from agent.daemon.state.stores import BACKED_UP, list_backed_up_stores, require_readable
 from agent.drivers.database import sample_store
 from agent.drivers.database.former_audit_logs import keep_log, list_logs
 from agent.drivers.system import keystore
@@ -99,6 +99,8 @@ async def _stage_database(
 def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Report) -> None:
     """Add the backups' samples, totals, usage and meanings of tensors to those on this machine."""
     settings = workspace.settings
+    for backup in backups:
+        require_readable(backup.folder, BACKED_UP, "recover the site with a program that has all features")
     own = [name for name in workspace.list_own_datasets() if name in datasets_in(settings.samples_dir)]
     set_aside = {}
     for name in own:
@@ -119,15 +121,17 @@ def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Repo
             own.append(name)
             report.restored.append(f"the samples of {name}; they stay locked until later erasures are repeated")
             report.lost.append(f"samples and labels of {name} from {utc(backup.made_at)} until the loss")
-        if backup.has_only_samples:
-            continue
-        if totals := restore_totals(backup.folder / StateFile.TOTALS, settings.totals_path):
-            report.restored.append(f"totals of streams: {totals}")
-        if usage := restore_usage(backup.folder / StateFile.USAGE, settings.usage_path):
-            report.restored.append(f"usage: {usage}")
-        restore_memories(backup.folder / StateFolder.TENSOR_MEANINGS, settings.tensors_dir)
+        if not backup.has_only_samples:
+            _restore_other_stores(backup, settings, report)
     for name, aside in set_aside.items():
         keep_waiting_requests(aside, settings, name, report)
+
+
+def _restore_other_stores(backup: Source, settings: SiteSettings, report: Report) -> None:
+    for store in list_backed_up_stores():
+        if outcome := store.restore(backup.folder / store.entry, settings.state_dir / store.entry):
+            report.restored.append(f"{store.title}: {outcome}")
+    restore_memories(backup.folder / StateFolder.TENSOR_MEANINGS, settings.tensors_dir)
 
 
 def restore_settings(

@@ -5,7 +5,7 @@ import os
 import shutil
 import sqlite3
 import sys
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from io import BytesIO
@@ -22,15 +22,15 @@ from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.removal_warnings import holdings_of
 from agent.cli.shared.service_user import account_of, adopt
 from agent.cli.shared.text_files import read_text, unwritable
-from agent.cli.site.backup_file import SETTINGS, STATE, read_backup, write_backup
+from agent.cli.site.backup_file import BEFORE_KEYS, SETTINGS, STATE, read_backup, write_backup
 from agent.cli.site.backup_samples import datasets_in, sample_parts
 from agent.config.holding_kinds import KINDS, LABELS
 from agent.config.read import FILE_BYTES_MAX
 from agent.config.settings import SiteSettings
+from agent.daemon.state.store_interface import LabelFilter
+from agent.daemon.state.stores import BACKED_UP, list_backed_up_stores, require_readable
 from agent.drivers.database.deferred_audit_entries import defer_entry
 from agent.drivers.database.sqlite_files import DamagedContent, check_pages, is_empty, open_copy
-from agent.drivers.database.totals_store import existing_totals
-from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system import keystore
 from agent.drivers.system.age_keys import BackupKey
 from agent.drivers.system.clock import wall_s
@@ -39,8 +39,8 @@ from agent.drivers.system.state_files import open_replacement
 from agent.drivers.system.tensor_memory import list_memories
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
+from agent.foundation.state_entries import StateFile
 from agent.logic.audit.sample_access import access_decision
-from agent.wire.usage_records import Ledger
 
 BACKUP = "the backup"
 _SCHEMA = slice(60, 64)
@@ -54,8 +54,8 @@ class Contents:
     config: Path
     identity_files: Sequence[Path]
     datasets: Sequence[str]
-    keeps_usage: Callable[[Ledger], bool] | None = None
-    """None keeps all."""
+    is_kept: LabelFilter | None = None
+    """Selects the records of the stores that can leave some out. None keeps all."""
 
 
 def back_up(args: argparse.Namespace) -> int:
@@ -99,6 +99,8 @@ def write_site(
 ) -> Json:
     """Write a backup as ``write_backup`` does, read it again, and return what its ``backup.json`` says."""
     keys = keystore.load(found.identity_dir)
+    require_readable(found.state_dir, BACKED_UP, "use a program with all features, or move that file away")
+    stores = {store.entry: store for store in list_backed_up_stores() if (found.state_dir / store.entry).exists()}
     memories = list_memories(found.tensors_dir)
     about: Json = {
         "atoll": __version__,
@@ -107,26 +109,29 @@ def write_site(
         "name": keys.identity.claims.name,
         "cluster": keys.cluster.hex(),
         "samples": [*contents.datasets],
-        "has_totals": found.totals_path.exists(),
+        "has_totals": StateFile.TOTALS in stores,
         "has_tensor_meanings": bool(memories),
-        "has_usage": found.usage_path.exists(),
+        "has_usage": StateFile.USAGE in stores,
         "has_keys": found.identity_dir / "site.key" in contents.identity_files,
     }
     # The file gets its name last: the database's files are checked when ``stack`` is left.
     with _new_file(target) as file, ExitStack() as stack:
         database = stack.enter_context(_database(client, found))
         others = [path for path in (found.audit_journal, *contents.identity_files) if path.exists()]
+        copies = {
+            entry: stack.enter_context(store.open_copy(found.state_dir / entry, contents.is_kept))
+            for entry, store in stores.items()
+        }
         parts = [
             (SETTINGS, BytesIO(read_text(contents.config, FILE_BYTES_MAX).encode())),
             *((STATE + path.name, part) for path, part in database),
-            *_totals(found),
+            *((STATE + entry, copy) for entry, copy in copies.items() if entry in BEFORE_KEYS),
             *(
                 (STATE + str(path.relative_to(found.state_dir)), stack.enter_context(path.open("rb")))
                 for path in others
             ),
+            *((STATE + entry, copy) for entry, copy in copies.items() if entry not in BEFORE_KEYS),
         ]
-        if about["has_usage"]:
-            parts.append((STATE + found.usage_path.name, stack.enter_context(_copy_usage(found, contents.keeps_usage))))
         head = database[0][1].read(_SCHEMA.stop) if database else b""  # a new site has none yet
         about["database"] = int.from_bytes(head[_SCHEMA])
         of_samples = (part for dataset in contents.datasets for part in sample_parts(found, dataset))
@@ -140,26 +145,6 @@ def _open_in_turn(found: SiteSettings, paths: Collection[Path]) -> Iterator[tupl
     for path in paths:
         with path.open("rb") as file:
             yield STATE + str(path.relative_to(found.state_dir)), file
-
-
-def _totals(found: SiteSettings) -> Iterator[tuple[str, BinaryIO]]:
-    if found.totals_path.exists():
-        with existing_totals(found.totals_path) as store:
-            yield STATE + found.totals_path.name, BytesIO(store.copy())
-
-
-@contextmanager
-def _copy_usage(found: SiteSettings, is_kept: Callable[[Ledger], bool] | None) -> Iterator[BinaryIO]:
-    """The copy is a file, because a hub's usage may not fit into its memory."""
-    with TemporaryDirectory(prefix="atoll-") as folder:
-        copy = Path(folder, found.usage_path.name)
-        with closing(UsageStore(found.usage_path)) as store:
-            store.copy_to(copy)
-        if is_kept is not None:
-            with closing(UsageStore(copy)) as store:
-                store.keep_only(is_kept)
-        with copy.open("rb") as file:
-            yield file
 
 
 def _holdings(args: argparse.Namespace, found: SiteSettings) -> list[Json]:

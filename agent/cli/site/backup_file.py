@@ -40,6 +40,8 @@ FORMAT_WITH_TENSORS = 3
 ABOUT = "backup.json"
 SETTINGS = "atoll.toml"
 STATE = "state/"
+BEFORE_KEYS = ("totals.db",)
+"""The stores that come before the audit journal and the keys in the archive; the others follow them."""
 ABOUT_BYTES_MAX = 1 << 16
 KEY_FILE_BYTES_MAX = 1 << 16
 """Hundreds of keys; refuses another file given by mistake."""

@@ -5,17 +5,18 @@ Compressing would slow the control process, and samples must not pass through it
 
 import os
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.site.backup import Contents, list_identity_files, write_site
 from agent.config.read import load
+from agent.daemon.state.store_interface import Label
 from agent.drivers.system.age_keys import BackupKey
 from agent.foundation.errors import AtollError, ConfigError
-from agent.logic.serving.usage.copy_plan import may_keep
 from agent.wire.internal.backup_order import BackupOrder, BackupWritten
 from agent.wire.messagepack_codec import pack, unpack
-from agent.wire.usage_records import Ledger
+from agent.wire.residency_matching import is_within
 
 NICENESS = 10
 """Requests come first."""
@@ -32,14 +33,14 @@ def write_ordered(order: BackupOrder) -> BackupWritten:
         raise ConfigError(f"{config} names another state_dir than the agent uses", mend="restart the agent")
     has_labelled_usage = False
 
-    def keeps_usage(ledger: Ledger) -> bool:
+    def is_kept(labels: Sequence[Label]) -> bool:
         nonlocal has_labelled_usage
-        is_allowed = all(may_keep(ledger, place, order.groups) for place in order.places)
-        has_labelled_usage |= is_allowed and bool(ledger.labels)
+        is_allowed = all(is_within(place, label, order.groups) for place in order.places for label in labels)
+        has_labelled_usage |= is_allowed and bool(labels)
         return is_allowed
 
     files = [path for path in list_identity_files(settings) if not _is_secret(path, settings.identity_dir)]
-    contents = Contents(config, files, order.datasets, keeps_usage)
+    contents = Contents(config, files, order.datasets, is_kept)
     client = AdminClient(Path(order.socket))
     about = write_site(Path(order.file), settings, client, contents, BackupKey.generate(), order.recipients)
     return BackupWritten(about["made_at"], has_labelled_usage)

@@ -27,8 +27,7 @@ from agent.cli.site.restored_audit_log import copy_later_entries, keep_audit_log
 from agent.config.holding_kinds import AUDIT_LOG, KINDS, LOCAL_MODELS
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
-from agent.daemon.state.restored_totals import restore_totals
-from agent.daemon.state.restored_usage import restore_usage
+from agent.daemon.state.stores import BACKED_UP, list_backed_up_stores, require_readable
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for, replace_newer
 from agent.drivers.database.store_schema import SCHEMA_VERSION
@@ -78,6 +77,7 @@ def restore(args: argparse.Namespace) -> int:
                 path = staged / name.removeprefix(STATE)
                 if not (args.without_samples and path.is_relative_to(staged_samples)):
                     write_part(path, part)
+            require_readable(staged, BACKED_UP, "restore the backup with a program that has all features")
             keys = keystore.load(staged / found.identity_dir.name)
             asyncio.run(_prepare(staged / found.store_path.name, found, keys, about["made_at"]))
             asyncio.run(keep_restrictions(staged / found.store_path.name, found, keys))
@@ -89,8 +89,8 @@ def restore(args: argparse.Namespace) -> int:
             about["samples_restored"] = [*erased]
             about["samples_locked"] = [name for name, count in erased.items() if count is None]
             about["samples_erased"] = {name: count for name, count in erased.items() if count is not None}
-            about["totals"] = restore_totals(staged / found.totals_path.name, found.totals_path)
-            about["usage"] = restore_usage(staged / found.usage_path.name, found.usage_path)
+            for store in list_backed_up_stores():
+                about[store.name] = store.restore(staged / store.entry, found.state_dir / store.entry)
             restore_memories(staged / found.tensors_dir.name, found.tensors_dir)
             former = move_site(staged, found)
         except OSError as error:
@@ -288,9 +288,8 @@ def _print_kept(about: dict[str, Any], found: SiteSettings) -> None:
         print("           if atoll doctor calls them damaged, delete their directory and restore again")
     for name, count in about["samples_erased"].items():
         print(f"samples    those of {clean(name)} are back, without later labels; {count} stay erased or expired")
-    if about["totals"]:
-        print(f"totals     {clean(about['totals'])}")
-    if about["usage"]:
-        print(f"usage      {clean(about['usage'])}")
+    for store in list_backed_up_stores():
+        if about[store.name]:
+            print(f"{store.name:<10} {clean(about[store.name])}")
     if about["audit_log_kept"]:
         print("audit log  it keeps the entries that this machine has written since the backup")

@@ -9,6 +9,7 @@ from typing import Final
 from agent.config.read import DEFAULT_PATH
 from agent.daemon.backups.residency import list_sample_sets, select_places
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.state.stores import list_backed_up_stores
 from agent.drivers.blobs.backup_folder import BackupFolder, StoredBackup, compute_digest
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
@@ -120,7 +121,8 @@ class BackupMaker:
             if left.is_file():
                 left.unlink()
         # The database is copied first, so it counts twice.
-        files = [settings.store_path, settings.store_path, settings.totals_path, settings.usage_path]
+        files = [settings.store_path, settings.store_path]
+        files += [settings.state_dir / store.entry for store in list_backed_up_stores()]
         files += [path for dataset in datasets for path in (settings.samples_dir / dataset).rglob("*")]
         needed_bytes = RESERVE_BYTES + sum(map(_measure_file, files))
         if shutil.disk_usage(self._folder.path).free < needed_bytes:

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.moves.border import forbidden_samples
+from agent.daemon.state.sample_moves import forbidden_samples
+from agent.daemon.state.stores import list_backed_up_stores
 from agent.drivers.database.sample_store import BEGUN_EMPTY, FILE_NAME, is_damaged, read_fact, read_origins
-from agent.drivers.database.totals_store import existing_totals
 from agent.foundation.countries import folded
 from agent.foundation.errors import StoreFault
 from agent.logic.identity.claims import is_name
@@ -26,13 +26,9 @@ async def list_labels(core: Core) -> set[tuple[str, ...]]:
     of_jobs = {machine.job.residency for machine in site.site_jobs.machines.values()}
     # A site outside a job's residency does not have its figures.
     labels |= {label for label in of_jobs if is_within(site.identity.claims.jurisdiction, label, site.trust.groups)}
-    labels |= await asyncio.to_thread(_read_labels_of_totals, settings.totals_path)
+    for store in list_backed_up_stores():
+        labels |= await asyncio.to_thread(store.list_labels, settings.state_dir / store.entry)
     return labels - {()}
-
-
-def _read_labels_of_totals(path: Path) -> set[tuple[str, ...]]:
-    with existing_totals(path) as store:
-        return {tuple(label) for labels in store.residencies().values() for label in labels}
 
 
 def list_sample_sets(samples_dir: Path) -> tuple[list[SampleSet], list[str]]:

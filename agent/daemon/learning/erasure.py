@@ -199,16 +199,10 @@ class Erasure:
             yield f"your own data in {part.path}"
         for path in sorted(settings.state_dir.glob("replaced-*")):
             yield f"{path}, which was quarantined: delete it"
-        if settings.streams_dir.exists():
-            yield "the files of sources, and their names in the list that keeps a stream from reading them twice"
-            yield "events in sinks, and for up to 7 days events and readings here that no person's key finds"
-        if settings.snapshots.sources:
-            yield (
-                f"for up to {settings.snapshots.keep_hours:g} hours, snapshots of events that no person's key finds:"
-                " remove their source from [snapshots], and run atoll reload"
-            )
-        if settings.totals_path.exists():
-            yield "the totals of lines and zones, which name nobody"
+        from agent.daemon.state.stores import list_stores  # noqa: PLC0415 - few sites erase
+
+        for store in list_stores():
+            yield from store.describe_unerased(settings)
         yield "trained models, which keep what they have learned, and what a Python model's own code keeps"
         yield "backups and exports"
         yield "other sites that have collected or served such requests"

@@ -1,44 +1,26 @@
 """Finds what this site has that cannot go with it to another jurisdiction or region."""
 
-import asyncio
-from collections.abc import Iterator
-from fnmatch import fnmatchcase
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from agent.config.holding_kinds import ONLY_COPIES
-from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
+from agent.daemon.core.version_residency import forbidden_versions, list_versions
 from agent.daemon.moves.cleanup import Cleanup
 from agent.drivers.processes.job_logs import KEPT
 from agent.foundation.countries import folded
 from agent.foundation.ids import Digest
 from agent.foundation.state_entries import StateFolder
-from agent.logic.identity.claims import Claims, is_name
-from agent.logic.site.gateway_view import policies
+from agent.logic.identity.claims import Claims
 from agent.logic.site.site import Site
-from agent.wire.catalog_documents import Job, ModelVersion, Release
-from agent.wire.documents.stream import Stream
+from agent.wire.catalog_documents import Job, Release
 from agent.wire.residency_matching import is_within
 
 
 def is_crossed(before: Claims, after: Claims) -> bool:
     """Whether a move changes the jurisdiction."""
     return folded(before.jurisdiction) != folded(after.jurisdiction)
-
-
-def forbidden_versions(site: Site, place: str) -> dict[str, ModelVersion]:
-    """Return the model versions that may not be in ``place``, by ``name:version``."""
-    return {
-        f"{version.name}:{version.version}": version
-        for version in _versions(site)
-        if not is_within(place, version.residency, site.trust.groups)
-    }
-
-
-def _versions(site: Site) -> list[ModelVersion]:
-    trained = (version for version, _ in site.versions.published())
-    return [*site.site_blobs.rollouts.own.versions(), *trained, *site.catalog.of_kind(ModelVersion)]
 
 
 def job_obstacles(site: Site, after: Claims) -> list[str]:
@@ -64,6 +46,8 @@ def job_obstacles(site: Site, after: Claims) -> list[str]:
 
 async def obstacles(core: Core, place: str) -> list[str]:
     """Return a sentence for each thing that may not be in ``place``, and that a move must not delete by itself."""
+    from agent.daemon.state.stores import RESTRICTED, find_unreadable, list_stores  # noqa: PLC0415 - few sites ever move
+
     site, settings = core.site, core.settings
     labels = {f"datasets.{name}": dataset.residency for name, dataset in settings.datasets.items()}
     labels |= {f"sources.{name}": source.residency for name, source in settings.sources.items()}
@@ -79,33 +63,32 @@ async def obstacles(core: Core, place: str) -> list[str]:
             for name in await core.holdings.find(ONLY_COPIES, site.me, Change("move"))
             if name in forbidden
         ]
-    return found + (await _plan_samples(core, place))[0]
+    found += [
+        f"this program lacks the feature that can tell whether {path} may be in {place}: take it off the machine"
+        for path in find_unreadable(settings.state_dir, RESTRICTED)
+    ]
+    for store in list_stores():
+        found += await store.find_obstacles(core, place)
+    return found
 
 
 async def deletions(core: Core, place: str) -> list[str]:
     """Say what a move to ``place`` deletes."""
-    if RECIPIENT.get().may_get(core.sample_origins()):
-        samples = (await _plan_samples(core, place))[1]
-    else:  # whether there are such samples tells of the data
-        collecting = (name for name, part in core.settings.datasets.items() if part.collect)
-        samples = [
-            f"any samples of dataset {name} that may not be in {place}, with their labels" for name in collecting
-        ]
-    return cleanup_for(core, place)[1] + samples
+    from agent.daemon.state.stores import list_stores  # noqa: PLC0415 - few sites ever move
 
-
-async def _plan_samples(core: Core, place: str) -> tuple[list[str], list[str]]:
-    from agent.daemon.state.sample_moves import plan_samples  # noqa: PLC0415 - few sites ever move
-
-    deleted = {folder.name for folder, _ in forbidden_samples(core, place)}
-    return await asyncio.to_thread(plan_samples, core.settings, place, core.site.trust.groups, deleted)
+    records = []
+    for store in list_stores():
+        records += await store.describe_deleted_records(core, place)
+    return cleanup_for(core, place)[1] + records
 
 
 def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
     """Return what a move to ``place`` deletes, and the same for people."""
     site, settings, groups = core.site, core.settings, core.site.trust.groups
     kept = {Digest(build.manifest) for release in site.catalog.of_kind(Release) for build in release.builds}
-    kept.update(blob for model in _versions(site) if is_within(place, model.residency, groups) for blob in model.blobs)
+    kept.update(
+        blob for model in list_versions(site) if is_within(place, model.residency, groups) for blob in model.blobs
+    )
     told, paths, named = list[str](), list[Path](), set[Digest]()
     for name, version in forbidden_versions(site, place).items():
         if not site.held.isdisjoint(version.blobs):
@@ -132,41 +115,20 @@ def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
     return Cleanup(place, tuple(sorted(kept)), relative), told
 
 
-def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]]]:
+def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, Sequence[Path]]]:
     """Yield what the site has recorded itself, for people and as files."""
-    from agent.daemon.state.sample_moves import former_file_lists  # noqa: PLC0415 - few sites ever move
+    from agent.daemon.state.stores import list_stores  # noqa: PLC0415 - few sites ever move
 
     if logs := _forbidden_logs(core, place):
         yield f"logs of models and jobs that may not be in {place}: {len(logs)}", logs
-    from agent.drivers.database import outbox  # noqa: PLC0415 - few sites move
-
-    if any(core.settings.streams_dir.glob(f"{outbox.FILE_NAME}*")):  # only the stream worker can open it now
-        yield f"any events of streams whose residency excludes {place}, also those that wait for a sink", []
-    if core.settings.snapshots.sources or core.settings.snapshots_dir.exists():
-        yield "any snapshots of events", [core.settings.snapshots_dir]
-    labelled = {
-        core.settings.inbox_path: f"any waiting readings whose source's residency excludes {place}",
-        core.settings.totals_path: f"any totals of lines and zones whose source's residency excludes {place}",
-        core.settings.usage_path: (
-            f"any usage of applications whose residency excludes {place}; copies at other sites remain"
-        ),
-    }
-    yield from ((text, []) for path, text in labelled.items() if path.exists())
-    if core.settings.backups_dir.exists():
-        text = "the scheduled backups in its state directory; other sites send their newest again where that is allowed"
-        yield text, [core.settings.backups_dir]
-    if devices := [*core.settings.streams_dir.glob(f"{core.settings.devices_path.name}*")]:
-        yield "the names of the devices that have sent readings", devices
-    if lists := former_file_lists(core.settings, (stream.name for stream in core.site.catalog.of_kind(Stream))):
-        yield "the names of the files that former sources and streams have read", lists
-    for folder, why in forbidden_samples(core, place):
-        yield f"the samples of dataset {folder.name}, because {why}", [folder]
+    for store in list_stores():
+        yield from store.list_deletions(core, place)
 
 
 def _forbidden_logs(core: Core, place: str) -> list[Path]:
     """Code may print its data, and its log outlives the files and even the document of its model or job."""
     site, settings = core.site, core.settings
-    models = {version.name for version in _versions(site)} - {
+    models = {version.name for version in list_versions(site)} - {
         version.name for version in forbidden_versions(site, place).values()
     }
     jobs = {job.id for job in site.catalog.of_kind(Job) if is_within(place, job.residency, site.trust.groups)}
@@ -181,26 +143,3 @@ def what_stays(place: str) -> str:
         " history, its own log and the samples that may be there; also"
         " your own files, backups and directories replaced-N, unless you remove them"
     )
-
-
-def forbidden_samples(core: Core, place: str) -> Iterator[tuple[Path, str]]:
-    """Samples are kept requests, so they may go only where those requests could have been answered."""
-    site, groups = core.site, core.site.trust.groups
-    here, models = (
-        site.identity.claims.jurisdiction,
-        {version.name for version in forbidden_versions(site, place).values()},
-    )
-    strict = [
-        policy
-        for policy in policies(site)
-        if is_within(here, policy.origins, groups)
-        and (policy.needs_label or not is_within(place, policy.answer_in, groups))
-    ]
-    for folder in sorted(path for path in core.settings.samples_dir.glob("*/") if is_name(path.name)):
-        part = core.settings.datasets.get(folder.name)
-        if part is None or not part.collect:
-            yield folder, "it collects no more, so nothing says where they may be"
-        elif not is_within(place, part.residency, groups) or part.collect in models:
-            yield folder, f"it or its model may not be in {place}"
-        elif any(fnmatchcase(part.collect, pattern) for policy in strict for pattern in policy.models or ("*",)):
-            yield folder, f"a policy restricts the requests to {part.collect}"

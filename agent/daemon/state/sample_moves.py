@@ -1,24 +1,68 @@
-"""Decides which samples and names of watched files go along when the site moves. The functions block.
+"""Decides which samples go along when the site moves. The functions that take settings block.
 
 A sample of an earlier release has no origin, so only a residency of its data set can allow the move.
 """
 
+import asyncio
 import shutil
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from agent.config.settings import SiteSettings
+from agent.daemon.api.derived import RECIPIENT
+from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.printed_data import empty_logs
+from agent.daemon.core.version_residency import forbidden_versions
 from agent.drivers.database.sample_store import SampleStore, read_origins
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.state_entries import StateFolder
-from agent.logic.streams.source_spec import finished_files_name
+from agent.logic.identity.claims import is_name
+from agent.logic.site.gateway_view import policies
 from agent.logic.training.origin_policy import may_be_in
 from agent.wire.internal.learning_messages import LABELLED
 from agent.wire.origin import Origin
-from agent.wire.residency_matching import Group
+from agent.wire.residency_matching import Group, is_within
+
+
+def forbidden_samples(core: Core, place: str) -> Iterator[tuple[Path, str]]:
+    """Samples are kept requests, so they may go only where those requests could have been answered."""
+    site, groups = core.site, core.site.trust.groups
+    here, models = (
+        site.identity.claims.jurisdiction,
+        {version.name for version in forbidden_versions(site, place).values()},
+    )
+    strict = [
+        policy
+        for policy in policies(site)
+        if is_within(here, policy.origins, groups)
+        and (policy.needs_label or not is_within(place, policy.answer_in, groups))
+    ]
+    for folder in sorted(path for path in core.settings.samples_dir.glob("*/") if is_name(path.name)):
+        part = core.settings.datasets.get(folder.name)
+        if part is None or not part.collect:
+            yield folder, "it collects no more, so nothing says where they may be"
+        elif not is_within(place, part.residency, groups) or part.collect in models:
+            yield folder, f"it or its model may not be in {place}"
+        elif any(fnmatchcase(part.collect, pattern) for policy in strict for pattern in policy.models or ("*",)):
+            yield folder, f"a policy restricts the requests to {part.collect}"
+
+
+async def plan_move(core: Core, place: str) -> tuple[list[str], list[str]]:
+    """Run ``plan_samples`` for the data sets that a move does not delete as a whole."""
+    deleted = {folder.name for folder, _ in forbidden_samples(core, place)}
+    return await asyncio.to_thread(plan_samples, core.settings, place, core.site.trust.groups, deleted)
+
+
+async def describe_deleted(core: Core, place: str) -> list[str]:
+    """Say which single samples a move deletes, as far as the recipient may know."""
+    if RECIPIENT.get().may_get(core.sample_origins()):
+        return (await plan_move(core, place))[1]
+    # Whether there are such samples tells of the data.
+    collecting = (name for name, part in core.settings.datasets.items() if part.collect)
+    return [f"any samples of dataset {name} that may not be in {place}, with their labels" for name in collecting]
 
 
 def plan_samples(
@@ -70,14 +114,6 @@ def delete_samples(settings: SiteSettings, place: str, groups: Sequence[Group]) 
             store.compact()
             synced(store.pictures)
             synced(folder)
-
-
-def former_file_lists(settings: SiteSettings, streams: Iterable[str]) -> list[Path]:
-    """Return the lists of watched files whose source or stream is gone, so that nothing says where they may be."""
-    used = {
-        finished_files_name(stream, name, source.url) for stream in streams for name, source in settings.sources.items()
-    }
-    return [file for file in settings.streams_dir.glob("folder-*") if file.name.removesuffix("-journal") not in used]
 
 
 def _stores(settings: SiteSettings) -> Iterator[tuple[str, Path]]:

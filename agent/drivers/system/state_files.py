@@ -6,7 +6,7 @@ which forbids changing modes and owners.
 """
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final, TypeAlias, TypeVar
@@ -134,3 +134,31 @@ def require_type(value: object, kind: type[T]) -> T:
     if type(value) is not kind:
         raise TypeError(f"expected {kind.__name__}")
     return value
+
+
+def delete_durably(paths: Sequence[Path]) -> None:
+    """Delete files and folders durably. A folder may be a link to another disk, or a mount point."""
+    for path in paths:
+        if path.is_dir():
+            _empty(path)
+            synced(path)
+        if not path.is_mount():
+            _delete(path)
+    for folder in {path.parent for path in paths}:
+        if folder.exists():
+            synced(folder)
+
+
+def _empty(folder: Path) -> None:
+    for path in folder.iterdir():
+        if path.name != "lost+found" or not folder.resolve().is_mount():  # that one belongs to root
+            _delete(path)
+
+
+def _delete(path: Path) -> None:
+    if path.is_dir() and not path.is_symlink():
+        path.chmod(0o700)  # a job's code may have created it without permissions
+        _empty(path)
+        path.rmdir()
+    else:
+        path.unlink(missing_ok=True)

@@ -4,6 +4,7 @@ from agent.foundation.feature_manifest import Commands, Manifest, Verb
 
 MANIFEST = Manifest(
     commands=Commands("cli/commands.txt", verbs=(Verb("ui", "Get started", meanings="dashboard web gui"),)),
+    state=("daemon.history.stores:STORES",),
     request_counters=("gateway.history_counts:HistoryCounts",),
     late_daemon=("daemon.history.feature:wire_history", "daemon.page.feature:wire_page"),
 )

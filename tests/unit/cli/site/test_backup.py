@@ -14,6 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from agent.daemon.state import stores
 from agent.cli.doctor.state_files import find_damage
 from agent.cli.shared import service_user
 from agent.cli.site import backup, backup_file
@@ -273,6 +274,21 @@ def test_a_restore_after_damage_brings_totals_back_and_keeps_code_revoked(founde
     with closing(sqlite3.connect(settings.store_path)) as database:
         keys = [key for (key,) in database.execute("SELECT key FROM meta") if key.endswith(code.hex())]
     assert keys == [REFUSED_KEY + code.hex()]
+
+
+def test_a_program_without_streams_neither_omits_nor_drops_totals(founded, bare, tmp_path, secret, monkeypatch):
+    with closing(TotalsStore(load(founded).totals_path)) as totals:
+        totals.copy()
+    assert bare("backup", tmp_path / "whole", "--config", founded, *secret).code == 0
+    others = tuple(store for store in stores.list_stores() if store.entry != "totals.db")
+    monkeypatch.setattr(stores, "list_stores", lambda: others)
+
+    for words in (("backup", tmp_path / "partial"), ("restore", tmp_path / "whole", "--replace")):
+        done = bare(*words, "--config", founded, *secret)
+        assert done.code != 0
+        assert "totals.db" in done.err
+        assert "lacks the feature" in done.err
+    assert not (tmp_path / "partial").exists()
 
 
 @pytest.mark.parametrize("name", ["atoll.db", "totals.db", "samples/checks/samples.db"])

@@ -7,7 +7,8 @@ from agent.config.sections.datasets import DatasetPart
 from agent.config.sections.site import SitePart
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
-from agent.daemon.state.sample_moves import delete_samples, former_file_lists, plan_samples
+from agent.daemon.state.sample_moves import delete_samples, plan_samples
+from agent.daemon.state.stream_stores import former_file_lists
 from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.wire.origin import Origin
 from agent.workers.streams.stream_run import source_spec

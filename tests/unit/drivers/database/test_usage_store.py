@@ -6,8 +6,8 @@ from datetime import datetime
 
 import pytest
 
-from agent.daemon.moves.cleanup import _delete_usage
 from agent.daemon.state.restored_usage import restore_usage
+from agent.daemon.state.usage_stores import delete_usage
 from agent.drivers.database.usage_store import DamagedUsage, UsageStore
 from agent.logic.serving.usage.query import KEPT_DAYS
 from agent.wire.usage_records import LEDGER_S
@@ -75,7 +75,7 @@ def test_a_move_erases_what_the_new_place_may_not_have(opened, tmp_path):
     store = opened()
     store.add({draft(labels=(("DE",),)): {key("clinic"): ONE}, draft(): {key(): ONE}}, NOW)
     store.close()
-    _delete_usage(tmp_path / "usage.db", "US", ())
+    delete_usage(tmp_path / "usage.db", "US", ())
     assert not any(b"clinic" in path.read_bytes() for path in tmp_path.iterdir())
     assert requests_in(store) == {"shop": 1}
 

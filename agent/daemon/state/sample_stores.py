@@ -1,0 +1,73 @@
+"""The samples of the data sets that collect."""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from agent.config.settings import SiteSettings
+from agent.daemon.state.store_interface import Check, Deletion, StateStore
+from agent.drivers.database import sample_store
+from agent.drivers.database.store_checks import check_content, check_header
+from agent.drivers.training.labelled_residency import MARKS, REWRITE, read_marks
+from agent.foundation.errors import Corruption
+from agent.foundation.state_entries import StateFolder
+from agent.wire.internal.learning_messages import LABELLED
+from agent.wire.residency_matching import Group
+
+if TYPE_CHECKING:
+    from agent.daemon.core.feature_interface import Core
+
+
+class Samples(StateStore):
+    """A backup has them only on request, data set by data set."""
+
+    entry = StateFolder.SAMPLES
+    position = 120
+
+    def list_checks(self, settings: SiteSettings) -> Iterator[Check]:
+        for folder in sorted(settings.samples_dir.glob("*/")):
+            yield partial(_check_marks, folder)
+            for path in (folder / sample_store.FILE_NAME, *folder.glob(f"*/{sample_store.FILE_NAME}")):
+                yield partial(_check_samples, path)
+
+    async def find_obstacles(self, core: "Core", place: str) -> list[str]:
+        from agent.daemon.state.sample_moves import plan_move  # noqa: PLC0415 - much of the agent
+
+        return (await plan_move(core, place))[0]
+
+    def list_deletions(self, core: "Core", place: str) -> Iterator[Deletion]:
+        from agent.daemon.state.sample_moves import forbidden_samples  # noqa: PLC0415 - much of the agent
+
+        for folder, why in forbidden_samples(core, place):
+            yield Deletion(f"the samples of dataset {folder.name}, because {why}", [folder])
+
+    async def describe_deleted_records(self, core: "Core", place: str) -> list[str]:
+        from agent.daemon.state.sample_moves import describe_deleted  # noqa: PLC0415 - much of the agent
+
+        return await describe_deleted(core, place)
+
+    def clean_up(self, settings: SiteSettings, place: str, groups: Sequence[Group]) -> None:
+        from agent.daemon.state.sample_moves import delete_samples  # noqa: PLC0415 - much of the agent
+
+        delete_samples(settings, place, groups)
+
+
+STORES: Final = (Samples(),)
+
+
+def _check_marks(folder: Path) -> None:
+    if read_marks(folder / LABELLED) is None:
+        raise Corruption(f"{folder / MARKS} is empty", why="jobs get no samples until they are checked", mend=REWRITE)
+
+
+def _check_samples(path: Path) -> None:
+    mend = f"stop the agent, delete {path.parent}, and start the agent"
+    if path.parent.name == sample_store.WAITING:
+        mend += "; the requests that wait for feedback are lost"
+    else:
+        mend = f"if a backup has the samples, use atoll recover; otherwise they are lost: {mend}"
+    if sample_store.has_lost_content(path.parent):
+        raise Corruption(f"{path} is damaged", why="it is empty", mend=mend)
+    check_header(path, mend)
+    check_content(path, sample_store.FORMAT, mend)
