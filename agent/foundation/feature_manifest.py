@@ -89,6 +89,8 @@ class Manifest(NamedTuple):
     source_origins: tuple[Reference, ...] = ()
     """Each takes the ``SiteSettings``, and returns an ``Origin`` for each source of live data that they name."""
     training: Training = Training()
+    state: tuple[Reference, ...] = ()
+    """Each is a tuple of ``StateStore``: how its files are checked, backed up, restored, moved and erased."""
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
     gateway_routes: tuple[Reference, ...] = ()
