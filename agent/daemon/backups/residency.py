@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.state.sample_moves import forbidden_samples
 from agent.daemon.state.stores import list_backed_up_stores
+from agent.features.learning.daemon.sample_moves import forbidden_samples
 from agent.features.learning.drivers.sample_store import BEGUN_EMPTY, FILE_NAME, is_damaged, read_fact, read_origins
 from agent.foundation.countries import folded
 from agent.foundation.errors import StoreFault

@@ -6,9 +6,9 @@ from contextlib import closing
 from agent.config.sections.datasets import DatasetPart
 from agent.config.sections.site import SitePart
 from agent.config.settings import SiteSettings
-from agent.daemon.state.sample_moves import delete_samples, plan_samples
-from agent.daemon.state.stream_stores import former_file_lists
+from agent.features.learning.daemon.sample_moves import delete_samples, plan_samples
 from agent.features.learning.drivers.sample_store import Sample, SampleStore
+from agent.features.streams.daemon.stream_stores import former_file_lists
 from agent.features.streams.settings.sections import SourcePart
 from agent.features.streams.workers.stream_run import source_spec
 from agent.wire.origin import Origin

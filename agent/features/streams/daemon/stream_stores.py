@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from agent.config.settings import SiteSettings
-from agent.daemon.state.restored_totals import restore_totals
 from agent.daemon.state.store_interface import BackedUpStore, Check, Deletion, Label, LabelFilter, StateStore
 from agent.drivers.database.sqlite_files import damaged_path
 from agent.drivers.database.store_checks import check_store, find_quarantined
 from agent.drivers.system.state_files import delete_durably
+from agent.features.streams.daemon.restored_totals import restore_totals
 from agent.features.streams.drivers import outbox, totals_store
 from agent.features.streams.drivers.inbox_store import keep_only_readings
 from agent.features.streams.drivers.totals_store import DamagedTotals, existing_totals

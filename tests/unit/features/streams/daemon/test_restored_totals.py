@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from agent.daemon.state.restored_totals import restore_totals
+from agent.features.streams.daemon.restored_totals import restore_totals
 from agent.features.streams.drivers.totals_store import Batch, TotalsStore
 from agent.features.streams.logic.totals import Quarter, Series, Totals
 

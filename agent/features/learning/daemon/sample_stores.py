@@ -32,23 +32,23 @@ class Samples(StateStore):
                 yield partial(_check_samples, path)
 
     async def find_obstacles(self, core: "Core", place: str) -> list[str]:
-        from agent.daemon.state.sample_moves import plan_move  # noqa: PLC0415 - much of the agent
+        from agent.features.learning.daemon.sample_moves import plan_move  # noqa: PLC0415 - much of the agent
 
         return (await plan_move(core, place))[0]
 
     def list_deletions(self, core: "Core", place: str) -> Iterator[Deletion]:
-        from agent.daemon.state.sample_moves import forbidden_samples  # noqa: PLC0415 - much of the agent
+        from agent.features.learning.daemon.sample_moves import forbidden_samples  # noqa: PLC0415 - much of the agent
 
         for folder, why in forbidden_samples(core, place):
             yield Deletion(f"the samples of dataset {folder.name}, because {why}", [folder])
 
     async def describe_deleted_records(self, core: "Core", place: str) -> list[str]:
-        from agent.daemon.state.sample_moves import describe_deleted  # noqa: PLC0415 - much of the agent
+        from agent.features.learning.daemon.sample_moves import describe_deleted  # noqa: PLC0415 - much of the agent
 
         return await describe_deleted(core, place)
 
     def clean_up(self, settings: SiteSettings, place: str, groups: Sequence[Group]) -> None:
-        from agent.daemon.state.sample_moves import delete_samples  # noqa: PLC0415 - much of the agent
+        from agent.features.learning.daemon.sample_moves import delete_samples  # noqa: PLC0415 - much of the agent
 
         delete_samples(settings, place, groups)
 
