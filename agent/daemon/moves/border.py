@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from agent.config.data_origins import source_origins
 from agent.config.holding_kinds import ONLY_COPIES
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
@@ -50,7 +51,7 @@ async def obstacles(core: Core, place: str) -> list[str]:
 
     site, settings = core.site, core.settings
     labels = {f"datasets.{name}": dataset.residency for name, dataset in settings.datasets.items()}
-    labels |= {f"sources.{name}": source.residency for name, source in settings.sources.items()}
+    labels |= {f"sources.{source.name}": source.residency for source in source_origins(settings)}
     found = [
         f"the data of [{table}] must stay in {', '.join(label)}: take them off the machine and remove that table, or"
         f" add {place} to its residency"

@@ -6,5 +6,6 @@ MANIFEST = Manifest(
     requires=("learning",),
     commands=Commands("cli/commands.txt", verbs=(Verb("erasure", "Train models", before="label"),)),
     settings=(Section("erasure", "settings:ErasurePart", before="hardware"),),
+    state=("daemon.stores:STORES",),
     early_daemon=("daemon.feature:wire_erasures",),
 )

@@ -6,6 +6,7 @@ MANIFEST = Manifest(
     requires=("streams",),
     commands=Commands("cli/commands.txt", verbs=(Verb("label", "Train models"), Verb("learning", "Train models"))),
     dataset_checks=("cli.required_cases:find_unusable_cases",),
+    state=("daemon.erasure_stores:STORES", "daemon.sample_stores:STORES"),
     gateway_routes=("gateway.feedback:feedback_routes",),
     tap="gateway.tap:make_tap",
     early_daemon=("daemon.feature:wire_learning",),

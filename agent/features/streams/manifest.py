@@ -21,6 +21,7 @@ MANIFEST = Manifest(
             tables="settings.sections:SINKS",
         ),
     ),
+    state=("daemon.stream_stores:STORES",),
     source_origins=("settings.origins:list_origins",),
     gateway_routes=("gateway.stream_events:stream_routes",),
     early_daemon=("daemon.feature:wire_streams",),

@@ -2,13 +2,10 @@
 
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from agent.config.settings import SiteSettings
 from agent.daemon.state.store_interface import Check, StateStore
-from agent.drivers.database.store_checks import check_store, find_quarantined
-from agent.features.erasure.drivers.erasure_order_store import order_store_path
 from agent.features.learning.drivers.erasure_journal import read_journal
 from agent.features.learning.drivers.erasure_record import ErasureRecord
 from agent.features.learning.drivers.open_erasures import OpenErasures
@@ -16,7 +13,7 @@ from agent.foundation.state_entries import StateFolder
 
 
 class Erasures(StateStore):
-    """The unfinished erasures, the journal, the orders, and the record of each data set."""
+    """The unfinished erasures, the journal, and the record of each data set."""
 
     entry = StateFolder.ERASURES
     position = 10
@@ -24,12 +21,8 @@ class Erasures(StateStore):
     def list_checks(self, settings: SiteSettings) -> Iterator[Check]:
         yield OpenErasures(settings.state_dir).read
         yield partial(read_journal, settings.state_dir)
-        yield partial(check_store, order_store_path(settings.state_dir))
         for folder in sorted(settings.samples_dir.glob("*/")):
             yield ErasureRecord(settings.samples_dir, folder.name).check
-
-    def list_quarantined(self, settings: SiteSettings) -> list[Path]:
-        return find_quarantined(order_store_path(settings.state_dir))
 
 
 STORES: Final = (Erasures(),)

@@ -11,6 +11,7 @@ from contextlib import closing
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from agent.config.data_origins import source_origins
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.feature_interface import Core
@@ -18,12 +19,11 @@ from agent.daemon.core.printed_data import empty_logs
 from agent.daemon.core.version_residency import forbidden_versions
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.features.learning.drivers.sample_store import SampleStore, read_origins
-from agent.features.learning.logic.learning_messages import LABELLED
 from agent.foundation.state_entries import StateFolder
 from agent.logic.identity.claims import is_name
 from agent.logic.site.gateway_view import policies
 from agent.logic.training.origin_policy import may_be_in
-from agent.wire.origin import Origin
+from agent.wire.internal.collected_data import LABELLED
 from agent.wire.residency_matching import Group, is_within
 
 
@@ -100,7 +100,7 @@ def delete_samples(settings: SiteSettings, place: str, groups: Sequence[Group]) 
     for name, folder in _stores(settings):
         is_declared = bool(settings.datasets[name].residency)
         with closing(SampleStore(folder)) as store:
-            store.follow_sources(Origin("source", key, source.residency) for key, source in settings.sources.items())
+            store.follow_sources(source_origins(settings))
             gone = [
                 sample
                 for sample in store.samples()

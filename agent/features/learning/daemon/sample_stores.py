@@ -10,9 +10,9 @@ from agent.daemon.state.store_interface import Check, Deletion, StateStore
 from agent.drivers.database.store_checks import check_content, check_header
 from agent.drivers.datasets.labelled_residency import MARKS, REWRITE, read_marks
 from agent.features.learning.drivers import sample_store
-from agent.features.learning.logic.learning_messages import LABELLED
 from agent.foundation.errors import Corruption
 from agent.foundation.state_entries import StateFolder
+from agent.wire.internal.collected_data import LABELLED
 from agent.wire.residency_matching import Group
 
 if TYPE_CHECKING:

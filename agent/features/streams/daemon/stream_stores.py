@@ -18,6 +18,7 @@ from agent.features.streams.drivers.inbox_store import keep_only_readings
 from agent.features.streams.drivers.totals_store import DamagedTotals, existing_totals
 from agent.features.streams.logic.source_spec import finished_files_name
 from agent.features.streams.settings.drawn_shapes import read_drawings
+from agent.features.streams.settings.sections import SourcePart
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.wire.documents.stream import Stream
 from agent.wire.residency_matching import Group, is_within
@@ -137,6 +138,8 @@ STORES: Final = (Drawings(), WaitingRecords(), Totals(), SourceNames())
 def former_file_lists(settings: SiteSettings, streams: Iterable[str]) -> list[Path]:
     """Return the lists of watched files whose source or stream is gone, so that nothing says where they may be."""
     used = {
-        finished_files_name(stream, name, source.url) for stream in streams for name, source in settings.sources.items()
+        finished_files_name(stream, name, source.url)
+        for stream in streams
+        for name, source in settings.get_tables(SourcePart).items()
     }
     return [file for file in settings.streams_dir.glob("folder-*") if file.name.removesuffix("-journal") not in used]
