@@ -12,6 +12,7 @@ from agent.cli.recovery.workspace import Workspace
 from agent.cli.shared.output import utc
 from agent.cli.shared.text_files import read_text
 from agent.cli.site.backup_samples import datasets_in
+from agent.config.data_origins import source_origins
 from agent.config.delegation import settings_in
 from agent.config.holding_kinds import AWAITED_FEEDBACK, EVENTS, HISTORY, SNAPSHOTS
 from agent.config.layers import read_own
@@ -101,10 +102,10 @@ def describe_lost_disk(config: Path, settings: SiteSettings, backups: Sequence[S
     collecting = [name for name, dataset in settings.datasets.items() if dataset.collect]
     if backups and (lacking := sorted(set(collecting).difference(datasets_in(settings.samples_dir)))):
         report.lost.append(f"all samples and labels of {listed(lacking)}, which the backup does not have")
-    if backups and settings.sources:
+    if backups and source_origins(settings):
         report.lost.append(f"totals of streams and drawn lines from after {utc(backups[0].made_at)}")
     kinds = [HISTORY]
-    if settings.sources or not backups:  # without a backup, its former settings are not known
+    if source_origins(settings) or not backups:  # without a backup, its former settings are not known
         kinds += [EVENTS, SNAPSHOTS]
     if collecting or not backups:
         kinds.append(AWAITED_FEEDBACK)

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from agent.config.data_origins import source_origins
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.state.stores import list_backed_up_stores
 from agent.features.learning.daemon.sample_moves import forbidden_samples
@@ -22,7 +23,7 @@ async def list_labels(core: Core) -> set[tuple[str, ...]]:
     """Return the labels of all that has figures in every backup: data sets, sources, jobs and totals."""
     settings, site = core.settings, core.site
     labels = {dataset.residency for dataset in settings.datasets.values()}
-    labels |= {source.residency for source in settings.sources.values()}
+    labels |= {source.residency for source in source_origins(settings)}
     of_jobs = {machine.job.residency for machine in site.site_jobs.machines.values()}
     # A site outside a job's residency does not have its figures.
     labels |= {label for label in of_jobs if is_within(site.identity.claims.jurisdiction, label, site.trust.groups)}

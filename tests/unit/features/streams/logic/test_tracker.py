@@ -16,7 +16,7 @@ from agent.workers.runtime.tensors import array_of, write_answer
 from tests.cameras import vtest
 
 pytestmark = pytest.mark.slow
-PEOPLE = Path(__file__).parents[4] / "examples/people"
+PEOPLE = Path(__file__).parents[5] / "examples/people"
 CROSSINGS = 31
 """Model-labelled, in a picture of the line's column over time: the first 780 frames, rows 72 to 504."""
 
