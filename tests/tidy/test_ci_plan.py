@@ -11,7 +11,7 @@ from tests.runner.tiers import RecordedFile, area_of, read_files
 
 FILES = [
     RecordedFile(f"{folder}/test_{number}.py", "system", 10, 10)
-    for folder in ("process/jobs", "process/mesh", "process/streams", "unit/logic/streams")
+    for folder in ("process/jobs", "process/mesh", "process/streams", "unit/features/streams/logic")
     for number in range(10)
 ]
 

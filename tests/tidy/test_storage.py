@@ -50,7 +50,8 @@ OTHER_SYNCS = {
     "drivers/system/directory_fsync_and_listing.py": 1,
 }
 FEATURE = re.compile(r"^features/\w+/")
-KEEPERS_OF_STATE = ("config/", "daemon/", "drivers/", "gateway/", "installer/", "workers/learning/", "workers/streams/")
+KEEPERS_OF_STATE = ("config/", "daemon/", "drivers/", "gateway/", "installer/")
+WORKERS_WITH_STATE = ("features/learning/workers/", "features/streams/workers/")
 OTHER_OVERWRITES = {
     "config/example.py": 1,  # from here on: a command's output
     "features/streams/workers/annotated_video.py": 1,
@@ -103,7 +104,11 @@ def test_no_file_is_replaced_by_hand(sources):
 
 
 def test_no_state_is_overwritten_in_place(sources):
-    keepers = {name: text for name, text in sources.items() if FEATURE.sub("", name).startswith(KEEPERS_OF_STATE)}
+    keepers = {
+        name: text
+        for name, text in sources.items()
+        if FEATURE.sub("", name).startswith(KEEPERS_OF_STATE) or name.startswith(WORKERS_WITH_STATE)
+    }
     assert count_uses(OVERWRITES, keepers) == OTHER_OVERWRITES, "use replace_file"
 
 

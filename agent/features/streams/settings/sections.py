@@ -7,15 +7,13 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 from urllib.parse import urlsplit
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
 from agent.config.sections.maintenance import is_time_zone
 from agent.config.sections.pasted_secrets import token_in_camera_url, token_in_url
 from agent.config.sections.strictness import is_turned_off, is_withdrawn
-from agent.features.streams.logic.sink_addresses import sink_url, topic_of
-from agent.features.streams.logic.source_spec import SILENT_AFTER_S, Framing, SourceSpec
 from agent.features.streams.settings.sensor_fields import (
     FIELDS_MAX,
     MAPPING_KEYS,
@@ -23,8 +21,12 @@ from agent.features.streams.settings.sensor_fields import (
     message_path,
     sensor_fields,
 )
+from agent.features.streams.settings.sink_addresses import sink_url, topic_of
 from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, NamedTables, NamesPath, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
+
+if TYPE_CHECKING:
+    from agent.features.streams.logic.source_spec import Framing, SourceSpec
 
 SOURCES_MAX = 128
 """Each camera has processes of its own."""
@@ -239,8 +241,10 @@ class SourcePart(NamesPath):
     key_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/pumps.key")
     """PEM file with the key of `certificate_file`."""
 
-    def spec(self, name: str, site: str = "", **more: Any) -> SourceSpec:
+    def spec(self, name: str, site: str = "", **more: Any) -> "SourceSpec":
         """Return what opens this source; ``more``: the fields that a stream decides."""
+        from agent.features.streams.logic.source_spec import SILENT_AFTER_S, SourceSpec  # noqa: PLC0415 - only where a source is read
+
         more["file_time"] = self.file_time
         more |= {"client_id": self.client_id.replace("{site}", site), "expected_devices": self.expected_devices}
         more["framing"] = self.framing
@@ -254,8 +258,10 @@ class SourcePart(NamesPath):
         return SourceSpec(name, self.url, self.user, **(files | more))
 
     @property
-    def framing(self) -> Framing:
+    def framing(self) -> "Framing":
         """How the decoder shapes the picture."""
+        from agent.features.streams.logic.source_spec import Framing  # noqa: PLC0415 - only where a source is read
+
         width, height = map(int, (self.aspect_ratio or "0:1").split(":"))
         masks = tuple(tuple((float(x), float(y)) for x, y in corners) for corners in self.motion_masks.values())
         return Framing(width / height, self.rotate, tuple(map(float, self.crop)), self.width_max or 0, masks)

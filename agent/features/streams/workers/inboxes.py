@@ -18,8 +18,8 @@ from agent.features.streams.drivers.mqtt_client import MqttSession
 from agent.features.streams.logic.inbox import AGE_S_MAX, Inbox, Key
 from agent.features.streams.logic.liveness import Devices
 from agent.features.streams.logic.sensor_values import read_message
-from agent.features.streams.logic.sink_addresses import topic_of
 from agent.features.streams.logic.source_spec import SourceSpec
+from agent.features.streams.settings.sink_addresses import topic_of
 from agent.features.streams.workers.sources.intake import Intake, broker_of, login_of
 from agent.features.streams.workers.stopped_streams import StoppedStreams
 from agent.foundation.errors import AtollError, StoreFault

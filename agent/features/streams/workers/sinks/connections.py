@@ -32,8 +32,8 @@ from agent.features.streams.drivers.mqtt_client import (
     tls_context,
     unreachable,
 )
-from agent.features.streams.logic.sink_addresses import PLACEHOLDER, sink_url, topic_of
 from agent.features.streams.settings.sections import SinkPart
+from agent.features.streams.settings.sink_addresses import PLACEHOLDER, sink_url, topic_of
 from agent.features.streams.workers.sinks.mqtt_status import DEFAULT_TOPIC, LEFT_OVER_MAX, Statuses, StatusTopics
 from agent.foundation.errors import AtollError, Busy, ConfigError, Refused
 from agent.foundation.text_file_encoding import decode_text, first_line

@@ -11,8 +11,8 @@ from typing import Final
 from agent.drivers.system.clock import monotonic_s
 from agent.features.streams.logic.inbox import Inbox, Message
 from agent.features.streams.logic.sensor_rows import RowMapper
-from agent.features.streams.logic.sink_addresses import topic_of
 from agent.features.streams.logic.source_spec import Fault
+from agent.features.streams.settings.sink_addresses import topic_of
 from agent.features.streams.workers.sources.inbox_reader import InboxReader
 from agent.features.streams.workers.sources.intake import Intake, IntakeOf
 from agent.features.streams.workers.sources.sharing import stop

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from agent.features.streams.drivers.mqtt_client import Broker, MqttSession
-from agent.features.streams.logic.sink_addresses import topic_of
+from agent.features.streams.settings.sink_addresses import topic_of
 from agent.foundation.errors import ConfigError, Refused, Unreachable
 from tests.mosquitto import Mosquitto
 
