@@ -9,7 +9,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from agent.config.settings import SiteSettings
 from agent.cli.recovery.database import add_mesh, add_state, opened
 from agent.cli.recovery.report import Report, list_changed_settings, listed
 from agent.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
@@ -22,6 +21,7 @@ from agent.cli.site.new_site_files import write_new_settings
 from agent.cli.site.restore import keep_restrictions, make_replaced_folder, move_site
 from agent.config.initial_config_file import render, with_values
 from agent.config.read import FILE_BYTES_MAX, parse
+from agent.config.settings import SiteSettings
 from agent.daemon.core.note_state import SECRET_FILE
 from agent.daemon.core.startup_state_loading import mark_restored
 from agent.daemon.state.stores import BACKED_UP, list_backed_up_stores, require_readable

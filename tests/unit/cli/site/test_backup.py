@@ -14,13 +14,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.daemon.state import stores
 from agent.cli.doctor.state_files import find_damage
 from agent.cli.shared import service_user
 from agent.cli.site import backup, backup_file
 from agent.config.read import load
 from agent.daemon.core.revoked_code import copy_revocations
 from agent.daemon.core.startup_state_loading import BOOT_EPOCH_JUMP, barred_because, raise_boot_epoch
+from agent.daemon.state import stores
 from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
