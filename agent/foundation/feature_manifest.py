@@ -91,6 +91,9 @@ class Manifest(NamedTuple):
     training: Training = Training()
     state: tuple[Reference, ...] = ()
     """Each is a tuple of ``StateStore``: how its files are checked, backed up, restored, moved and erased."""
+    state: tuple[Reference, ...] = ()
+    """Each is a tuple of ``StateStore``: how its files are checked, backed up, restored, moved and erased."""
+    training: Training = Training()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
     gateway_routes: tuple[Reference, ...] = ()
