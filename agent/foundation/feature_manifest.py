@@ -88,9 +88,6 @@ class Manifest(NamedTuple):
     settings: tuple[Section, ...] = ()
     source_origins: tuple[Reference, ...] = ()
     """Each takes the ``SiteSettings``, and returns an ``Origin`` for each source of live data that they name."""
-    training: Training = Training()
-    state: tuple[Reference, ...] = ()
-    """Each is a tuple of ``StateStore``: how its files are checked, backed up, restored, moved and erased."""
     state: tuple[Reference, ...] = ()
     """Each is a tuple of ``StateStore``: how its files are checked, backed up, restored, moved and erased."""
     training: Training = Training()

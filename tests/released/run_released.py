@@ -42,7 +42,9 @@ CHOSEN = (
 )
 # Modules are no interface, but one import that fails would keep a whole file of tests from running.
 MOVED_IMPORTS = {
-    "from agent.logic.learning.persons import keys_in\n": "from agent.logic.learning.request_keys import keys_in\n",
+    "from agent.logic.bundles.persons import keys_in\n": (
+        "from agent.features.learning.logic.request_keys import keys_in\n"
+    ),
     "from agent.logic.hardware import machine_type_profiles": (
         "import agent.drivers.hardware.profile_files as machine_type_profiles"
     ),
