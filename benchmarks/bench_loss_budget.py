@@ -52,7 +52,7 @@ from agent.logic.learning.loss_account import Day, strike_balance
 from agent.logic.learning.metrics import Totals, added, totals_of
 from agent.wire.boosted_trees import BINNING_ROUNDS
 from agent.wire.membership_records import Comparison
-from tests.unit.workers.trees_bench import Sites, job_of, outputs_of, write_table
+from tests.unit.features.trees.workers.trees_bench import Sites, job_of, outputs_of, write_table
 
 YEARS = 12
 LOOK_BACK_DAYS = 14 + 2 * LABEL_DAYS

@@ -18,7 +18,7 @@ import numpy as np
 from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor
 from sklearn.metrics import balanced_accuracy_score, mean_absolute_error
 
-from agent.logic.federation.job_spec_trees_keys import DEFAULTS
+from agent.features.trees.logic.job_keys import DEFAULTS
 from agent.wire.boosted_trees import BINNING_ROUNDS
 from tests.llama_cpp_programs import CACHE
 

@@ -23,7 +23,7 @@ from sklearn.metrics import roc_auc_score
 from sklearn.model_selection import KFold
 from training_processes import FOLDER
 
-from tests.unit.workers.trees_bench import Sites, job_of, outputs_of, write_table
+from tests.unit.features.trees.workers.trees_bench import Sites, job_of, outputs_of, write_table
 
 TITLE = "Boosted trees at four uneven sites, in one process"
 PEERS = FOLDER / "xgboost"

@@ -10,6 +10,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Annotated, Any, Literal
 
+from agent.features.trees.logic.job_keys import TreesTable, defaults_of_trees, problems_of_settings, problems_of_trees
+from agent.features.trees.logic.permission import SUBTRACTED
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.toml_reading import (
@@ -43,15 +45,8 @@ from agent.logic.federation.job_spec_privacy_keys import (
     problems_of_privacy,
     without_regions,
 )
-from agent.logic.federation.job_spec_trees_keys import (
-    TreesTable,
-    defaults_of_trees,
-    problems_of_settings,
-    problems_of_trees,
-)
 from agent.logic.training.budget.noise_shares import range_problem
 from agent.logic.training.data_statistics.request import Columns
-from agent.logic.training.trees_permission import SUBTRACTED
 from agent.wire import messagepack_codec
 from agent.wire.boosted_trees import Trees
 from agent.wire.catalog_documents import (

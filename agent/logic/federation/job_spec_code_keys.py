@@ -8,10 +8,10 @@ from typing import Any
 
 from packaging.requirements import InvalidRequirement, Requirement
 
+from agent.features.trees.logic.job_keys import OF_DATA
 from agent.foundation.toml_reading import Matches, Problem
 from agent.logic.bundles.code_bundle import ARGUMENTS_CHARS_MAX, CLASSES_MAX, TEXT_CHARS_MAX
 from agent.logic.bundles.column_kinds import TYPES
-from agent.logic.federation.job_spec_trees_keys import OF_DATA
 from agent.wire.boosted_trees import TREES
 
 BUNDLED = (

@@ -11,6 +11,7 @@ from fnmatch import fnmatchcase
 from random import Random
 from types import MappingProxyType
 
+from agent.features.trees.logic.permission import trees_refusal
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest, JobId, SiteId, short
@@ -42,7 +43,6 @@ from agent.logic.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.logic.site.unreachable_reason_codes import NO_ANSWER
 from agent.logic.training.job_terms import terms_digest, with_terms
 from agent.logic.training.privacy_floor import PrivacyFloor, floor_refusal
-from agent.logic.training.trees_permission import trees_refusal
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job, Key, ModelVersion
 from agent.wire.documents.kinds import capability_for_job

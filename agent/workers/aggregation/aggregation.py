@@ -12,6 +12,7 @@ from typing import Final
 import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
+from agent.features.trees.workers.boosting.growth import grow
 from agent.foundation.errors import UsageError
 from agent.logic.training.parameter_header import CONTROL
 from agent.logic.training.secure_sums.worker_messages import AddWords, UnmaskSum
@@ -52,7 +53,6 @@ from agent.workers.aggregation.rule import Rule
 from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.aggregation.updates import InvalidUpdates, Updates
 from agent.workers.sandbox.sandbox import confine
-from agent.workers.trees.growth import grow
 
 RULES: Final[Mapping[str, type[Rule]]] = {
     module.name: import_module(f"{rules.__name__}.{module.name}").RULE for module in iter_modules(rules.__path__)

@@ -27,6 +27,9 @@ from torch.nn.parameter import is_lazy
 from agent.drivers.datasets.data_format_detection import paths_read
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.drivers.system.library_threads import POOL_VARIABLES, with_stacks
+from agent.features.trees.workers.recipe.columns import bundle_of as bundle_of_trees
+from agent.features.trees.workers.recipe.columns import rows_of as rows_of_trees
+from agent.features.trees.workers.recipe.trainer import TreesTrainer
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
 from agent.logic.hardware.visible_gpus import training_gpus
@@ -132,9 +135,6 @@ from agent.workers.training.private.row_samples import RowSamples
 from agent.workers.training.private.row_trial import RowTrial
 from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
-from agent.workers.training.recipes.trees.columns import bundle_of as bundle_of_trees
-from agent.workers.training.recipes.trees.columns import rows_of as rows_of_trees
-from agent.workers.training.recipes.trees.trainer import TreesTrainer
 from agent.workers.training.seeding import seed_everything, seed_secretly
 from agent.workers.training.start_parameters import start_from
 from agent.workers.training.state_dicts import (

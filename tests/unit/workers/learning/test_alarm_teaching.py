@@ -20,9 +20,9 @@ from agent.workers.data.taught_alarms import with_alarms
 from agent.workers.learning import alarm_teaching, candidate_checks
 from agent.workers.learning.alarm_teaching import teach_alarms
 from agent.workers.training.trainer import CODE_PREFIX, Trainer
+from tests.unit.features.trees.workers.trees_bench import Sites, ask, job_of, outputs_of, write_table
 from tests.unit.workers.learning.test_failure_scoring import KINDS, VERSIONS, Room
 from tests.unit.workers.training.test_job_code import OWN
-from tests.unit.workers.trees_bench import Sites, ask, job_of, outputs_of, write_table
 
 SENSORS = ("air", "coil", "amps")
 CLASSES = ("ok", "failing")

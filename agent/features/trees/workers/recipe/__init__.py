@@ -1,4 +1,4 @@
 """The recipe ``trees`` in a trainer: its columns, its answers to requests, and its export.
 
-``agent.workers.trees`` has the arithmetic.
+``agent.features.trees.workers.boosting`` has the arithmetic.
 """

@@ -7,10 +7,10 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from agent.features.trees.workers.boosting.binning import finer_cells, fixed_cells
+from agent.features.trees.workers.boosting.fine_binning import FINE_CELLS, MOST, cells_of, count_values
+from agent.features.trees.workers.boosting.forest import BY_TREE, SUMS, Floats, Forest, Integers, Reals, key_of
 from agent.wire.boosted_trees import BINNING_ROUNDS, CELLS
-from agent.workers.trees.binning import finer_cells, fixed_cells
-from agent.workers.trees.fine_binning import FINE_CELLS, MOST, cells_of, count_values
-from agent.workers.trees.forest import BY_TREE, SUMS, Floats, Forest, Integers, Reals, key_of
 
 SUM_MAX: Final = 7.5
 """A secure sum takes changes of up to 8."""

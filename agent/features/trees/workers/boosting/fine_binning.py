@@ -15,9 +15,9 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from agent.features.trees.workers.boosting.binning import cut_places, fixed_cells
+from agent.features.trees.workers.boosting.forest import Integers, Reals, value_of
 from agent.wire.boosted_trees import CELLS
-from agent.workers.trees.binning import cut_places, fixed_cells
-from agent.workers.trees.forest import Integers, Reals, value_of
 
 FINE_CELLS: Final = (CELLS - 1) // 3
 """Each has a count and two coordinates. The last number of a column counts its dates."""

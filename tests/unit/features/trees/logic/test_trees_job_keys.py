@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from agent.features.trees.logic.permission import trees_refusal
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId
 from agent.logic.federation.job_spec import parse_job_spec
-from agent.logic.training.trees_permission import trees_refusal
 from agent.wire.catalog_documents import Job, Privacy, Repeat
 from agent.wire.documents.kinds import BODIES
 

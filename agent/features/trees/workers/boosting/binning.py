@@ -12,8 +12,8 @@ from typing import Final
 
 import numpy as np
 
+from agent.features.trees.workers.boosting.forest import BITS, NO_CUT, Integers, key_of, value_of
 from agent.wire.boosted_trees import CELLS
-from agent.workers.trees.forest import BITS, NO_CUT, Integers, key_of, value_of
 
 FIXED: Final = CELLS // 2
 WIDTH: Final = (1 << BITS) // FIXED

@@ -9,11 +9,11 @@ from typing import Any, Final
 import numpy as np
 from onnx import TensorProto, helper, numpy_helper
 
+from agent.features.trees.workers.boosting.forest import Forest
 from agent.logic.serving.inheritance.contract import read_contract
 from agent.logic.serving.named.model_names import CLASS, DATE, NUMBER, Column, ModelNames, Prediction, Term
 from agent.wire.data_report import ColumnInfo
 from agent.workers.training.inherited_file import published_parts
-from agent.workers.trees.forest import Forest
 
 INPUT: Final = "features"
 AT_MOST, MEMBER = 0, 6

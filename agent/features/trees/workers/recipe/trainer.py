@@ -10,6 +10,10 @@ import numpy as np
 import torch
 from torch.nn.functional import cross_entropy
 
+from agent.features.trees.workers.boosting.fine_binning import MOST
+from agent.features.trees.workers.boosting.forest import SUMS, Forest
+from agent.features.trees.workers.boosting.histograms import Rows
+from agent.features.trees.workers.recipe.columns import bundle_of, dates_of, rows_of, separators_of
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.answer_checks import HELD_OUT, NAMES, SOME_HELD_OUT
 from agent.logic.training.code_report_filter import NOT_EQUAL, NOT_RUN, START_DIFFERS
@@ -39,10 +43,6 @@ from agent.workers.training.answers.answer_numbers import shortened, unpacked
 from agent.workers.training.export import ERROR_MAX, OnnxModel
 from agent.workers.training.metric_counting import count_classes, count_values
 from agent.workers.training.metrics_validation import as_logits
-from agent.workers.training.recipes.trees.columns import bundle_of, dates_of, rows_of, separators_of
-from agent.workers.trees.fine_binning import MOST
-from agent.workers.trees.forest import SUMS, Forest
-from agent.workers.trees.histograms import Rows
 
 TRIAL_ROWS = 2000
 """Made-up rows on which an export is compared with the trees."""
@@ -175,7 +175,7 @@ class TreesTrainer:
         return self._rows[1]
 
     def _export(self, forest: Forest, file: str, columns: Sequence[ColumnInfo]) -> Written:
-        from agent.workers.training.recipes.trees.export import to_onnx  # noqa: PLC0415 - it loads ONNX
+        from agent.features.trees.workers.recipe.export import to_onnx  # noqa: PLC0415 - it loads ONNX
 
         content = to_onnx(forest, self._job.contract, columns)
         if (error := _error(content, forest, _made_up_rows(forest))) > ERROR_MAX:

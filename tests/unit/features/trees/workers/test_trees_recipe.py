@@ -11,6 +11,7 @@ from sklearn.ensemble import HistGradientBoostingRegressor
 from sklearn.metrics import roc_auc_score
 
 from agent.cli.jobs.model_use import names_in
+from agent.features.trees.workers.boosting.forest import SUMS, Forest
 from agent.foundation.errors import Malformed
 from agent.logic.federation.state.region import regional
 from agent.logic.training.code_report_filter import BELOW_MINIMUM
@@ -26,8 +27,7 @@ from agent.wire.catalog_documents import Region
 from agent.wire.data_minimum import Minimum
 from agent.workers.aggregation.parameter_files import Parameters, parse, write
 from agent.workers.training.trainer import Trainer
-from agent.workers.trees.forest import SUMS, Forest
-from tests.unit.workers.trees_bench import Sites, aggregate, ask, job_of, outputs_of, write_table
+from tests.unit.features.trees.workers.trees_bench import Sites, aggregate, ask, job_of, outputs_of, write_table
 
 SMALL = {"depth": 3, "bins": 16}
 WARDS = [f"ward {number}" for number in range(100)]

@@ -6,13 +6,13 @@ import numpy as np
 from numpy.typing import NDArray
 from torch import Tensor
 
+from agent.features.trees.workers.boosting.histograms import Rows
 from agent.logic.bundles.code_bundle import Classes, CodeBundle
 from agent.logic.bundles.column_kinds import DATES, EXACT, TEXT, listed_columns
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.boosted_trees import Trees
 from agent.wire.internal.learning_messages import TaughtAlarm
 from agent.workers.data.column_table import ColumnTable
-from agent.workers.trees.histograms import Rows
 
 
 def bundle_of(trees: Trees) -> CodeBundle:

@@ -10,11 +10,11 @@ import xgboost
 from scipy.special import softmax
 from sklearn.metrics import log_loss
 
+from agent.features.trees.workers.boosting.forest import Forest
 from agent.logic.training.trainer_messages import CheckRequest, EvaluateRequest
-from agent.workers.trees.forest import Forest
 from tests.effort import PROVES
-from tests.unit.workers.training.recipes.test_trees import sites_of, slope, tensors_of
-from tests.unit.workers.trees_bench import Sites, ask, outputs_of
+from tests.unit.features.trees.workers.test_trees_recipe import sites_of, slope, tensors_of
+from tests.unit.features.trees.workers.trees_bench import Sites, ask, outputs_of
 
 ROWS = 1500
 SHAPES = {

@@ -11,12 +11,12 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from agent.features.trees.workers.boosting.binning import FIXED, cuts_between, finer_cells, quantile_cells
+from agent.features.trees.workers.boosting.fine_binning import FINE_CELLS, CellCounts, cells_of
+from agent.features.trees.workers.boosting.forest import SUMS, Floats, Forest, Integers, Reals, key_of, value_of
 from agent.foundation.errors import Malformed
 from agent.wire.boosted_trees import BINNING_ROUNDS, CELLS, Trees
 from agent.wire.catalog_documents import Job
-from agent.workers.trees.binning import FIXED, cuts_between, finer_cells, quantile_cells
-from agent.workers.trees.fine_binning import FINE_CELLS, CellCounts, cells_of
-from agent.workers.trees.forest import SUMS, Floats, Forest, Integers, Reals, key_of, value_of
 
 GAIN_MIN: Final = 1e-6
 """A smaller gain comes from rounding; as in XGBoost."""

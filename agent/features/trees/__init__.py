@@ -1,0 +1,1 @@
+"""The recipe ``trees``: gradient-boosted trees on the tables of many sites."""

@@ -1,0 +1,1 @@
+"""Reads from the settings which columns the recipe may use."""

@@ -1,0 +1,1 @@
+"""What the trainer and the aggregation process do for the recipe."""
