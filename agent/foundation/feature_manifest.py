@@ -47,6 +47,21 @@ class Section(NamedTuple):
     """The core's section that follows it in the example file and the manual; empty: it comes last."""
 
 
+class Recipe(NamedTuple):
+    """A way to train that is no PyTorch model. Its settings in a job's document belong to ``wire``."""
+
+    name: str
+    """As in ``Job.optional_recipe``. It is also the value of ``recipe`` in a job file, and the name of its table."""
+    keys: Reference
+    """A ``RecipeKeys``, for those who read job files."""
+    permission: Reference
+    """Takes the ``SiteSettings``, and returns a ``RecipePermission`` for the control process."""
+    trainer: Reference
+    """A ``RecipeTraining``, for the trainer."""
+    finish_round: Reference
+    """A ``FinishRound``, for the aggregation process."""
+
+
 class Launcher(NamedTuple):
     """Trains rounds on a site's hosts. It is imported only where ``[training.launcher]`` has a command."""
 
@@ -63,6 +78,7 @@ class Training(NamedTuple):
     What a job or a site's settings ask for, and no feature has registered, is refused.
     """
 
+    recipes: tuple[Recipe, ...] = ()
     launchers: tuple[Launcher, ...] = ()
 
 

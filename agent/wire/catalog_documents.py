@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Literal, Self
 
 from agent.foundation.ids import Digest, JobId
-from agent.wire.boosted_trees import Trees
+from agent.wire.boosted_trees import TREES, Trees
 from agent.wire.limits import (
     DOCUMENT_BYTES_MAX,
     GOLDEN_CHARS_MAX,
@@ -492,6 +492,11 @@ class Job(Body):
     """No metric holds the model back (``agent.logic.federation.rounds.publication_gate``), as at older aggregators."""
     is_start_altered: bool = omitted(False)
     """With this job's base or code, ``start`` may give other answers than it did in ``start_job``."""
+
+    @property
+    def optional_recipe(self) -> str:
+        """The recipe whose settings it has, which a feature brings; empty: it trains a PyTorch model."""
+        return TREES if self.trees else ""
 
     @property
     def is_protected(self) -> bool:

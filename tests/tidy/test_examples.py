@@ -14,6 +14,7 @@ from agent.cli.parser import build
 from agent.config.read import parse
 from agent.config.settings import SiteSettings
 from agent.daemon.core import site_questions
+from agent.drivers.system.training_extensions import load_recipe_keys
 from agent.features.trees.logic.job_keys import TreesTable
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.gateway.openai.document import openai_document
@@ -74,7 +75,7 @@ def test_commands_are_understood(example: Example, monkeypatch: pytest.MonkeyPat
 
 def read_job(text: str, _: str) -> object:
     given = tomllib.loads(text)
-    return parse_job_spec(given if "code" in given else {**JOB, **given})
+    return parse_job_spec(given if "code" in given else {**JOB, **given}, recipes=load_recipe_keys())
 
 
 def reader_of(tables: dict[str, Any]) -> Callable[[str, str], object]:

@@ -28,6 +28,7 @@ from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.cli.trust.submitters import is_submitter
+from agent.drivers.system.training_extensions import load_recipe_keys
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import parse_toml
 from agent.logic.bundles.code_bundle import CodeBundle
@@ -117,7 +118,7 @@ def read_job_file(file: Path) -> tuple[Json, JobSpec]:
     """Return the keys of a job file and what they mean; raises with every mistake in it."""
     text = read_text(file, FILE_BYTES_MAX)
     raw = parse_toml(text, file)
-    return raw, parse_job_spec(raw, text)
+    return raw, parse_job_spec(raw, text, load_recipe_keys())
 
 
 def _warn(*warnings: str | None) -> None:

@@ -35,6 +35,7 @@ from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
 from agent.drivers.system.installed_packages import version_of
+from agent.drivers.system.training_extensions import load_recipe_keys
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.ids import JobId
 from agent.foundation.toml_reading import parse_toml
@@ -95,7 +96,7 @@ def try_job(args: argparse.Namespace) -> int:
     file = Path(args.file)
     text = read_text(file, FILE_BYTES_MAX)
     raw = parse_toml(text, args.file)
-    spec = parse_job_spec(raw, text)
+    spec = parse_job_spec(raw, text, load_recipe_keys())
     if args.rounds and not spec.evaluate_only:
         spec = replace(spec, rounds=args.rounds)
     if not args.data.exists():

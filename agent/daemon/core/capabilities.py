@@ -11,6 +11,7 @@ from agent.drivers.system.clock import second_of_day
 from agent.drivers.system.extras import MODULES, package_advice, site_advice
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.system.installed_packages import version_of, wheel_tags
+from agent.drivers.system.training_extensions import load_recipes
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.logic.catalog.deployment_site_matching import Abilities
 from agent.logic.hardware.runtime_settings import Hardware
@@ -54,8 +55,8 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         maintenance=settings.maintenance.schedule,
         only_upgrade=settings.upgrades.only,
         dataset_labels={name: part.residency for name, part in settings.datasets.items()},
-        dataset_trees={
-            name: ("*",) if part.code == "signers" else part.trees for name, part in settings.datasets.items()
+        recipe_permissions={
+            name: read(settings) for name, read in load_recipes(lambda recipe: recipe.permission).items()
         },
         dataset_persons={name: part.person for name, part in settings.datasets.items()},
         dataset_floors={name: part.privacy for name, part in settings.datasets.items()},

@@ -13,6 +13,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import name_some
 from agent.daemon.models.served_metadata import list_callers
 from agent.drivers.processes.gateway_client import GatewayClient
+from agent.drivers.system.training_extensions import load_recipe_keys
 from agent.foundation.errors import AtollError
 from agent.logic.federation.job_spec import JobSpec, parse_job_spec
 from agent.logic.serving.inheritance.probing import PATTERNS, Probe
@@ -32,7 +33,8 @@ async def answer_contract(core: Core, request: web.Request) -> web.Response:
 
     Keys: as ``find_contract``, target, has_older_sites and older_sites (a text); none outside a learning loop.
     """
-    return answer(await _served(core, parse_job_spec(dict(await read_object(request)))))
+    spec = parse_job_spec(dict(await read_object(request)), recipes=load_recipe_keys())
+    return answer(await _served(core, spec))
 
 
 async def _served(core: Core, spec: JobSpec) -> Json:

@@ -43,6 +43,7 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.drivers.system.training_extensions import load_recipe_keys
 from agent.foundation.errors import Busy, NotFound, Refused
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.foundation.ids import JobId, SiteId
@@ -549,7 +550,7 @@ class AdminJobs:
 
             raw = dict(await read_object(request))
             start_job = str(raw.pop("start_job", ""))
-            spec = parse_job_spec(raw)
+            spec = parse_job_spec(raw, recipes=load_recipe_keys())
             needs = Capability.PUBLISHERS if request.query.get("by_publisher") else Capability.BASE
             job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "", needs)
             moved: Json = {}

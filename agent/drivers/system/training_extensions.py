@@ -3,8 +3,22 @@
 from collections.abc import Callable
 from typing import Any
 
-from agent.drivers.system.feature_registry import list_features, load_all
-from agent.foundation.feature_manifest import Launcher, Reference
+from agent.drivers.system.feature_registry import list_features, load, load_all
+from agent.foundation.feature_manifest import Launcher, Recipe, Reference
+
+
+def load_recipes(part_of: Callable[[Recipe], Reference]) -> dict[str, Any]:
+    """Import one part of each recipe, and return them by the recipes' names."""
+    return {
+        recipe.name: load(feature.qualify(part_of(recipe)))
+        for feature in list_features()
+        for recipe in feature.manifest.training.recipes
+    }
+
+
+def load_recipe_keys() -> dict[str, Any]:
+    """Return the ``recipes`` for ``parse_job_spec``."""
+    return load_recipes(lambda recipe: recipe.keys)
 
 
 def has_launcher() -> bool:

@@ -6,12 +6,11 @@ that drafts the document. Every problem is reported at once, with its line.
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
-from typing import Annotated, Any, Literal
+from types import MappingProxyType
+from typing import Annotated, Any, Literal, Protocol
 
-from agent.features.trees.logic.job_keys import TreesTable, defaults_of_trees, problems_of_settings, problems_of_trees
-from agent.features.trees.logic.permission import SUBTRACTED
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.toml_reading import (
@@ -47,8 +46,8 @@ from agent.logic.federation.job_spec_privacy_keys import (
 )
 from agent.logic.training.budget.noise_shares import range_problem
 from agent.logic.training.data_statistics.request import Columns
+from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.wire import messagepack_codec
-from agent.wire.boosted_trees import Trees
 from agent.wire.catalog_documents import (
     ROUNDS_MAX,
     Correction,
@@ -90,6 +89,36 @@ class RepeatTable:
     labels_new: Annotated[int, Between(0, 10**9)] = 1
     hours_min: Annotated[float, Between(0.0, 24 * DAYS_MAX)] = 24.0
     cycles_max: Annotated[int, Between(1, ROUNDS_MAX)] = ROUNDS_MAX
+
+
+class RecipeTable(Protocol):
+    """The table of a job file that has the settings of a feature's recipe."""
+
+    def job_fields(self, spec: "JobSpec") -> Mapping[str, object]:
+        """Return the fields of ``Job`` that the recipe sets."""
+
+    def find_problems(self, spec: "JobSpec") -> Iterator[Problem]:
+        """Yield the problems of keys that are each right alone."""
+
+    def find_misfit_of_repeat(self, spec: "JobSpec") -> str:
+        """Return what keeps the job from being a standing one, after "repeat does not go with"; empty: nothing."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecipeKeys:
+    """What a feature's recipe adds to the job file."""
+
+    table: type[RecipeTable]
+    """A dataclass with the keys of its table."""
+    defaults: Mapping[str, object]
+    """The job's keys whose default is another one with this recipe."""
+    keys_of_code: tuple[str, ...]
+    """The keys of a job's own code that it has too."""
+    find_problems: Callable[[Mapping[str, Any]], Iterator[Problem]]
+    """Yields its problems with the other keys, which may be wrong themselves. It sees the jobs of all recipes."""
+
+
+NO_RECIPES: Mapping[str, RecipeKeys] = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,15 +237,10 @@ class JobSpec:
     update_bits: Annotated[int, is_update_bits] = 32
     """Bits of each value in a site's update: 32, 8 or 4."""
     privacy: PrivacyTable = field(default_factory=PrivacyTable)
-    trees: TreesTable | None = None
+    trees: RecipeTable | None = None
+    """The source of ``Job.trees``. The recipe declares its keys."""
     repeat: RepeatTable | None = None
     """Train again whenever the sites have new rows."""
-
-    @property
-    def trees_document(self) -> Trees | None:
-        """``trees`` as the job's document has it."""
-        keys = self.classes, self.types, self.time_column, self.group_column
-        return None if self.trees is None else self.trees.document(*keys)
 
     @property
     def is_protected(self) -> bool:
@@ -241,9 +265,8 @@ class JobSpec:
         """
         values = {field.name: getattr(self, field.name) for field in fields(Job) if field.name in _KEYS}
         values |= {"code": b"", "seed": self.seed or 0, "has_seed_zero": self.seed == 0}
-        values["trees"] = trees = self.trees_document
-        if trees and trees.target_classes and not self.best:
-            values["best"] = "-loss"  # with a rare class, accuracy stands still for many trees
+        if self.trees:
+            values |= self.trees.job_fields(self)
         values["privacy"] = replace(self.privacy.document(), group_column=self.protected_column)
         if repeat := self.repeat:
             cycles_max = min(repeat.cycles_max, ROUNDS_MAX // self.rounds)
@@ -351,30 +374,38 @@ def _keys() -> dict[str, DeclaredKey]:
 
 
 _KEYS = _keys()
+_RECIPE_TABLES = tuple(name for name, key in _KEYS.items() if key.kind is RecipeTable)
 
 
-def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
+def parse_job_spec(raw: Mapping[str, Any], text: str = "", recipes: Mapping[str, RecipeKeys] = NO_RECIPES) -> JobSpec:
     """Check every key of a job file.
 
     Args:
         raw: the keys, from TOML or JSON.
         text: the file, if there is one: errors name the line.
+        recipes: those that features bring, by name.
 
     Raises:
         UsageError: with all problems, one a line.
     """
+    for name in _RECIPE_TABLES:
+        if name not in recipes and (name in raw or raw.get("recipe") == name):
+            raise UsageError(describe_missing_recipe(name), mend="use a program that has it, or another recipe")
+    keys = _KEYS | {name: replace(_KEYS[name], kind=recipe.table) for name, recipe in recipes.items()}
+    chosen = next((recipe for name, recipe in recipes.items() if raw.get("recipe") == name), None)
     raw = with_classes_as_text(raw)
     of_detector, raw = [*problems_of_detector(raw)], with_detector_code(raw)
     raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
-    raw = {**defaults_of_trees(raw), **raw, **without_regions(raw)}
+    raw = {**(chosen.defaults if chosen else {}), **raw, **without_regions(raw)}
     if "repeat" in raw:  # waiting for data is what it is for
         raw = {"begin_within_days": DAYS_MAX, **raw}
-    spec, problems = read_table(_KEYS, JobSpec, raw)
-    problems += [*of_detector, *_problems_together(raw)]
-    if spec is not None and not problems and (trees := spec.trees_document):
-        problems += problems_of_settings(
-            trees, rounds=spec.rounds, patience=spec.patience, best=spec.best, is_new=not spec.start
-        )
+    spec, problems = read_table(keys, JobSpec, raw)
+    problems += [*of_detector, *problems_of_code(raw, chosen.keys_of_code if chosen else None)]
+    for recipe in recipes.values():
+        problems += recipe.find_problems(raw)
+    problems += _problems_together(raw)
+    if spec is not None and not problems and spec.trees:
+        problems += spec.trees.find_problems(spec)
     if spec is not None and not problems:
         problems += _problems_of_noise(spec)
         problems += _problems_of_repeat(spec)
@@ -409,8 +440,9 @@ def _problems_of_repeat(spec: JobSpec) -> Iterator[Problem]:
     misfits = {
         "evaluate_only, which makes no model; remove one of them": spec.evaluate_only,
         "regions, which count rounds of their own; leave regions out": spec.regions,
-        f"secure aggregation of trees: {SUBTRACTED}; remove one of them": spec.trees and spec.privacy.secure_sum,
     }
+    if spec.trees and (misfit := spec.trees.find_misfit_of_repeat(spec)):
+        misfits[misfit] = True
     yield from (Problem(("repeat",), f"repeat does not go with {why}") for why, is_set in misfits.items() if is_set)
     if spec.repeat.labels_new and spec.privacy.document().is_enforced:
         text = 'must be 0 with unit = "shard" or "site", where no count of rows leaves a site; hours_min sets the pace'
@@ -446,8 +478,6 @@ def _problems_of_evaluation(raw: Mapping[str, Any]) -> Iterator[Problem]:
 
 def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of keys that do not fit together."""
-    yield from problems_of_code(raw)
-    yield from problems_of_trees(raw)
     yield from problems_of_privacy(raw)
     if raw.get("outer", "none") == "none" and (idle := sorted(raw.keys() & _OF_OUTER)):
         yield Problem((idle[0],), f"{idle[0]} does nothing without outer, e.g. outer = 'momentum'")

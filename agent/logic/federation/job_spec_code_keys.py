@@ -8,11 +8,9 @@ from typing import Any
 
 from packaging.requirements import InvalidRequirement, Requirement
 
-from agent.features.trees.logic.job_keys import OF_DATA
 from agent.foundation.toml_reading import Matches, Problem
 from agent.logic.bundles.code_bundle import ARGUMENTS_CHARS_MAX, CLASSES_MAX, TEXT_CHARS_MAX
 from agent.logic.bundles.column_kinds import TYPES
-from agent.wire.boosted_trees import TREES
 
 BUNDLED = (
     "needs",
@@ -43,10 +41,13 @@ def package_requirement(value: object) -> str | None:
     return None if is_plain else f"is {value!r}; it must be a package, such as numpy>=2"
 
 
-def problems_of_code(raw: Mapping[str, Any]) -> Iterator[Problem]:
-    """Problems of ``recipe``, ``code`` and the keys that belong to them."""
+def problems_of_code(raw: Mapping[str, Any], keys_of_recipe: tuple[str, ...] | None) -> Iterator[Problem]:
+    """Problems of ``recipe``, ``code`` and the keys that belong to them.
+
+    ``keys_of_recipe``: the keys of own code that a feature's recipe has too; None: the job has no such recipe.
+    """
     if "recipe" in raw:
-        yield from _problems_of_recipe(raw)
+        yield from _problems_of_recipe(raw, keys_of_recipe)
     elif not raw.get("code"):
         text = 'the file has neither code nor recipe; add your model, e.g. code = "model.py"'
         yield Problem((), text)
@@ -68,14 +69,14 @@ def problems_of_code(raw: Mapping[str, Any]) -> Iterator[Problem]:
         yield Problem(("arguments",), text)
 
 
-def _problems_of_recipe(raw: Mapping[str, Any]) -> Iterator[Problem]:
+def _problems_of_recipe(raw: Mapping[str, Any], keys_of_recipe: tuple[str, ...] | None) -> Iterator[Problem]:
     if "code" in raw:
         yield Problem(("recipe",), "recipe does not go with code: remove one of them")
-    is_trees = raw["recipe"] == TREES
     for key in (*BUNDLED, "base", "wheels"):
-        if key in raw and "code" not in raw and not (is_trees and key in OF_DATA):
+        if key in raw and "code" not in raw and key not in (keys_of_recipe or ()):
             yield Problem((key,), f"{key} does nothing without code")
-    if not is_trees and raw.get("best", "") not in ("", *OF_RECIPES):
+    has_own_metrics = keys_of_recipe is not None
+    if not has_own_metrics and raw.get("best", "") not in ("", *OF_RECIPES):
         yield Problem(("best",), f"best must be one of {', '.join(OF_RECIPES)}: recipes have no other metric")
 
 

@@ -11,7 +11,6 @@ from fnmatch import fnmatchcase
 from random import Random
 from types import MappingProxyType
 
-from agent.features.trees.logic.permission import trees_refusal
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest, JobId, SiteId, short
@@ -43,6 +42,7 @@ from agent.logic.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.logic.site.unreachable_reason_codes import NO_ANSWER
 from agent.logic.training.job_terms import terms_digest, with_terms
 from agent.logic.training.privacy_floor import PrivacyFloor, floor_refusal
+from agent.logic.training.recipe_permission import recipe_refusal
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job, Key, ModelVersion
 from agent.wire.documents.kinds import capability_for_job
@@ -209,9 +209,8 @@ class SiteJobContext:
         if is_outside and job.privacy.secure_sum:
             return "this site is in none of the job's regions, so its update would be in no secure aggregation"
         floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
-        columns = self.settings.dataset_trees.get(job.dataset, ())
         person = self.settings.dataset_persons.get(job.dataset, "")
-        return trees_refusal(job, columns) or floor_refusal(job, floor, person)
+        return recipe_refusal(job, self.settings.recipe_permissions) or floor_refusal(job, floor, person)
 
     def _loss_refusal(self, job: Job) -> str:
         return FORGOTTEN_SUMS if job.privacy.secure_sum and self.may_have_forgotten(job) else ""

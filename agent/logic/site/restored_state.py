@@ -16,6 +16,7 @@ from agent.logic.federation.state.tombstone import Tombstone
 from agent.logic.site.model_load_overrides import ModelOverride
 from agent.logic.site.transfer_hours import DAY_S
 from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.recipe_permission import RecipePermission
 from agent.logic.upgrades.maintenance_windows import ALWAYS, MaintenanceWindows
 from agent.wire.catalog_documents import Document, Key, ModelVersion, Stamp
 from agent.wire.mesh_calls import Introduction
@@ -119,8 +120,8 @@ class SiteCapabilities:
     """The column that identifies a person, by data set."""
     dataset_floors: Mapping[str, PrivacyFloor] = field(default_factory=dict)
     """The least protection of jobs that use a data set; a data set that is missing here demands none."""
-    dataset_trees: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """The columns of each data set that the recipe ``trees`` may use."""
+    recipe_permissions: Mapping[str, RecipePermission] = field(default_factory=dict)
+    """What each recipe of a feature may use, by its name. Jobs with a recipe that is missing here are refused."""
     dataset_code: Mapping[str, str] = field(default_factory=dict)
     """Whose own code may use each data set: none, approved or signers."""
     code_of_models: str = "approved"

@@ -3,7 +3,7 @@
 It is confined and opens no files: it gets descriptors of the updates and of the result file.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from importlib import import_module
 from pkgutil import iter_modules
@@ -12,9 +12,10 @@ from typing import Final
 import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
-from agent.features.trees.workers.boosting.growth import grow
+from agent.drivers.system.training_extensions import load_recipes
 from agent.foundation.errors import UsageError
 from agent.logic.training.parameter_header import CONTROL
+from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.logic.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.logic.training.trainer_messages import (
     FROM_AGGREGATION,
@@ -58,6 +59,13 @@ RULES: Final[Mapping[str, type[Rule]]] = {
     module.name: import_module(f"{rules.__name__}.{module.name}").RULE for module in iter_modules(rules.__path__)
 }
 """Every file of ``rules``, by name."""
+FinishRound = Callable[[Job, Mapping[str, Floats] | None, Mapping[str, Floats], int], None]
+"""Turns the mean of a round into its parameters, in place.
+
+It takes the job, the parameters that the round began with, the mean, and the total weight of the updates.
+"""
+RECIPES: Final[Mapping[str, FinishRound]] = load_recipes(lambda recipe: recipe.finish_round)
+"""Those of features, imported before the process is confined."""
 
 
 class AggregationWorker:
@@ -172,10 +180,10 @@ class _Round:
             if self._has_controls:  # a block may belong to both files
                 place, take = None, partial(_divide, made, after)
         make_all(rule, wanted, self._threads, place=place, take=take)
-        job = self._job
-        if job.trees and not (job.trees.is_regional or job.evaluate_only):
-            assert base is not None, "trees grow from the round's parameters"
-            grow(job, base.tensors, made.tensors, rule.updates.weight)
+        if name := self._job.optional_recipe:
+            if name not in RECIPES:
+                raise UsageError(describe_missing_recipe(name), mend="let a site that has it aggregate the job")
+            RECIPES[name](self._job, None if base is None else base.tensors, made.tensors, rule.updates.weight)
         return len(made.content)
 
 

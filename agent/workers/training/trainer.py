@@ -27,9 +27,7 @@ from torch.nn.parameter import is_lazy
 from agent.drivers.datasets.data_format_detection import paths_read
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.drivers.system.library_threads import POOL_VARIABLES, with_stacks
-from agent.features.trees.workers.recipe.columns import bundle_of as bundle_of_trees
-from agent.features.trees.workers.recipe.columns import rows_of as rows_of_trees
-from agent.features.trees.workers.recipe.trainer import TreesTrainer
+from agent.drivers.system.training_extensions import load_recipes
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
 from agent.logic.hardware.visible_gpus import training_gpus
@@ -46,6 +44,7 @@ from agent.logic.training.code_report_filter import (
     OWN_LOOP,
     ROWS_TOGETHER,
 )
+from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.logic.training.safetensors_header import parse_tensor_file
 from agent.logic.training.trainer_messages import (
     FROM_TRAINER,
@@ -135,6 +134,7 @@ from agent.workers.training.private.row_samples import RowSamples
 from agent.workers.training.private.row_trial import RowTrial
 from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
+from agent.workers.training.recipes.optional import RecipeTrainer, RecipeTraining
 from agent.workers.training.seeding import seed_everything, seed_secretly
 from agent.workers.training.start_parameters import start_from
 from agent.workers.training.state_dicts import (
@@ -161,6 +161,8 @@ CHECKED_ROWS = 64
 """Held-out rows on which an export is compared with PyTorch if ``evaluate`` does not call the model itself."""
 CODE_PREFIX = "code-"
 """Start of the name of the source files' folder; the process id follows, since an export is a second process."""
+OPTIONAL_RECIPES: dict[str, RecipeTraining] = load_recipes(lambda recipe: recipe.trainer)
+"""Those of features. The fork server imports them once for all trainers."""
 
 
 class Trainer:
@@ -187,8 +189,8 @@ class Trainer:
         self._job: Job | None = None
         self._bundle: CodeBundle | None = None
         self._code: JobCode | None = None
-        self._trees: TreesTrainer | None = None
-        """Answers the requests instead, if the job's recipe is ``trees``."""
+        self._recipe_trainer: RecipeTrainer | None = None
+        """Answers the requests instead, if a feature brings the job's recipe."""
         self._base: BaseModel | None = None
         """The fixed part of the model."""
         self._unused: Sequence[str] = ()
@@ -238,8 +240,8 @@ class Trainer:
             torch.cuda.empty_cache()  # the models that this site serves may need it
 
     def _answer(self, message: object, descriptors: list[int]) -> object:  # noqa: C901, PLR0912, PLR0911 - one case a request
-        if self._trees is not None and not isinstance(message, PrepareRequest | UseRequest):
-            return self._trees.answer(message, descriptors)
+        if self._recipe_trainer is not None and not isinstance(message, PrepareRequest | UseRequest):
+            return self._recipe_trainer.answer(message, descriptors)
         if isinstance(message, CheckRequest):  # TF32 has three digits, so a correct file would seem to differ
             torch.backends.cudnn.allow_tf32 = torch.backends.cuda.matmul.allow_tf32 = False
         match message, descriptors:
@@ -281,10 +283,10 @@ class Trainer:
                 raise AssertionError(f"{type(message).__name__} with {len(descriptors)} descriptors")
 
     def _prepare(self, prepare: PrepareRequest, files: list[int]) -> PrepareReply:
-        self._job = self._code = self._base = self._trees = None
+        self._job = self._code = self._base = self._recipe_trainer = None
         files, row_files = files[: (own := len(files) - prepare.row_files)], files[own:]
-        if trees := None if files else prepare.job.trees:
-            self._bundle = bundle_of_trees(trees)
+        if recipe := None if files else _find_optional_recipe(prepare.job):
+            self._bundle = recipe.bundle_of(prepare.job)
         else:
             self._bundle = _bundle(files[0]) if files else recipes.bundle_of(prepare.job.recipe)
         privacy, bundle = prepare.job.privacy, self._bundle
@@ -319,10 +321,10 @@ class Trainer:
         self._make_up_rows(prepare.outline, self._bundle)
         self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
         self._alarms = read_alarms(prepare.alarms)
-        if trees:
+        if recipe:
             tables = self._tables or ()
-            self._require_minimum(len(rows_of_trees(table, trees).targets) for table in tables)
-            self._trees = TreesTrainer(self._job, trees, tables, self._place, self._report_progress, self._alarms)
+            self._require_minimum(recipe.count_rows(prepare.job, table) for table in tables)
+            self._recipe_trainer = recipe.start(self._job, tables, self._place, self._report_progress, self._alarms)
         if self._tables is None:
             return PrepareReply(0, 0)
         trained, held_out = self._tables
@@ -891,6 +893,14 @@ def _join_others(wanted: ForkRequest, channel: int) -> tuple[Rank, Sequence[Path
         if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
             shutil.rmtree(old, ignore_errors=True)
     return rank, [path for gpu in gpus for path in named_gpu_devices(gpu)] if gpus else None
+
+
+def _find_optional_recipe(job: Job) -> RecipeTraining | None:
+    if not (name := job.optional_recipe):
+        return None
+    if name not in OPTIONAL_RECIPES:
+        raise AttemptFailed(describe_missing_recipe(name), summary=describe_missing_recipe(name))
+    return OPTIONAL_RECIPES[name]
 
 
 def run(channel: BlockingChannel, wanted: ForkRequest) -> None:

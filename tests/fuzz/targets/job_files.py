@@ -1,5 +1,6 @@
 """Files for ``atoll job submit``."""
 
+from agent.drivers.system.training_extensions import load_recipe_keys
 from agent.foundation.errors import ConfigError, UsageError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import parse_toml
@@ -20,4 +21,4 @@ def seeds():
 
 def run(data, _folder):
     text = decode_text(data, "job.toml")
-    parse_job_spec(parse_toml(text, "job.toml"), text)
+    parse_job_spec(parse_toml(text, "job.toml"), text, load_recipe_keys())

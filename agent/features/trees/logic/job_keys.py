@@ -7,9 +7,11 @@ from dataclasses import dataclass, field
 from math import prod
 from typing import Annotated, Any
 
+from agent.features.trees.logic.permission import SUBTRACTED
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches, Problem
 from agent.logic.bundles.code_bundle import TEXT_CHARS_MAX
 from agent.logic.bundles.column_kinds import column_name
+from agent.logic.federation.job_spec import JobSpec, RecipeKeys
 from agent.wire.boosted_trees import BINNING_ROUNDS, BINS_MAX, BINS_MIN, DEPTH_MAX, TREES, WEIGHT_MAX, WEIGHT_MIN, Trees
 from agent.wire.data_report import COLUMNS_MAX
 
@@ -57,10 +59,26 @@ class TreesTable:
     l2: Annotated[float, Between(0.001, 1e6)] = 1.0
     class_weights: Annotated[dict[str, Any], LengthLimit(BINS_MAX)] = field(default_factory=dict)
 
-    def document(
-        self, classes: Mapping[str, Any], types: Mapping[str, Any], time_column: str, group_column: str
-    ) -> Trees:
+    def job_fields(self, spec: JobSpec) -> Mapping[str, object]:
+        """See ``RecipeTable``."""
+        trees = self._document(spec)
+        if trees.target_classes and not spec.best:
+            return {"trees": trees, "best": "-loss"}  # with a rare class, accuracy stands still for many trees
+        return {"trees": trees}
+
+    def find_problems(self, spec: JobSpec) -> Iterator[Problem]:
+        """See ``RecipeTable``."""
+        return problems_of_settings(
+            self._document(spec), rounds=spec.rounds, patience=spec.patience, best=spec.best, is_new=not spec.start
+        )
+
+    def find_misfit_of_repeat(self, spec: JobSpec) -> str:
+        """See ``RecipeTable``."""
+        return f"secure aggregation of trees: {SUBTRACTED}; remove one of them" if spec.privacy.secure_sum else ""
+
+    def _document(self, spec: JobSpec) -> Trees:
         """The same as a job's document has it, with the job's keys ``OF_DATA``."""
+        classes, types, time_column, group_column = spec.classes, spec.types, spec.time_column, spec.group_column
         target, *features = used = [*map(column_name, (self.target, *self.features))]
         typed = {*used, column_name(time_column), column_name(group_column)}
         listed = _by_name(classes).get(target, ()) if self.class_weights else ()
@@ -79,11 +97,6 @@ class TreesTable:
             has_fine_bins=True,
             class_weights=weights,
         )
-
-
-def defaults_of_trees(raw: Mapping[str, Any]) -> Mapping[str, object]:
-    """The keys whose default is another one with this recipe."""
-    return DEFAULTS if raw.get("recipe") == TREES else {}
 
 
 def problems_of_trees(raw: Mapping[str, Any]) -> Iterator[Problem]:
@@ -169,3 +182,6 @@ def _problems_of_columns(trees: Trees) -> Iterator[Problem]:
 
 def _by_name(table: Mapping[str, Any]) -> dict[str, Any]:
     return {column_name(name): setting for name, setting in table.items()}
+
+
+KEYS = RecipeKeys(TreesTable, DEFAULTS, OF_DATA, problems_of_trees)

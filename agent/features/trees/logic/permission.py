@@ -1,12 +1,25 @@
 """Whether a site sends the histograms of a job with trees: ``trees`` in ``[datasets.NAME]``."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
 
 from agent.logic.bundles.column_kinds import column_name, listed_columns
 from agent.logic.training.data_statistics.request import ALL
 from agent.wire.catalog_documents import Job
 
 SUBTRACTED = "all cycles begin with the same forest, so the difference of two sums would show one site's rows"
+
+
+@dataclass(frozen=True, slots=True)
+class TreesPermission:
+    """The ``RecipePermission`` of the recipe."""
+
+    columns: Mapping[str, tuple[str, ...]]
+    """Those that it may use, by data set."""
+
+    def refusal(self, job: Job) -> str:
+        """See ``RecipePermission``."""
+        return trees_refusal(job, self.columns.get(job.dataset, ()))
 
 
 def trees_refusal(job: Job, allowed: Collection[str]) -> str:

@@ -32,6 +32,14 @@ MISPLACED_MAX: Final = 0.005
 """If float32 puts a larger share of the rows into another bin of some feature, the model takes float64."""
 
 
+def finish_round(job: Job, base: Mapping[str, Floats] | None, mean: Mapping[str, Floats], samples: int) -> None:
+    """The recipe's ``FinishRound``. A region passes its sums on, and an evaluation changes nothing."""
+    assert job.trees is not None, "the job has this recipe"
+    if not (job.trees.is_regional or job.evaluate_only):
+        assert base is not None, "trees grow from the round's parameters"
+        grow(job, base, mean, samples)
+
+
 def grow(job: Job, base: Mapping[str, Floats], mean: Mapping[str, Floats], samples: int) -> None:
     """Turn the mean of a round's updates into its parameters, in place.
 

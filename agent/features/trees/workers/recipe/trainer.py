@@ -43,6 +43,7 @@ from agent.workers.training.answers.answer_numbers import shortened, unpacked
 from agent.workers.training.export import ERROR_MAX, OnnxModel
 from agent.workers.training.metric_counting import count_classes, count_values
 from agent.workers.training.metrics_validation import as_logits
+from agent.workers.training.recipes.optional import RecipeTraining
 
 TRIAL_ROWS = 2000
 """Made-up rows on which an export is compared with the trees."""
@@ -54,7 +55,6 @@ class TreesTrainer:
     def __init__(
         self,
         job: Job,
-        trees: Trees,
         tables: Sequence[ColumnTable],
         place: Callable[[str], Path],
         advanced: Callable[[float], object],
@@ -65,7 +65,7 @@ class TreesTrainer:
         ``place`` returns the path of a result. ``advanced`` is called with the progress of a round. ``alarms``: of
         the served version, which the trees are to keep.
         """
-        self._job, self._trees, self._tables = job, trees, tables
+        self._job, self._trees, self._tables = job, _trees_of(job), tables
         self._place, self._advanced, self._alarms = place, advanced, alarms
         self._rows: Sequence[Rows] = ()
 
@@ -213,3 +213,15 @@ def _made_up_rows(forest: Forest) -> Rows:
         classes = np.arange(len(trees.listed.get(name, ())))
         columns.append(random.choice(classes if len(classes) else cells, TRIAL_ROWS))
     return Rows(np.array(columns, np.float64), np.zeros(TRIAL_ROWS))
+
+
+def _trees_of(job: Job) -> Trees:
+    assert job.trees is not None, "the job has this recipe"
+    return job.trees
+
+
+TRAINING = RecipeTraining(
+    bundle_of=lambda job: bundle_of(_trees_of(job)),
+    count_rows=lambda job, table: len(rows_of(table, _trees_of(job)).targets),
+    start=TreesTrainer,
+)

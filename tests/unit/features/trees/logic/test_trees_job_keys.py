@@ -4,10 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from agent.features.trees.logic.permission import trees_refusal
+from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.features.trees.logic.permission import TreesPermission, trees_refusal
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId
 from agent.logic.federation.job_spec import parse_job_spec
+from agent.logic.training.recipe_permission import recipe_refusal
 from agent.wire.catalog_documents import Job, Privacy, Repeat
 from agent.wire.documents.kinds import BODIES
 
@@ -17,7 +19,7 @@ CLASSES = {"risk": ["low", "high"], "WARD": ["a", "b"], "unused": ["c"]}
 
 def job(table: dict = {}, **keys: object) -> Job:  # noqa: B006 - never changed
     raw = {"name": "a", "dataset": "d", "recipe": "trees", "classes": CLASSES, "trees": TABLE | table, **keys}
-    spec = parse_job_spec({key: value for key, value in raw.items() if value is not None})
+    spec = parse_job_spec({key: value for key, value in raw.items() if value is not None}, recipes=load_recipe_keys())
     return spec.job(identifier=JobId("a-00000001"), committee=())
 
 
@@ -94,3 +96,17 @@ def test_a_site_refuses_secure_sums_of_trees_that_repeat() -> None:
     standing = replace(job(), repeat=Repeat(1, 0.0, 9))
     assert trees_refusal(standing, ("*",)) == ""
     assert "difference of two sums" in trees_refusal(replace(standing, privacy=Privacy(secure_sum=True)), ("*",))
+
+
+@pytest.mark.parametrize("keys", [{"recipe": "trees"}, {"recipe": "mnist-2nn", "trees": TABLE}])
+def test_a_program_without_the_recipe_refuses_its_job_files(keys: dict) -> None:
+    with pytest.raises(UsageError, match="built without the recipe 'trees'"):
+        parse_job_spec({"name": "a", "dataset": "d", **keys})
+
+
+@pytest.mark.parametrize("recipe", ["trees", "mnist-2nn"])
+def test_a_site_needs_the_permission_for_every_job_with_trees_whatever_its_recipe_is_called(recipe: str) -> None:
+    found = replace(job(), recipe=recipe)
+    assert "built without the recipe 'trees'" in recipe_refusal(found, {})
+    assert "its operator can allow" in recipe_refusal(found, {"trees": TreesPermission({"other": ("*",)})})
+    assert recipe_refusal(found, {"trees": TreesPermission({"d": ("*",)})}) == ""
