@@ -6,7 +6,7 @@ from typing import NamedTuple
 from placement_rivals import Outcome
 from placement_scenario import HOUR_S, Scenario
 
-from agent.logic.placement.events import Take
+from agent.features.demand.logic.events import Take
 from agent.simulation.placement.gateways import Batch, Totals
 from agent.simulation.placement.topology import SiteSpec
 from agent.simulation.placement.world import PlacementWorld

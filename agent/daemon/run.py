@@ -31,7 +31,6 @@ from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.moves.feature import wire_moves
-from agent.daemon.placement.feature import wire_placement
 from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
 from agent.daemon.streams.feature import wire_streams
@@ -43,6 +42,7 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
+from agent.features.demand.daemon.feature import wire_placement
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 

@@ -266,7 +266,7 @@ class Deployment(Body):
     replaces_unproven: bool = omitted(False, compare=False)
     """The version before this one had not passed its rollout (``catalog/rollout_history.py``)."""
     replicas_max: Annotated[int, Range(0, 10_000)] = omitted(0)
-    """If set, the matching sites take the model by demand (``agent.logic.placement``).
+    """If set, the matching sites take the model by demand (``agent.features.demand.logic``).
 
     Older sites read only ``replicas``, which is then ``replicas_min``, or 1 if that is 0.
     """

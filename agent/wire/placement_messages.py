@@ -1,4 +1,4 @@
-"""What gateways and sites tell each other about models that follow demand (``agent.logic.placement``)."""
+"""What gateways and sites tell each other about models that follow demand (``agent.features.demand.logic``)."""
 
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
@@ -129,7 +129,7 @@ class CopyWanted:
     is_overdue: bool = False
     """No site has had an unused copy either, so models take turns."""
     is_returned: bool = False
-    """It is to replace the sender's own copy (``agent.logic.placement.returns``)."""
+    """It is to replace the sender's own copy (``agent.features.demand.logic.returns``)."""
 
 
 @dataclass(frozen=True, slots=True)

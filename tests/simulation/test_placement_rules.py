@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.logic.placement.demand import IN_USE_PER_S
+from agent.features.demand.logic.demand import IN_USE_PER_S
 from agent.wire.placement_messages import CopyClaims, HostFound, NoHostFound
 from tests.simulation.placement_fleet import MB, Fleet, core, hub, model, tower
 

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from agent.cli.models.placement import why_unplaced
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.caller import Caller
@@ -14,6 +13,7 @@ from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.download_progress import PushProgress
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, span
 from agent.cli.shared.reporting import note
+from agent.features.demand.cli.placement import why_unplaced
 from agent.foundation.errors import AtollError, NotFound
 from agent.logic.catalog.deployment_site_matching import LACKS_PACKAGES
 from agent.logic.catalog.immutable_versions import content_differs

@@ -2,11 +2,11 @@
 
 import argparse
 
-from agent.cli.models.placement import NAMES_SHOWN_MAX, Json, print_placement, read_placement
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import progress_of
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered
+from agent.features.demand.cli.placement import NAMES_SHOWN_MAX, Json, print_placement, read_placement
 from agent.foundation.errors import NotFound
 
 

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator
 
 from agent.foundation.ids import SiteId
 from agent.logic.limits.coordinator import FEW_SITES, Coordinator
-from agent.logic.limits.coordinator_choice import Candidate, CoordinatorChoice, list_drawbacks
 from agent.logic.limits.terms import read_limits, read_zone
+from agent.logic.membership.coordinator_choice import Candidate, CoordinatorChoice, list_drawbacks
 from agent.logic.membership.member import REACHABLE
 from agent.logic.site.application_entries import list_entries
 from agent.logic.site.site import Site

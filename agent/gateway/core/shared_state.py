@@ -18,13 +18,13 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.drivers.telemetry.prometheus_format import metric_family
+from agent.features.demand.gateway.demand_counts import DemandCounts
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core.application_limits import ApplicationLimits
 from agent.gateway.core.attempt_health import AttemptHealth
 from agent.gateway.core.code_worker_pool import CodeModels
 from agent.gateway.core.dead_peer_cancellation import PeerFailures
-from agent.gateway.core.demand_counts import DemandCounts
 from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCounts
 from agent.gateway.core.request_reports import RequestReports
 from agent.gateway.core.request_spans import RequestSpans

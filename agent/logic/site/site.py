@@ -11,6 +11,7 @@ from dataclasses import replace
 from random import Random
 from typing import assert_never, cast
 
+from agent.features.demand.logic.events import Called
 from agent.foundation.database_write_requests import Delete
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest, JobId, SiteId
@@ -34,7 +35,6 @@ from agent.logic.identity.trust_log import TrustLog
 from agent.logic.membership import events as swim_events
 from agent.logic.membership.records_and_accusations import Read, read_statement
 from agent.logic.membership.settings import Settings as SwimSettings
-from agent.logic.placement.events import Called
 from agent.logic.serving.named.model_names import needs_code
 from agent.logic.site.code_permission import CodePermission, not_run
 from agent.logic.site.jobs import NEW_JOB_S, SiteJobContext, SiteJobs

@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from agent.features.demand.logic.surroundings import Label, Neighbor
 from agent.foundation.ids import SiteId
-from agent.logic.placement.surroundings import Label, Neighbor
 from agent.simulation.placement.gossip import Gossip
 from agent.simulation.placement.site import SimulatedSite
 from agent.simulation.placement.topology import FORWARD_S

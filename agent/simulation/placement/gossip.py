@@ -5,8 +5,8 @@ from collections import Counter, defaultdict
 from collections.abc import Collection
 from typing import Final
 
+from agent.features.demand.logic.surroundings import Label, Neighbor
 from agent.foundation.ids import SiteId
-from agent.logic.placement.surroundings import Label, Neighbor
 from agent.simulation.placement.topology import Topology
 
 NEIGHBORS_PER_TIER: Final = 3

@@ -2,11 +2,11 @@
 
 from collections.abc import Collection, Iterable, Mapping
 
+from agent.features.demand.logic.machine import DemandPlacement
+from agent.features.demand.logic.surroundings import CopyStage, Label, Neighbor, Terms
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.catalog.replica_placement import TIERS
-from agent.logic.placement.machine import DemandPlacement
-from agent.logic.placement.surroundings import CopyStage, Label, Neighbor, Terms
 from agent.simulation.placement.gossip import Gossip
 from agent.simulation.placement.topology import SiteSpec
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
+from agent.features.demand.logic.surroundings import Label, Neighbor
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.replica_placement import TIERS
-from agent.logic.placement.surroundings import Label, Neighbor
 
 RTT_S_PER_KM: Final = 15e-6
 """Light in a fibre that is half as long again as the straight line."""

@@ -13,11 +13,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple, assert_never
 
+from agent.features.demand.logic.copy_count import PROMISE_S
+from agent.features.demand.logic.events import Answered, Called, Effect, Event, GiveUp, Respond, Send, Take
+from agent.features.demand.logic.machine import DECIDE_EVERY_S
+from agent.features.demand.logic.surroundings import Terms
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.logic.placement.copy_count import PROMISE_S
-from agent.logic.placement.events import Answered, Called, Effect, Event, GiveUp, Respond, Send, Take
-from agent.logic.placement.machine import DECIDE_EVERY_S
-from agent.logic.placement.surroundings import Terms
 from agent.simulation.placement.gateways import Batch, Gateways
 from agent.simulation.placement.gossip import Gossip
 from agent.simulation.placement.site import SimulatedSite

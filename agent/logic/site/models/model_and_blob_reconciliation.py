@@ -10,6 +10,9 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 
+from agent.features.demand.logic.demand_placement import SitePlacement
+from agent.features.demand.logic.demand_surroundings import SiteSurroundings
+from agent.features.demand.logic.former_versions import FormerVersions
 from agent.foundation.database_write_requests import Write
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -37,10 +40,7 @@ from agent.logic.site.models.blob_labels import BlobLabels
 from agent.logic.site.models.blob_leads import BlobLeads
 from agent.logic.site.models.blob_search import BlobSearch
 from agent.logic.site.models.copy_repair import CopyRepair
-from agent.logic.site.models.demand_placement import SitePlacement
-from agent.logic.site.models.demand_surroundings import SiteSurroundings
 from agent.logic.site.models.file_places import FilePlaces
-from agent.logic.site.models.former_versions import FormerVersions
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.rollouts import Rollouts

@@ -1,1 +1,0 @@
-"""Shows where the demand and the copies of models are. ``agent.logic.placement`` decides on them."""

@@ -1,0 +1,1 @@
+"""Autoscaling: sites take and give up replicas of a model as its requests come and go."""

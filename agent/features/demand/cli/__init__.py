@@ -1,0 +1,1 @@
+"""What the commands for models show of autoscaling."""

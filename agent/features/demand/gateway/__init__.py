@@ -1,0 +1,1 @@
+"""Counts the demand in the gateway."""
