@@ -42,7 +42,6 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.demand.daemon.feature import wire_placement
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 
@@ -126,7 +125,6 @@ async def _start(
     hardware = core.add(wire_hardware(core))
     placer = models.inference.workers.placer
     hardware.sensors.judge_gpus_apart(core.hardware.gpus, placer.ledger.training, placer.take_heat)
-    core.add(wire_placement(core, models.inference))
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
     learning = core.add(await wire_learning(core, audit.log))

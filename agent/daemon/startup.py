@@ -41,6 +41,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.network import tls
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
+from agent.drivers.system.feature_registry import load_all
 from agent.foundation.errors import ConfigError
 from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
 from agent.logic.membership.settings import Settings as SwimSettings
@@ -50,6 +51,8 @@ from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import SiteEvent
 from agent.wire.mesh_calls import Introduction
 
+# Imported with this module, so that ``atoll doctor`` notices a feature that does not load.
+_MACHINES: list[type] = load_all(lambda manifest: manifest.machines)
 _SWIM_SETTINGS = {
     "auto": SwimSettings.auto,
     "lan": SwimSettings.lan,
@@ -117,6 +120,7 @@ async def open_core(
         wall_offset_s=wall_s() - monotonic_s(),
         mark=make_mark(state.moves, wall_s(), os.urandom),
         addresses=location.addresses,
+        machines=_MACHINES,
     )
     verify = tls.verifier(keys, trust.reasons, wall, identities.require_current)
     trainers = trainers_of(settings, hardware, keys.training_secret)

@@ -6,6 +6,7 @@ The core imports none of them: ``agent.drivers.system.feature_registry`` finds t
 # fmt: off
 NAMES = (
     "demo",
+    "demand",
     "fleet_settings",
     "alerts",
     "web_ui",  # last, because it serves the routes and views of those before it

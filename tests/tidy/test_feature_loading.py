@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from agent.drivers.system.feature_registry import list_features, load
+from agent.drivers.system.feature_registry import list_features, load, load_all
+from agent.simulation.fleet.world import MACHINES
 
 ROOT = Path(__file__).parents[2]
 
@@ -22,6 +23,17 @@ def find_references(value):
 def test_everything_that_a_manifest_refers_to_exists(feature):
     for reference in find_references(feature.manifest):
         assert load(feature.qualify(reference)) is not None
+
+
+def test_each_part_names_the_class_that_it_extends():
+    """Otherwise the core would go on with its own class after that was renamed."""
+    parts = [(feature, part) for feature in list_features() for part in feature.manifest.parts]
+    bases = [load(feature.qualify(part.subclass)).__base__.__name__ for feature, part in parts]
+    assert bases == [part.replaces for _, part in parts]
+
+
+def test_the_simulator_runs_the_machines_of_all_features():
+    assert list(MACHINES) == load_all(lambda manifest: manifest.machines)
 
 
 @pytest.mark.parametrize(

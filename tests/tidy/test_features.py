@@ -44,7 +44,7 @@ def test_a_manifest_requires_exactly_the_features_that_its_code_uses(feature):
 
 
 def test_the_core_names_no_feature_in_a_string():
-    above = (AGENT / "features", AGENT / "client")
+    above = (AGENT / "features", AGENT / "client", AGENT / "simulation")
     core = (path for path in AGENT.rglob("*.py") if not any(map(path.is_relative_to, above)))
     assert {path: used for path in core if (used := find_used_features(path))} == {}
 

@@ -10,8 +10,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from agent.cli.models.absent_sites import list_absent_sites
-from agent.cli.models.push_waiting import POLL_RATIO, Patience, read_site_ids, wait_until_served, waits_for_request
+from agent.cli.models.push_waiting import POLL_RATIO, Patience, read_site_ids, wait_until_served
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, plan_changes
+from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient, Json
@@ -110,7 +111,7 @@ def _named(deployment: Deployment) -> str:
 
 def _why_not_awaited(client: AdminClient, deployment: Deployment) -> str:
     """Name what the version waits for, if that is up to people or applications."""
-    if waits_for_request(client, deployment):
+    if open_scaling_reports(client).waits_for_request(deployment):
         return "the first request loads it"
     terms = deployment.rollout
     if terms is None:

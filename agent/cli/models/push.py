@@ -19,8 +19,9 @@ from agent.cli.models.mlflow_folder import is_mlflow_folder, unwrap_mlflow
 from agent.cli.models.push_documents import PushPlan, check_no_place, draft_documents, read_golden
 from agent.cli.models.push_options import PushOptions, read_push_options
 from agent.cli.models.push_preparation import PreparedModel, check_task_option, fetch_model, prepare_model
-from agent.cli.models.push_waiting import Patience, Served, read_site_ids, wait_until_served, waits_for_request
+from agent.cli.models.push_waiting import Patience, Served, read_site_ids, wait_until_served
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
+from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.models.stream_checks import warn_of_unfit_streams
 from agent.cli.models.tensor_confirmation import mark_changed_tensors
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
@@ -251,8 +252,9 @@ def _follow(options: PushOptions, caller: Caller, model: PreparedModel, publishe
     warn_of_unmeasured(client, published.changed)
     if options.no_wait or not published.expected or is_rollout(deployment):
         return result
-    if waits_for_request(client, deployment):
-        if reason := client.get("/1/placement/hosts", model=deployment.model)["unplaced"]:
+    scaling = open_scaling_reports(client)
+    if scaling.waits_for_request(deployment):
+        if reason := scaling.why_no_host(deployment):
             note(f"atoll: no site can load {deployment.model} now, so its requests fail: {clean(reason)}")
             return replace(result, facts={**facts, "unplaced": reason})
         caller.reporter.step("the first request loads it")

@@ -8,12 +8,12 @@ from typing import Any
 
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
+from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.download_progress import PushProgress
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, span
 from agent.cli.shared.reporting import note
-from agent.features.demand.cli.placement import why_unplaced
 from agent.foundation.errors import AtollError, NotFound
 from agent.logic.catalog.deployment_site_matching import LACKS_PACKAGES
 from agent.logic.catalog.immutable_versions import content_differs
@@ -126,13 +126,6 @@ def _present_names(client: AdminClient, site_ids: dict[str, str]) -> tuple[str, 
     return tuple(name if name in present else names.get(site, name) for name, site in site_ids.items())
 
 
-def waits_for_request(client: AdminClient, deployment: Deployment) -> bool:
-    """Whether no site loads the version before its first request."""
-    if not deployment.replicas_max or deployment.replicas_min:
-        return False
-    return not any(model["holders"] for model in client.get("/1/placement/copies", model=deployment.model)["models"])
-
-
 def wait_until_served(
     caller: Caller, patience: Patience, site_ids: dict[str, str], deployment: Deployment, version: ModelVersion
 ) -> Served:
@@ -173,7 +166,7 @@ def wait_until_served(
         if paused:
             _report_paused(patience, named, paused, progress)
         elif not state.is_settled:
-            details = str(state), progress.line(), why_unplaced(client, deployment)
+            details = str(state), progress.line(), open_scaling_reports(client).why_unplaced(deployment)
             return replace(served, failure=_timed_out(named, patience, details))
     except AtollError as error:
         return replace(served, failure=error)

@@ -2,11 +2,11 @@
 
 import argparse
 
+from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, Json, open_scaling_reports
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import progress_of
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered
-from agent.features.demand.cli.placement import NAMES_SHOWN_MAX, Json, print_placement, read_placement
 from agent.foundation.errors import NotFound
 
 
@@ -20,7 +20,8 @@ def status(args: argparse.Namespace) -> int:
         raise NotFound(f"there is no model {args.model}", mend="see atoll model list")
     rows = [row for model in models for row in _site_rows(model, found)]
     rows.sort(key=lambda row: row["state"] == "ready")
-    placement = read_placement(client, name)
+    scaling = open_scaling_reports(client)
+    placement = scaling.read(name)
     files = [row for row in _read_files(client, name) if not version or row["model"] == args.model]
     if args.json:
         print_json(
@@ -38,7 +39,7 @@ def status(args: argparse.Namespace) -> int:
     _print_site_rows(rows, nothing)
     _print_silent_sites(found)
     _print_files(files, is_detailed=bool(name))
-    print_placement(placement, is_detailed=bool(name))
+    scaling.show(placement, is_detailed=bool(name))
     return 0
 
 

@@ -47,7 +47,7 @@ class ModelHoldings:
         unserved = self._not_served_elsewhere(target)
         ready = ready_at(self._site, target, unserved)
         lost = _named(version for version in ready if not self._would_load_elsewhere(version, target))
-        offered = _named(model.version for model in self._site.placement.surroundings.offered.values())
+        offered = _named(model.version for model in self._site.placement.offered.values())
         if change.operation == "retire" and offered:  # a drained site still hands out its files
             lost += sorted({*await self._only_copies(target, change)}.intersection(offered).difference(lost))
         if change.operation in ("drain", "retire"):
@@ -57,15 +57,15 @@ class ModelHoldings:
     def _with_only_host(self, target: SiteId) -> list[str]:
         """Name the models that follow demand and select no other site, whether or not they have a copy now."""
         self._site.placement.catch_up(monotonic_s())
-        surroundings = self._site.placement.surroundings
-        offered = surroundings.offered.items()
-        return _named(model.version for name, model in offered if [*surroundings.hosts(name, ())] == [target])
+        placement = self._site.placement
+        offered = placement.offered.items()
+        return _named(model.version for name, model in offered if [*placement.list_hosts(name)] == [target])
 
     def _would_load_elsewhere(self, version: ModelVersion, target: SiteId) -> bool:
         """Whether the version follows demand, and another site can be expected to take it at once."""
         site = self._site
         site.placement.catch_up(monotonic_s())
-        offered = site.placement.surroundings.offered.get(version.name)
+        offered = site.placement.offered.get(version.name)
         if offered is None or offered.version.version != version.version:
             return False
         kind = version.kind
@@ -75,7 +75,7 @@ class ModelHoldings:
         key = model_key(version.name, version.version)
         records = [site.swim.record, *(member.record for member in self._living(target) if key not in member.refused)]
         able = {record.site for record in records if not record.is_metered} - {target}
-        return not able.isdisjoint(site.placement.surroundings.hosts(version.name, ()))
+        return not able.isdisjoint(site.placement.list_hosts(version.name))
 
     def _living(self, target: SiteId) -> list[Member]:
         members = self._site.swim.members().values()

@@ -7,12 +7,14 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from agent.foundation.feature_manifest import Manifest, Reference
 from agent.foundation.package_folder import PACKAGE_FOLDER
 
 PACKAGE: Final = "agent.features"
+
+T = TypeVar("T")
 
 
 class ListedFeature(NamedTuple):
@@ -50,3 +52,10 @@ def load_all(references_of: Callable[[Manifest], Iterable[Reference]]) -> list[A
     return [
         load(feature.qualify(reference)) for feature in list_features() for reference in references_of(feature.manifest)
     ]
+
+
+def load_part(base: type[T]) -> type[T]:
+    """Return the subclass that a feature has declared in place of ``base``, or else ``base``."""
+    found = load_all(lambda manifest: (part.subclass for part in manifest.parts if part.replaces == base.__name__))
+    assert len(found) <= 1, f"several features replace {base.__name__}"
+    return found[0] if found else base

@@ -31,8 +31,8 @@ from agent.logic.serving.error_responses import (
 from agent.logic.serving.fair_queue import QueueTurn
 from agent.logic.serving.named.model_names import load_version
 from agent.logic.serving.request_endings import Ending, ending_of
+from agent.logic.serving.target_verdict import meets_target
 from agent.logic.serving.token_authentication import LOCAL
-from agent.logic.serving.usage.latency_targets import meets_target
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.history_points import WHOLE_SITE
 from agent.wire.residency_matching import is_within

@@ -15,16 +15,16 @@ from random import Random
 from typing import Protocol
 
 from agent.drivers.system.clock import monotonic_s
-from agent.drivers.system.feature_registry import load_all
+from agent.drivers.system.feature_registry import load_all, load_part
 from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.features.demand.gateway.demand_counts import DemandCounts
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core.application_limits import ApplicationLimits
 from agent.gateway.core.attempt_health import AttemptHealth
 from agent.gateway.core.code_worker_pool import CodeModels
 from agent.gateway.core.dead_peer_cancellation import PeerFailures
+from agent.gateway.core.demand_observer import DemandObserver
 from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCounts
 from agent.gateway.core.request_reports import RequestReports
 from agent.gateway.core.request_spans import RequestSpans
@@ -99,7 +99,7 @@ class SiteState:
         self.router = Router(rng or Random())  # noqa: S311 - a choice among equals
         self.site_latency, self.checks = self.router.latency, self.router.checks
         self.health = AttemptHealth(self.router)
-        self.demand = DemandCounts(self.router.view, monotonic_s())
+        self.demand = load_part(DemandObserver)(self.router.view, monotonic_s())
         self.demand.on_verdict = partial(_wake, self.held_requests)
         self.peer_failures = PeerFailures()
         self.access: TokenAuthenticator | None = None

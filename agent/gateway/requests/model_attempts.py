@@ -98,9 +98,7 @@ class ModelAttempts(AttemptLoop):
         try:
             if not target.has_waited:
                 return await self._respond(request, outcome)
-            async with self.state.demand.release.turn(
-                request.model.name, LINE_SHARE * (target.deadline - monotonic_s())
-            ):
+            async with self.state.demand.take_turn(request.model.name, LINE_SHARE * (target.deadline - monotonic_s())):
                 return await self._respond(request, outcome)
         finally:
             if outcome.model_attempt is watch:

@@ -3,13 +3,13 @@
 import math
 from dataclasses import replace
 
-from agent.features.demand.logic.demand_placement import Loadable
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DISTANT_S
 from agent.logic.hardware.load_shedding import ALL
 from agent.logic.identity.publishers import find_holder, holders_in, may_use_model
 from agent.logic.membership.member_addresses import has_one_port, is_hidden
 from agent.logic.site.mesh.inbound_reachability import closed_reason, unreachable_reason
+from agent.logic.site.models.scaling_machine import Loadable
 from agent.logic.site.site import Site
 from agent.wire.catalog_documents import ModelVersion, Policy
 from agent.wire.documents.fallback import Fallback, identify_weights

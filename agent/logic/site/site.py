@@ -11,7 +11,6 @@ from dataclasses import replace
 from random import Random
 from typing import assert_never, cast
 
-from agent.features.demand.logic.events import Called
 from agent.foundation.database_write_requests import Delete
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest, JobId, SiteId
@@ -37,6 +36,7 @@ from agent.logic.membership.records_and_accusations import Read, read_statement
 from agent.logic.membership.settings import Settings as SwimSettings
 from agent.logic.serving.named.model_names import needs_code
 from agent.logic.site.code_permission import CodePermission, not_run
+from agent.logic.site.feature_machines import choose_machine
 from agent.logic.site.jobs import NEW_JOB_S, SiteJobContext, SiteJobs
 from agent.logic.site.mesh.inbound_reachability import NOT_LISTENING
 from agent.logic.site.mesh.membership_discovery_and_sync import SiteMembership, record_of
@@ -44,6 +44,7 @@ from agent.logic.site.mesh.state_sync import digest8
 from agent.logic.site.model_load_overrides import ModelOverrides
 from agent.logic.site.models.blob_garbage_collection import BlobRetention
 from agent.logic.site.models.model_and_blob_reconciliation import SiteBlobs
+from agent.logic.site.models.scaling_machine import ScalingMachine
 from agent.logic.site.publisher_submissions import PublisherRules
 from agent.logic.site.restored_state import SiteCapabilities, StoredState
 from agent.logic.site.site_events_and_effects import (
@@ -170,11 +171,12 @@ class Site:
         mark: bytes = b"",
         addresses: tuple[Address, ...] = (),
         read: Read = read_statement,
+        machines: Sequence[type] = (),
     ) -> None:
         """Continue from ``stored``.
 
         ``boot_epoch`` is durable and was never used before; ``mark`` is random
-        (``duplicate_identities.make_mark``); ``read``: see ``Swim``.
+        (``duplicate_identities.make_mark``); ``read``: see ``Swim``; ``machines``: those of the features.
         """
         self.me = me = identity.site
         self.identity, self.settings = identity, settings
@@ -298,10 +300,11 @@ class Site:
             emit=self.emit,
             ask=self.ask,
             update_record=self._members.step,
+            take_record=members.take_record,
+            scaling=choose_machine(ScalingMachine, machines),
             now=now,
         )
         self.placement = site_blobs.placement
-        self.placement.news.take_record = members.take_record
         self.blob_retention = BlobRetention(
             site_blobs=site_blobs,
             catalog=self.catalog,
@@ -423,7 +426,7 @@ class Site:
                 self._outbox += self.site_models.advance(now)
                 self.site_blobs.serving_changed(now)
                 self.site_blobs.schedule_update(now)  # the version before may take its place
-                if self.placement.surroundings.taken:  # or a waiting request would be refused meanwhile
+                if self.placement.has_copies:  # or a waiting request would be refused meanwhile
                     self.site_blobs.update_models(now)
             case AccuracyChecked(key, reason):
                 self.site_models.note_accuracy(key, reason)
@@ -450,7 +453,7 @@ class Site:
                 self.upgrade.gateway_reported()
                 self.inbound.ports_opened(now)
             case MemoryMeasured(by_model):
-                self.placement.surroundings.measured(by_model)
+                self.placement.count_memory(by_model)
             case DemandCounted():
                 self.placement.step(event, now)
             case GatewayViewInUse(models, is_draining):
@@ -676,7 +679,7 @@ class Site:
                 reason = "this model is not deployed there" if item is None else item.reason
                 self._outbox.append(SendReply(event.call, Declined(reason)))
             case DemandReferred() | CopyWanted() | CopyClaims():
-                self.placement.step(Called(event.call, event.sender, message), now)
+                self.placement.answer(event.call, event.sender, message, now)
             case RecordWanted():
                 self._outbox.append(SendReply(event.call, RecordTold(self.swim.signed)))
             case InventoriesWanted():
@@ -866,7 +869,7 @@ class Site:
     def _throttled(self, event: Throttled, now: float) -> None:
         """Stop or resume training as the machine is throttled; the gateway does the same with requests."""
         self.throttled = event
-        self.placement.surroundings.throttled_because = event.reason if event.step else ""
+        self.placement.set_throttled(event.reason if event.step else "")
         if self.placement.loadable:
             self.site_blobs.update_models(now)
         self._rest_or_train(now)

@@ -7,6 +7,7 @@ from itertools import count
 from random import Random
 from typing import Final
 
+from agent.features.demand.logic.demand_placement import SitePlacement
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state import events as job
@@ -36,6 +37,8 @@ LOAD_S, DIAL_TIMEOUT_S = 0.3, 4.0
 """Time to load a model, and to find that a port is closed."""
 RETURN_S: Final = 30.0
 """A site that has just come back may still be declared dead by suspicions from its absence."""
+MACHINES = (SitePlacement,)
+"""Those in the manifests of the features. The simulator is pure, so it cannot look them up."""
 
 
 class Fleet:
@@ -129,6 +132,7 @@ class Fleet:
             now=self.now,
             wall_offset_s=BEGIN.timestamp(),
             read=self._statements.read,
+            machines=MACHINES,
         )
         host.peers = ()
         self._gossip.started(process)

@@ -1,35 +1,47 @@
 """Shows where the demand for models is, where their copies are and why, and which region lacks capacity."""
 
 from itertools import islice
-from typing import Any
 
+from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, Json, ScalingReports
 from agent.cli.models.unknown_places import describe_unknown_places
-from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_table, print_unanswered
 from agent.foundation.errors import NotFound
 from agent.wire.catalog_documents import Deployment
 
-NAMES_SHOWN_MAX = 5
 
-Json = dict[str, Any]
+class PlacementReports(ScalingReports):
+    """Asks the routes of ``agent.features.demand.daemon``."""
+
+    def read(self, model: str) -> Json:
+        """The sites are asked."""
+        try:
+            return self._client.get("/1/placement", model=model)
+        except NotFound:  # the agent here is older
+            return super().read(model)
+
+    def show(self, report: Json, *, is_detailed: bool) -> None:
+        """Print the names that deployments may have misspelt, and the models that follow demand."""
+        _print_placement(report, is_detailed=is_detailed)
+
+    def waits_for_request(self, deployment: Deployment) -> bool:
+        """A site that has a former version loads the new one at once."""
+        if not super().waits_for_request(deployment):
+            return False
+        models = self._client.get("/1/placement/copies", model=deployment.model)["models"]
+        return not any(model["holders"] for model in models)
+
+    def why_no_host(self, deployment: Deployment) -> str:
+        """The sites are asked, and load nothing."""
+        reason: str = self._client.get("/1/placement/hosts", model=deployment.model)["unplaced"]
+        return reason
+
+    def why_unplaced(self, deployment: Deployment) -> str:
+        """As the site that has searched says."""
+        models = self.read(deployment.model)["models"] if deployment.replicas_max else []
+        return "".join(clean(model["unplaced"]) for model in models)
 
 
-def read_placement(client: AdminClient, model: str) -> Json:
-    """Return the report on one model, or on all that follow demand."""
-    try:
-        return client.get("/1/placement", model=model)
-    except NotFound:  # the agent here is older
-        return {"models": [], "unanswered": []}
-
-
-def why_unplaced(client: AdminClient, deployment: Deployment) -> str:
-    """Say why no site takes a needed copy; empty if that is not known."""
-    models = read_placement(client, deployment.model)["models"] if deployment.replicas_max else []
-    return "".join(clean(model["unplaced"]) for model in models)
-
-
-def print_placement(report: Json, *, is_detailed: bool) -> None:
-    """Print the names that deployments may have misspelt, and the models that follow demand."""
+def _print_placement(report: Json, *, is_detailed: bool) -> None:
     for model, places in islice(report.get("unknown_places", {}).items(), ROWS_MAX):
         print(clean(describe_unknown_places(model, places)))
     models = report["models"]

@@ -7,13 +7,14 @@ from aiohttp import web
 from agent.daemon.api.derived import answer_with, itemized, no_data, open_to_members
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.daemon.models.feature import ModelsFeature
 from agent.features.demand.daemon.fleet_report import FleetPlacement
 from agent.features.demand.daemon.host_check import check_hosts
 from agent.features.demand.daemon.model_memory import keep_measuring
 from agent.features.demand.daemon.site_report import (
     answer_placement,
     check_placement,
+    get_placement,
     list_demand_origins,
     list_unlabelled_origins,
 )
@@ -22,12 +23,12 @@ from agent.wire.origin import Origin
 from agent.wire.questions import PLACEMENT
 
 
-def wire_placement(core: Core, inference: GatewayProcess) -> Feature:
+async def wire_placement(core: Core) -> Feature:
     """Sites are asked only while somebody looks."""
     fleet = FleetPlacement(core.site, core.questions, partial(find_unknown_places, core))
 
     def origins() -> list[Origin]:
-        return core.input_origins(list_demand_origins(core.site))
+        return core.input_origins(list_demand_origins(get_placement(core.site).machine))
 
     return Feature(
         routes=[
@@ -41,5 +42,5 @@ def wire_placement(core: Core, inference: GatewayProcess) -> Feature:
             )
         ],
         slow_checks=[open_to_members(partial(check_placement, core.site)), no_data(partial(check_places, core))],
-        tasks=[partial(keep_measuring, core.driver, inference.workers)],
+        tasks=[partial(keep_measuring, core.driver, core.get_feature(ModelsFeature).inference.workers)],
     )

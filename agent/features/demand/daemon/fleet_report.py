@@ -13,7 +13,7 @@ from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.site_names import living_names, name_some
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.drivers.system.clock import monotonic_s
-from agent.features.demand.daemon.site_report import MODELS_TOLD_MAX
+from agent.features.demand.daemon.site_report import MODELS_TOLD_MAX, get_placement
 from agent.features.demand.logic.explanation import SHUT_OUT
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.logic.membership.member import REACHABLE
@@ -88,7 +88,7 @@ class FleetPlacement:
 
     def _explain_minimum(self, model: str) -> str:
         """Say why a model keeps a copy although its ``replicas_min`` is 0; empty if it does not."""
-        surroundings = self._site.placement.surroundings
+        surroundings = get_placement(self._site).surroundings
         if surroundings.terms[model].replicas_min == surroundings.offered[model].deployment.replicas_min:
             return ""
         living = (member for member in self._site.swim.members().values() if member.state in REACHABLE)
@@ -98,7 +98,7 @@ class FleetPlacement:
 
     def _list_models(self, name: str) -> list[Json]:
         self._site.placement.catch_up(monotonic_s())
-        surroundings = self._site.placement.surroundings
+        surroundings = get_placement(self._site).surroundings
         return [
             {
                 "model": model,

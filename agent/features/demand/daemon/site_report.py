@@ -7,7 +7,9 @@ from typing import Any, Final
 from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import monotonic_s
+from agent.features.demand.logic.demand_placement import SitePlacement
 from agent.features.demand.logic.explanation import FAILURE_SHOWN_S, RECENT_S, Explanation, count_labels, explain
+from agent.features.demand.logic.machine import DemandPlacement
 from agent.features.demand.logic.surroundings import Label
 from agent.logic.site.models.handovers import HANDED_OVER
 from agent.logic.site.site import Site
@@ -21,6 +23,12 @@ MODELS_TOLD_MAX: Final = 200
 _NO_DEMAND: Final = Explanation("", 0.0, 0.0)
 
 
+def get_placement(site: Site) -> SitePlacement:
+    """Return the machine that the manifest has put into the site."""
+    assert isinstance(site.placement, SitePlacement)
+    return site.placement
+
+
 async def answer_placement(
     site: Site, origins: Callable[[], Sequence[Origin]], arguments: Mapping[str, Any], _by: str
 ) -> Placements:
@@ -30,7 +38,7 @@ async def answer_placement(
     """
     now = monotonic_s()
     is_partial = not RECIPIENT.get().may_get(origins(), "load")
-    placement = site.placement
+    placement = get_placement(site)
     placement.catch_up(now)
     placement.machine.cache.follow_site(now)
     rows = []
@@ -54,8 +62,8 @@ def _explain_in_part(site: Site, model: str, now: float) -> Explanation | None:
     def is_told(label: Label) -> bool:
         return label != ONLY_HERE and RECIPIENT.get().may_get([Origin("request", residency=label)], "load")
 
-    found = count_labels(site.placement.machine, model, is_told, now)
-    return found and found._replace(reason=site.placement.surroundings.why_unable(model) or WITHHELD)
+    found = count_labels(get_placement(site).machine, model, is_told, now)
+    return found and found._replace(reason=get_placement(site).surroundings.why_unable(model) or WITHHELD)
 
 
 def list_unlabelled_origins(origins: Sequence[Origin]) -> list[Origin]:
@@ -63,21 +71,21 @@ def list_unlabelled_origins(origins: Sequence[Origin]) -> list[Origin]:
     return [origin for origin in origins if origin.kind != "request" or origin.has_floor]
 
 
-def list_demand_origins(site: Site) -> set[Origin]:
+def list_demand_origins(machine: DemandPlacement) -> set[Origin]:
     """Return the labels of the requests in the answer. Those that were refused have passed no other count."""
     now = monotonic_s()
-    flows = (pair for demand in site.placement.machine.demand.models.values() for pair in demand.flows.items())
+    flows = (pair for demand in machine.demand.models.values() for pair in demand.flows.items())
     labels = {label for label, flow in flows if label != ONLY_HERE and now - flow.seen_at < RECENT_S}
     return {Origin("request", residency=label) for label in labels}
 
 
 def _describe_failed_load(site: Site, model: str) -> str:
-    version = site.placement.surroundings.offered[model].version.version
+    version = site.placement.offered[model].version.version
     return f"version {version} could not be loaded here; requests get an earlier version, if there is one"
 
 
 def _describe(site: Site, model: str, found: Explanation) -> SiteDemand:
-    surroundings = site.placement.surroundings
+    surroundings = get_placement(site).surroundings
     is_unable = bool(surroundings.why_unable(model))
     is_leaving = model in site.versions.handovers.kept
     return {
@@ -87,7 +95,7 @@ def _describe(site: Site, model: str, found: Explanation) -> SiteDemand:
         "received_per_s": round(float(found.received_per_s), 2),
         "why": HANDED_OVER if is_leaving else found.reason,
         "is_late": found.is_late,
-        "can_take": not (is_unable or found.lacks_memory or site.placement.machine.cache.why_too_large(model)),
+        "can_take": not (is_unable or found.lacks_memory or get_placement(site).machine.cache.why_too_large(model)),
         "lacks_capacity": found.lacks_memory or (is_unable and surroundings.is_selected(model)),
         "is_overloaded": found.is_overloaded,
         "unplaced": found.unplaced,
@@ -99,7 +107,7 @@ def check_placement(site: Site) -> Iterator[Finding]:
     """Report each model for which no host was found lately. Only a site that has searched sends an alert."""
     now = monotonic_s()
     for model, loadable in sorted(site.placement.loadable.items()):
-        reason, failed_at = site.placement.machine.searches.failures.get(model, ("", -math.inf))
+        reason, failed_at = get_placement(site).machine.searches.failures.get(model, ("", -math.inf))
         has_searched = now - failed_at < FAILURE_SHOWN_S
         if has_searched or loadable.is_unplaced:
             yield Finding(
@@ -111,7 +119,7 @@ def check_placement(site: Site) -> Iterator[Finding]:
                 readers=Reader.ALL if has_searched else Reader.DOCTOR,
                 alert_key=f"placement {model}",
             )
-    surroundings = site.placement.surroundings
+    surroundings = get_placement(site).surroundings
     for model in sorted(surroundings.offered):
         if model not in surroundings.taken and surroundings.has_failed_to_load(model):
             evidence = f"model {model}: {_describe_failed_load(site, model)}"

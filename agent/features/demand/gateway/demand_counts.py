@@ -1,19 +1,20 @@
 """Counts the requests for models that follow demand, until the control process takes them."""
 
-from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager
 from typing import Final
 
 from agent.features.demand.gateway.release_pace import ReleasePace
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
+from agent.gateway.core.demand_observer import DemandObserver
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.logic.routing.decisions.situation import Flow
 from agent.logic.routing.policy_residency_labels import forwarded_label
 from agent.logic.routing.site_eligibility import RESIDENCY_MAX, THROTTLED_S, RoutingRequest
 from agent.logic.routing.view import View
 from agent.logic.serving.request_endings import Ending
-from agent.logic.serving.usage.latency_targets import meets_target
+from agent.logic.serving.target_verdict import meets_target
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import RemoteSite
 from agent.wire.placement_messages import ONLY_HERE, ROWS_MAX, DemandCounted, HostFound, ModelCounts, NoHostFound
@@ -26,24 +27,18 @@ CHECK_EVERY_S: Final = 5.0
 """A balancer checks every second, and each question to the sites costs calls."""
 
 
-class DemandCounts:
+class DemandCounts(DemandObserver):
     """The counts since the last report, and the requests that wait for a copy."""
 
     def __init__(self, view: View, now: float) -> None:
+        super().__init__(view, now)
         self._view = view
+        self._release = ReleasePace()
         self._rows: dict[Flow, ModelCounts] = {}
         self._since = now
         self._checked: set[Flow] = set()
         self._checks_end_at = now
         self._throttled_until: dict[SiteId, float] = {}
-        self.waiting = Counter[Flow]()
-        self.release = ReleasePace()
-        self.refusals: dict[Flow, tuple[NoHostFound, float]] = {}
-        """The control process's last word that no site takes a model, and when it came."""
-        self.decided_at: dict[Flow, float] = {}
-        """When it has last said for certain whether a request would get a copy."""
-        self.on_verdict: Callable[[], None] = lambda: None
-        self.post: Callable[[DemandCounted], None] = lambda _: None
 
     def flow_of(self, routing: RoutingRequest) -> Flow:
         """Return the flow of a request."""
@@ -154,6 +149,10 @@ class DemandCounts:
         self.waiting[flow] -= 1
         if not self.waiting[flow]:
             del self.waiting[flow]
+
+    def take_turn(self, model: str, wait_s_max: float) -> AbstractAsyncContextManager[None]:
+        """See ``ReleasePace.turn``."""
+        return self._release.turn(model, wait_s_max)
 
     def note_verdict(self, verdict: HostFound | NoHostFound, now: float) -> None:
         """Take the control process's word."""

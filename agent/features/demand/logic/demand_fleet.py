@@ -16,8 +16,9 @@ from agent.logic.membership.coordinator_choice import Candidate, CoordinatorChoi
 from agent.logic.membership.swim import Swim
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.replica_shortlists import ReplicaShortlists
+from agent.logic.site.models.scaling_machine import Offered
 from agent.wire.capability_levels import Capability, supports
-from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.catalog_documents import Deployment
 from agent.wire.membership_records import SiteRecord
 from agent.wire.model_inventory import handover_key, unplaced_key
 from agent.wire.placement_messages import ONLY_HERE
@@ -31,17 +32,6 @@ OTHER_REGION_S: Final = 0.005
 """Added to the round trip to another region: a copy in a site's own region also outlasts a cut of the backbone."""
 METERED_S: Final = 0.5
 """Added to the round trip to a metered site, which gets requests only if no other can answer them."""
-
-
-@dataclass(frozen=True, slots=True)
-class Offered:
-    """A model that follows demand."""
-
-    deployment: Deployment
-    version: ModelVersion
-    """The one that a new copy at this site would have."""
-    keys: tuple[bytes, ...]
-    """The versions that count as a copy. A site keeps its copy while it changes the version."""
 
 
 @dataclass(slots=True)

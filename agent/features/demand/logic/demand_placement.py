@@ -1,68 +1,84 @@
-"""Runs ``agent.features.demand.logic.machine`` as a part of the site: turns its effects into calls, loads and unloads."""
+"""Runs ``DemandPlacement`` as a part of the site: turns its effects into calls, loads and unloads."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import Final, NamedTuple, assert_never
+from typing import Final, assert_never
 
 from agent.features.demand.logic.demand_surroundings import SiteSurroundings
-from agent.features.demand.logic.events import Answered, Event, GiveUp, Respond, Send, Take
+from agent.features.demand.logic.events import Answered, Called, Event, GiveUp, Respond, Send, Take
 from agent.features.demand.logic.former_versions import FormerVersions
 from agent.features.demand.logic.holder_news import HolderNews
 from agent.features.demand.logic.machine import DemandPlacement
 from agent.foundation.ids import SiteId
-from agent.logic.membership.swim import Swim
-from agent.logic.site.models.stand_ins import StandIns
-from agent.logic.site.site_events_and_effects import AskSite, CallEnded, GatewayChanged, Noted, SendReply, SiteEffect
-from agent.logic.site.transfer_hours import TransferHours
+from agent.logic.site.model_load_overrides import NameAndVersion
+from agent.logic.site.models.scaling_machine import Loadable, Offered, ScalingHost, ScalingMachine
+from agent.logic.site.site_events_and_effects import CallEnded, GatewayChanged, Noted, SendReply
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.model_inventory import unplaced_key
-from agent.wire.placement_messages import CopyAnswer, CopyWanted, DemandCounted, HostFound, NoHostFound
+from agent.wire.placement_messages import CopyAnswer, CopyWanted, DemandCounted, HostFound, NoHostFound, PlacementCall
 
 CALL_TIMEOUT_S: Final = 5.0
 
 
-class Loadable(NamedTuple):
-    """What a request can have loaded of one model."""
-
-    version: str = ""
-    jurisdictions: tuple[str, ...] = ()
-    """Of the sites that may load it."""
-    is_unplaced: bool = False
-    """Its coordinator finds no site for a copy."""
-    former_key: bytes = b""
-    """See ``FormerVersions.find``."""
-
-
-class SitePlacement:
+class SitePlacement(ScalingMachine):
     """The machine, and what the rest of the site needs to know of it."""
 
-    def __init__(
-        self,
-        surroundings: SiteSurroundings,
-        swim: Swim,
-        stand_ins: StandIns,
-        former: FormerVersions,
-        transfers: TransferHours,
-        emit: Callable[[SiteEffect], None],
-        ask: AskSite,
-        update_models: Callable[[float], None],
-        now: float,
-    ) -> None:
-        """``update_models`` fetches, loads and unloads; it calls ``read_catalog`` and ``list_copies``."""
-        self.surroundings = surroundings
+    def __init__(self, host: ScalingHost, now: float) -> None:
+        super().__init__(host, now)
+        self.surroundings = surroundings = SiteSurroundings(host)
         self.machine = DemandPlacement(surroundings, now)
         surroundings.taken = self.machine.cache.copies
-        self._swim = swim
-        self._stand_ins = stand_ins
-        self._former = former
-        self._transfers = transfers
-        self._emit = emit
-        self._ask = ask
-        self._update_models = update_models
-        self.loadable: Mapping[str, Loadable] = {}
-        """For the gateway, by model."""
+        self._swim = host.swim
+        self._stand_ins = host.versions.stand_ins
+        self._overrides = host.overrides
+        self._former = FormerVersions(surroundings, host.site_models, host.index)
+        self._transfers = host.transfers
+        self._ask = host.ask
+        self._update_models = host.update_models
         self._unplaced = frozenset[str]()
-        self.news = HolderNews(swim, ask)
+        self._news = HolderNews(host.swim, host.ask, host.take_record)
+
+    @property
+    def offered(self) -> Mapping[str, Offered]:
+        """As of the last ``read_catalog``."""
+        return self.surroundings.offered
+
+    @property
+    def has_copies(self) -> bool:
+        """Also those that are not ready."""
+        return bool(self.surroundings.taken)
+
+    def needs_replica(self, model: str) -> bool:
+        """Its deployment is not the only reason; see ``SiteSurroundings.terms``."""
+        return bool(self.surroundings.terms[model].replicas_min)
+
+    def list_hosts(self, model: str) -> Iterable[SiteId]:
+        """For requests without a label."""
+        return self.surroundings.hosts(model, ())
+
+    def plan_load(self, model: str, now: float) -> set[NameAndVersion]:
+        """A load pins a copy, unless it only ends an unload."""
+        number = self.offered[model].version.version
+        if not self._overrides.is_unloaded(model, number) or self.surroundings.why_not_here(model):
+            return set()
+        self.machine.adopt([model], now)
+        return {(model, number)}
+
+    def count_memory(self, measured: Mapping[bytes, int]) -> None:
+        """Work out the room for further copies."""
+        self.surroundings.measured(measured)
+
+    def set_throttled(self, reason: str) -> None:
+        """A throttled site takes no copy, and looks for successors of its own."""
+        self.surroundings.throttled_because = reason
+
+    def answer(self, call: int, sender: SiteId, message: PlacementCall, now: float) -> None:
+        """The machine replies in the same step."""
+        self.step(Called(call, sender, message), now)
+
+    def wake_at(self) -> float:
+        """The machine has the only timer."""
+        return self.machine.wake_at()
 
     def read_catalog(self, now: float) -> None:
         """Follow the deployments."""
@@ -165,12 +181,12 @@ class SitePlacement:
         match event:
             case Answered(Send(site, CopyWanted(model)), CopyAnswer(is_ready=True)) if model in surroundings.offered:
                 if site not in surroundings.other_holders(model):
-                    self.news.fetch(site)
+                    self._news.fetch(site)
             case DemandCounted(_, rows):
                 for row in rows:
                     is_missed = row.is_missed and row.model in surroundings.offered
                     if is_missed and (nearest := surroundings.nearest_copy(row.model, row.label)) is not None:
-                        self.news.fetch(nearest.site)
+                        self._news.fetch(nearest.site)
             case _:
                 pass
 

@@ -1,23 +1,16 @@
 """This site's own rules for the models that follow demand: residency, approvals, heat, memory, pins and rollouts."""
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
-from agent.features.demand.logic.demand_fleet import DemandFleet, Offered
+from agent.features.demand.logic.demand_fleet import DemandFleet
 from agent.features.demand.logic.surroundings import CopyStage, Terms
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.deployment_site_matching import why_not_here
 from agent.logic.catalog.rollout import UNASKED
-from agent.logic.identity.claims import Claims
-from agent.logic.identity.known_identities import KnownIdentities
-from agent.logic.membership.swim import Swim
-from agent.logic.site.model_load_overrides import ModelOverrides
-from agent.logic.site.models.lifecycle import ModelState, SiteModels
-from agent.logic.site.models.member_index import MemberIndex
-from agent.logic.site.models.rollouts import Rollouts
-from agent.logic.site.models.version_selection import ModelVersions
-from agent.logic.site.restored_state import SiteCapabilities
+from agent.logic.site.models.lifecycle import ModelState
+from agent.logic.site.models.scaling_machine import Offered, ScalingHost
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Comparison
@@ -34,25 +27,13 @@ REPLACED_MAX: Final = 2
 class SiteSurroundings(DemandFleet):
     """The ``agent.features.demand.logic.surroundings.Surroundings`` of a real site."""
 
-    def __init__(
-        self,
-        *,
-        claims: Claims,
-        swim: Swim,
-        identities: KnownIdentities,
-        index: MemberIndex,
-        versions: ModelVersions,
-        site_models: SiteModels,
-        rollouts: Rollouts,
-        overrides: ModelOverrides,
-        settings: Callable[[], SiteCapabilities],
-    ) -> None:
-        super().__init__(claims, swim, identities, index, versions.shortlists)
-        self._versions = versions
-        self._site_models = site_models
-        self._rollouts = rollouts
-        self._overrides = overrides
-        self._settings = settings
+    def __init__(self, host: ScalingHost) -> None:
+        super().__init__(host.claims, host.swim, host.identities, host.index, host.versions.shortlists)
+        self._versions = host.versions
+        self._site_models = host.site_models
+        self._rollouts = host.rollouts
+        self._overrides = host.overrides
+        self._settings = host.settings
         self.terms: Mapping[str, Terms] = {}
         self.room_bytes = 0
         self.taken: Collection[str] = ()

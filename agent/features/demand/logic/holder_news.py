@@ -19,12 +19,12 @@ TIMEOUT_S: Final = 5.0
 class HolderNews:
     """Asks each site once at a time."""
 
-    def __init__(self, swim: Swim, ask: AskSite) -> None:
+    def __init__(self, swim: Swim, ask: AskSite, take_record: Callable[[Signed, float], None]) -> None:
+        """``take_record`` gives a record to membership, which checks it."""
         self._swim = swim
         self._ask = ask
         self._asked: set[SiteId] = set()
-        self.take_record: Callable[[Signed, float], None] = lambda *_: None
-        """Gives a record to membership, which checks it; set by the site."""
+        self._take_record = take_record
 
     def fetch(self, site: SiteId) -> None:
         """Ask a member for its record."""
@@ -35,4 +35,4 @@ class HolderNews:
     def _ended(self, site: SiteId, ended: CallEnded, now: float) -> None:
         self._asked.discard(site)
         if isinstance(ended.reply, RecordTold):
-            self.take_record(ended.reply.record, now)
+            self._take_record(ended.reply.record, now)

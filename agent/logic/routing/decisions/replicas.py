@@ -1,6 +1,6 @@
 """Says whether a model has a replica that may answer a request, or would get one.
 
-The gateway only says that a request waits. The control process finds a site (``agent.features.demand.logic.searches``), and
+The gateway only says that a request waits. The control process finds a site (the feature ``demand``), and
 the view shows when that one is ready.
 """
 

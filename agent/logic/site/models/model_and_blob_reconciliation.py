@@ -5,14 +5,11 @@ before another site can request it.
 """
 
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import partial
 from random import Random
 
-from agent.features.demand.logic.demand_placement import SitePlacement
-from agent.features.demand.logic.demand_surroundings import SiteSurroundings
-from agent.features.demand.logic.former_versions import FormerVersions
 from agent.foundation.database_write_requests import Write
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -32,7 +29,6 @@ from agent.logic.site.model_load_overrides import (
     WHO_CHARS_MAX,
     ModelOverride,
     ModelOverrides,
-    NameAndVersion,
     allowed_versions,
     find_versions,
 )
@@ -44,6 +40,7 @@ from agent.logic.site.models.file_places import FilePlaces
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.rollouts import Rollouts
+from agent.logic.site.models.scaling_machine import ScalingHost, ScalingMachine
 from agent.logic.site.models.spare_files import SpareFiles
 from agent.logic.site.models.stand_ins import StandIns
 from agent.logic.site.models.trained_versions import DeployedCatalog, Published, load_versions
@@ -66,7 +63,7 @@ from agent.logic.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import Job, ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import BLOB_BYTES_MAX
-from agent.wire.membership_records import Device, Served, Stage
+from agent.wire.membership_records import Device, Served, Signed, Stage
 from agent.wire.model_inventory import failing_key, handover_key
 from agent.wire.residency_matching import is_within
 
@@ -105,6 +102,8 @@ class SiteBlobs:
         emit: Callable[[SiteEffect], None],
         ask: AskSite,
         update_record: Callable[[LocalChanged, float], None],
+        take_record: Callable[[Signed, float], None],
+        scaling: type[ScalingMachine],
         now: float,
     ) -> None:
         """``emit`` takes effects in order; ``update_record`` changes this site's record.
@@ -156,7 +155,7 @@ class SiteBlobs:
             StandIns(last_served, self.site_models, abilities.memory_bytes),
             lambda: settings().sources,
         )
-        surroundings = SiteSurroundings(
+        host = ScalingHost(
             claims=claims,
             swim=swim,
             identities=identities,
@@ -165,12 +164,14 @@ class SiteBlobs:
             site_models=self.site_models,
             rollouts=self.rollouts,
             overrides=overrides,
+            transfers=transfers,
             settings=settings,
+            emit=emit,
+            ask=ask,
+            take_record=take_record,
+            update_models=self.update_models,
         )
-        former = FormerVersions(surroundings, self.site_models, self.index)
-        self.placement = SitePlacement(
-            surroundings, swim, self.versions.stand_ins, former, transfers, emit, ask, self.update_models, now
-        )
+        self.placement = scaling(host, now)
         self.rollouts.copies = self.placement.list_copies
         self.search = BlobSearch(swim, identities, rng, emit, ask)
         self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
@@ -229,7 +230,7 @@ class SiteBlobs:
                 self._emit(replace(effect, may_finish=True))
             else:
                 self._emit(effect)
-        self.placement.surroundings.count_memory()
+        self.placement.count_memory({})
         self.serving_changed(now)
 
     def schedule_update(self, now: float) -> None:
@@ -285,7 +286,7 @@ class SiteBlobs:
         """Do what is due."""
         self.search.woke(now)
         self.members_changed(now)  # this site's own record may just have been published
-        if now >= self.placement.machine.wake_at():
+        if now >= self.placement.wake_at():
             self.placement.step(Woke(), now)
         is_due = now >= min(self._rollouts_at, self.rollouts.wake_at())
         if now >= self._placement_at() or (is_due and self._check_rollouts(now)):
@@ -295,7 +296,7 @@ class SiteBlobs:
 
     def wake_at(self) -> float:
         """When the next placement, rollout check or fetch is due."""
-        parts_at = min(self.rollouts.wake_at(), self.search.wake_at(), self.placement.machine.wake_at())
+        parts_at = min(self.rollouts.wake_at(), self.search.wake_at(), self.placement.wake_at())
         return min(self._placement_at(), self._rollouts_at, parts_at)
 
     def _placement_at(self) -> float:
@@ -428,8 +429,8 @@ class SiteBlobs:
         if event.is_served:
             targets = self.check_loadable(event.name, event.version)
             planned = {(version.name, version.version) for version in self.versions.planned()}
-            if event.name in self.placement.surroundings.offered:
-                planned = self._plan_by_demand(targets, now)
+            if event.name in self.placement.offered:
+                planned = self.placement.plan_load(event.name, now)
             numbers = [target.version for target in targets]
             writes: list[Write] = self.overrides.load(event.name, event.version, numbers, planned, decided.who, wall_s)
             for target in targets:
@@ -441,16 +442,6 @@ class SiteBlobs:
         self._emit(Noted(f"model {decided.reference} is {decided}"))
         self.update_models(now)
         self._emit(Resolved(event.token, ("",)))
-
-    def _plan_by_demand(self, targets: Sequence[ModelVersion], now: float) -> set[NameAndVersion]:
-        """Return the versions whose load needs no override: a load pins a copy, unless it only ends an unload."""
-        name = targets[0].name
-        offered = self.placement.surroundings.offered[name]
-        number = offered.version.version
-        if not self.overrides.is_unloaded(name, number) or self.placement.surroundings.why_not_here(name):
-            return set()
-        self.placement.machine.adopt([name], now)
-        return {(name, number)}
 
     def measured(self, found: LoadMeasured, now: float) -> None:
         """Take the gateway's measurements."""

@@ -1,6 +1,7 @@
 """Site machines of one cluster in virtual time, with real keys and without a network."""
 
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from random import Random
@@ -9,6 +10,7 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from agent.drivers.system.feature_registry import load_all
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -130,6 +132,8 @@ class Node:
 class World:
     """Sites, the calls between them, and time."""
 
+    machines: Sequence[type] = load_all(lambda manifest: manifest.machines)
+
     def __init__(self, seed: int = 1, unnamed_s: float = UNNAMED_S) -> None:
         self.unnamed_s = unnamed_s
         self.keys, self.now, self.rng = Keys(seed), 1000.0, Random(seed)
@@ -202,6 +206,7 @@ class World:
             rng=self.rng,
             now=self.now,
             wall_offset_s=offset_s,
+            machines=self.machines,
         )
         node = Node(site, private, passport, number)
         if again is not None:

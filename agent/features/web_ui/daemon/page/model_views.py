@@ -75,7 +75,7 @@ class PageModels:
         unit, places = self._places()
         known = [model for model in known_models(site) if find in model.name]
         shown, versions = known[:VERSIONS_SHOWN_MAX], site.versions.all_versions()
-        terms = site.placement.surroundings.terms
+        needs_replica = site.placement.needs_replica
         width = len(places)
         starts = {model.key: number * width for number, model in enumerate(shown)}
         letters = bytearray(b"." * (width * len(shown)))
@@ -108,7 +108,7 @@ class PageModels:
                     "residency": list(version.residency),
                     "is_default": model.is_default,
                     "is_retired": version.is_retired,
-                    **({"is_on_request": True} if model.loads_in and not terms[model.name].replicas_min else {}),
+                    **({"is_on_request": True} if model.loads_in and not needs_replica(model.name) else {}),
                     "sites": letters[starts[model.key] : starts[model.key] + width].decode(),
                 }
                 for model in shown

@@ -1,7 +1,5 @@
 """What a site's report on its demand shows, and what it derives from."""
 
-from types import SimpleNamespace
-
 from agent.drivers.system.clock import monotonic_s
 from agent.features.demand.daemon.fleet_report import sum_regions
 from agent.features.demand.daemon.site_report import list_demand_origins, list_unlabelled_origins
@@ -15,7 +13,7 @@ from tests.simulation.placement_fleet import Fleet, core, model
 def test_the_rate_of_requests_that_no_site_has_answered_stays_within_their_residency():
     machine = Fleet([core()], deck=model()).named["core"].machine
     machine.demand.count(ModelCounts("deck", ("NO",), own=3), 1.0, monotonic_s())
-    origins = list_demand_origins(SimpleNamespace(placement=SimpleNamespace(machine=machine)))
+    origins = list_demand_origins(machine)
     assert Recipient("elsewhere", "NO").may_get(origins, "load")
     assert not Recipient("elsewhere", "DE").may_get(origins, "load")
 

@@ -3,7 +3,8 @@
 import pytest
 
 from agent.logic.serving.request_endings import Ending
-from agent.logic.serving.usage.latency_targets import RecentVerdicts, meets_target
+from agent.logic.serving.target_verdict import meets_target
+from agent.logic.serving.usage.latency_targets import RecentVerdicts
 from agent.wire.documents.application import ApplicationEntry
 
 FIRST = ApplicationEntry("application", "shop", first_token_ms=500)

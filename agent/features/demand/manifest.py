@@ -1,0 +1,12 @@
+"""What autoscaling adds to the core."""
+
+from agent.foundation.feature_manifest import Manifest, Part
+
+MANIFEST = Manifest(
+    machines=("logic.demand_placement:SitePlacement",),
+    parts=(
+        Part("DemandObserver", "gateway.demand_counts:DemandCounts"),
+        Part("ScalingReports", "cli.placement:PlacementReports"),
+    ),
+    daemon=("daemon.feature:wire_placement",),
+)
