@@ -8,17 +8,20 @@ from agent.logic.catalog.rollout_gates import RequestCounts
 from agent.logic.site.gateway_view import known_models
 from agent.logic.site.site_events_and_effects import (
     BlobStored,
+    CallReceived,
     DrainRequested,
     LoadMeasured,
     MemoryMeasured,
     ModelOverridden,
+    SendReply,
     Throttled,
 )
 from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
-from agent.wire.placement_messages import DemandCounted, ModelCounts, NoHostFound
+from agent.wire.mesh_calls import Declined
+from agent.wire.placement_messages import CopyClaims, DemandCounted, ModelCounts, NoHostFound
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model, remembered
 
 ON_REQUEST = replace(deployment(), replicas=1, replicas_min=0, replicas_max=3, idle_s=10.0)
@@ -372,3 +375,16 @@ def test_an_idle_minimum_copy_does_not_pass_a_version_for_all_later_ones(world):
     world.submit(world.nodes[0], replace(IN_WAVES, replicas_min=1))
     world.run(40)
     assert world.nodes[number - 1].site.site_blobs.rollouts.parts["m"].why_held == "it has had no request yet"
+
+
+def test_a_site_without_the_machine_declines_a_copy():
+    world = World()
+    world.machines = ()
+    first, other = world.fleet("DE", "DE")
+    world.feed(first, BlobStored(model().manifest))
+    world.submit(first, model(), replace(ON_REQUEST, replicas_min=1))
+    world.run(10)
+    assert serving(world) == set()
+    assert not any(known.follows_demand for known in known_models(first.site))
+    effects = first.site.step(CallReceived(7, other.site.me, CopyClaims(())), world.now)
+    assert effects == [SendReply(7, Declined("this site does not scale models with demand"))]
