@@ -29,7 +29,6 @@ from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.moves.feature import wire_moves
-from agent.daemon.placement.feature import wire_placement
 from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
 from agent.daemon.trust.feature import wire_trust
@@ -124,7 +123,6 @@ async def _start(
     hardware = core.add(wire_hardware(core))
     placer = models.inference.workers.placer
     hardware.sensors.judge_gpus_apart(core.hardware.gpus, placer.ledger.training, placer.take_heat)
-    core.add(wire_placement(core, models.inference))
     core.add(wire_storage(core, audit.log))
     for wire in _EARLY_WIRINGS:
         core.add(await wire(core))

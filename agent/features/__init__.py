@@ -6,7 +6,9 @@ The core imports none of them: ``agent.drivers.system.feature_registry`` finds t
 # fmt: off
 NAMES = (
     "demo",
+    "demand",
     "launcher",
+    "trees",
     "streams",
     "learning",
     "erasure",

@@ -21,8 +21,8 @@ from agent.workers.data.data_use import read_for_job
 from agent.workers.training.taught_alarms import with_alarms
 from agent.workers.training.trainer import CODE_PREFIX, Trainer
 from tests.unit.features.learning.workers.test_failure_scoring import KINDS, VERSIONS, Room
+from tests.unit.features.trees.workers.trees_bench import Sites, ask, job_of, outputs_of, write_table
 from tests.unit.workers.training.test_job_code import OWN
-from tests.unit.workers.trees_bench import Sites, ask, job_of, outputs_of, write_table
 
 SENSORS = ("air", "coil", "amps")
 CLASSES = ("ok", "failing")
