@@ -11,7 +11,6 @@ from typing import Annotated, TypeVar
 
 from agent.config.feature_sections import load_sections, with_feature_sections
 from agent.config.field_validators import IS_NAME, split_host_port
-from agent.config.sections.backups import BackupsPart
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
 from agent.config.sections.erasure import ErasurePart
 from agent.config.sections.maintenance import MaintenancePart
@@ -38,6 +37,7 @@ from agent.config.sections.site import (
 from agent.config.sections.streams import SINKS_MAX, SOURCES_MAX, SinkPart, SourcePart
 from agent.config.sections.strictness import is_withdrawn
 from agent.config.sections.training import TrainingPart
+from agent.features.backups.settings import BackupsPart
 from agent.foundation.setting_declaration import named_tables, section
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit

@@ -10,7 +10,6 @@ from pathlib import Path
 from agent.config.stored_documents import StoredDocuments
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.audit.feature import wire_audit
-from agent.daemon.backups.feature import wire_backups
 from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.feature import wire_core
 from agent.daemon.core.feature_interface import Core, Feature
@@ -43,6 +42,7 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
+from agent.features.backups.daemon.feature import wire_backups
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 

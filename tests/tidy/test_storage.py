@@ -14,10 +14,10 @@ CONNECTS = r"\bsqlite3\.(connect\b|Connection\()|from sqlite3 import|import sqli
 
 OTHER_RENAMES = {
     "cli/jobs/fine_tuned_folder.py": 2,  # from here on: folders
-    "cli/recovery/installation.py": 2,
-    "cli/recovery/waiting_requests.py": 2,
-    "cli/site/backup_samples.py": 2,
-    "cli/site/restore.py": 2,
+    "features/backups/cli/recovery/installation.py": 2,
+    "features/backups/cli/recovery/waiting_requests.py": 2,
+    "features/backups/cli/backup_samples.py": 2,
+    "features/backups/cli/restore.py": 2,
     "daemon/enrolment/copied_state.py": 1,
     "drivers/processes/unpacked_wheels.py": 2,
     "drivers/system/keystore.py": 1,
@@ -39,8 +39,8 @@ OTHER_RENAMES = {
 }
 OTHER_SYNCS = {
     "cli/cluster/audit.py": 1,  # from here on: new files
-    "cli/site/backup.py": 1,
-    "cli/site/restore.py": 1,
+    "features/backups/cli/backup.py": 1,
+    "features/backups/cli/restore.py": 1,
     "drivers/blobs/file_writing.py": 2,
     "drivers/database/sample_store.py": 1,
     "cli/site/new_site_files.py": 1,  # from here on: changes in place

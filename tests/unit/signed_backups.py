@@ -6,7 +6,7 @@ from hashlib import sha256
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.logic.identity.backup_signing import Backup, sign_backup
+from agent.features.backups.logic.backup_signing import Backup, sign_backup
 from agent.logic.identity.certificates import cluster_id, issue_site, make_issuer, make_root, read_passport
 from agent.logic.identity.claims import Claims
 from agent.wire.backup_messages import BackupDescription

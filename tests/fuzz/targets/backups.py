@@ -6,8 +6,8 @@ from contextlib import closing
 from unittest.mock import patch
 
 from agent.cli.shared.output import clean, utc
-from agent.cli.site.backup_file import SETTINGS, read_about, read_backup, write_backup
 from agent.drivers.system import age_encryption
+from agent.features.backups.cli.backup_file import SETTINGS, read_about, read_backup, write_backup
 from agent.foundation.errors import Corruption, UsageError
 from tests.fuzz.mutations import mutate_tar
 from tests.fuzz.samples import with_tar_checksums

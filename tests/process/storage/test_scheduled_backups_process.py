@@ -13,10 +13,10 @@ import pytest
 from chromium import Chromium
 from daemon_cluster import admit, found, running, scratch, start_together, token_for, wait_for
 
-from agent.cli.site.backup_file import read_backup, read_backup_key
-from agent.drivers.blobs.backup_folder import find_backups, read_stored_backup
 from agent.drivers.database.sample_store import SampleStore
 from agent.drivers.system import keystore
+from agent.features.backups.cli.backup_file import read_backup, read_backup_key
+from agent.features.backups.drivers.backup_folder import find_backups, read_stored_backup
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 

@@ -5,8 +5,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agent.cli.site.backup_samples import restore_samples
 from agent.drivers.database.erasure_record import ErasureRecord
+from agent.features.backups.cli.backup_samples import restore_samples
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.teacher import Teacher
 from tests.unit.workers.learning.test_collector import written

@@ -1,0 +1,1 @@
+"""``atoll backup``, ``backups``, ``restore`` and ``recover``, and the format of a backup."""

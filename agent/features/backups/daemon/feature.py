@@ -1,0 +1,138 @@
+"""Wires scheduled backups."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from aiohttp import web
+
+from agent.config.settings import SiteSettings
+from agent.daemon.api.derived import answer_with, open_to_members
+from agent.daemon.api.json_bodies import Json, read_hex, read_object
+from agent.daemon.api.response_keepalive import answer_slowly
+from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.core.feature_interface import Core, Feature
+from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.system.disk_errors import as_store_fault
+from agent.drivers.system.keystore import SiteKeys
+from agent.features.backups.daemon.fleet_report import list_last_backups, tell_last_backup
+from agent.features.backups.daemon.holding import HeldBackups
+from agent.features.backups.daemon.memory import BackupMemory, load_memory
+from agent.features.backups.daemon.standing import Standing
+from agent.foundation.errors import NotFound, Refused
+from agent.foundation.ids import ID_BYTES
+from agent.wire.messagepack_codec import pack
+from agent.wire.questions import LAST_BACKUP
+
+if TYPE_CHECKING:
+    from agent.features.backups.daemon.schedule import BackupSchedule
+
+VIEWS: Final = [View("backups", "Backups", "backups.js", "viewer", position=82)]
+
+
+async def wire_backups(core: Core, audit: AuditLog, keys: Callable[[], SiteKeys]) -> Feature:
+    """``keys`` returns the site's current certificate."""
+    held = HeldBackups(core)
+    core.lifecycle.close_later(held.close)
+    own = AdminBackups(core, audit, keys, await load_memory(core.store))
+    own.reconfigure(core.settings)
+    return Feature(
+        routes=own.routes(),
+        views=VIEWS,
+        questions=[answer_with(LAST_BACKUP, partial(tell_last_backup, own.standing, held))],
+        calls=[held.wrap],
+        slow_checks=[open_to_members(lambda: [own.standing().finding()])],
+        tasks=[own.keep_running, held.keep_expiring],
+        reconfigure=[own.reconfigure],
+    )
+
+
+class AdminBackups:
+    """This site's own backups, for its operator."""
+
+    def __init__(self, core: Core, audit: AuditLog, keys: Callable[[], SiteKeys], memory: BackupMemory) -> None:
+        self._core = core
+        self._audit = audit
+        self._keys = keys
+        self._memory = memory
+        self._schedule: BackupSchedule | None = None
+        self._has_schedule = asyncio.Event()
+        self._fetching = asyncio.Lock()
+
+    def reconfigure(self, settings: SiteSettings) -> None:
+        """Load the schedule when it is first wanted, because its modules take memory."""
+        if settings.backups.recipients and self._schedule is None:
+            from agent.features.backups.daemon.making import BackupMaker  # noqa: PLC0415
+            from agent.features.backups.daemon.schedule import BackupSchedule  # noqa: PLC0415
+
+            self._schedule = BackupSchedule(self._core, BackupMaker(self._core, self._audit, self._keys), self._memory)
+            self._has_schedule.set()
+
+    async def keep_running(self) -> None:
+        """Run until cancelled."""
+        await self._has_schedule.wait()
+        assert self._schedule is not None
+        await self._schedule.keep_running()
+
+    def standing(self) -> Standing:
+        """Say how well the site is backed up."""
+        if self._schedule is None or not self._core.settings.backups.recipients:
+            return Standing("off")
+        return self._schedule.standing()
+
+    async def _list_own(self) -> Json:
+        from agent.features.backups.daemon.search import search_backups  # noqa: PLC0415 - loaded on first use
+
+        found, unanswered = await search_backups(self._core)
+        if self._schedule is not None:
+            self._schedule.check_soon()  # the doctor must not go on naming a copy that this list lacks
+        return {"backups": [entry.row() for entry in found], "unanswered": unanswered}
+
+    async def _back_up_now(self) -> Json:
+        if self._schedule is None or not self._core.settings.backups.recipients:
+            raise Refused(
+                "this site makes no scheduled backups",
+                why="backups.recipients is not set",
+                mend="`atoll backups key FILE` prints that setting; `atoll backup FILE` needs none",
+            )
+        backup = await self._schedule.back_up_now()
+        standing = self.standing()
+        return {**backup.row(), "state": standing.state, "held_at": standing.held_at, "note": standing.note}
+
+    async def _fetch(self, digest: bytes) -> Json:
+        from agent.features.backups.daemon.search import fetch_backup, search_backups  # noqa: PLC0415 - loaded on first use
+
+        found, _ = await search_backups(self._core)
+        entry = next((entry for entry in found if entry.backup.digest == digest), None)
+        if entry is None:
+            raise NotFound("no running site holds that backup", mend="atoll backups list shows them")
+        path = self._core.settings.backups_dir / "fetched"
+        async with self._fetching:
+            with as_store_fault("the backup cannot be fetched"):
+                await asyncio.to_thread(path.parent.mkdir, mode=0o700, exist_ok=True)
+            await fetch_backup(self._core, entry, path)
+        return {**entry.row(), "file": str(path), "signed": pack(entry.backup.signed).hex()}
+
+    def routes(self) -> list[web.RouteDef]:
+        """Routes of the admin API."""
+
+        async def list_own(request: web.Request) -> web.StreamResponse:
+            return await answer_slowly(request, self._list_own())
+
+        async def list_fleet(request: web.Request) -> web.StreamResponse:
+            return await answer_slowly(request, list_last_backups(self._core))
+
+        async def back_up_now(request: web.Request) -> web.StreamResponse:
+            return await answer_slowly(request, self._back_up_now())
+
+        async def fetch(request: web.Request) -> web.StreamResponse:
+            body = await read_object(request, ("id",))
+            return await answer_slowly(request, self._fetch(read_hex(body.get("id"), ID_BYTES, "id")))
+
+        return [
+            web.get("/1/backups", list_own),
+            PageRoute("viewer", web.get("/1/backups/fleet", open_to_members(list_fleet))),
+            web.post("/1/backups/now", back_up_now),
+            web.post("/1/backups/fetch", fetch),
+        ]

@@ -1,0 +1,145 @@
+"""Makes and signs this site's backups. The newest stays in the state folder, from where lost copies are replaced."""
+
+import asyncio
+import shutil
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from agent.config.read import DEFAULT_PATH
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.state.stores import list_backed_up_stores
+from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.system.clock import wall_s
+from agent.drivers.system.keystore import SiteKeys
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process_async
+from agent.features.backups.daemon.residency import list_sample_sets, select_places
+from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBackup, compute_digest
+from agent.features.backups.logic.backup_order import BackupOrder, BackupWritten
+from agent.features.backups.logic.backup_plan import Holder
+from agent.features.backups.logic.backup_signing import Backup, sign_backup
+from agent.foundation.disk_space import RESERVE_BYTES
+from agent.foundation.errors import Busy, StoreFault
+from agent.logic.audit.sample_access import access_decision
+from agent.wire.backup_messages import BackupDescription, SampleSet
+from agent.wire.membership_records import Passport
+from agent.wire.messagepack_codec import pack, unpack
+
+WRITE_S_MAX: Final = 4 * 3600.0
+"""Enough for 100 GB on a slow disk."""
+HOLDERS_TRIED_MAX: Final = 8
+"""Sites that are offered a backup in one attempt: the most copies, and some spare ones."""
+
+
+class BackupMaker:
+    """Its methods raise ``AtollError`` or ``OSError``."""
+
+    def __init__(self, core: Core, audit: AuditLog, keys: Callable[[], SiteKeys]) -> None:
+        self._core = core
+        self._audit = audit
+        self._keys = keys
+        self._folder = BackupFolder(core.settings.backups_dir / "own", core.first_keys.root)
+
+    def find_newest(self, *, rereads: bool) -> StoredBackup | None:
+        """Return the last backup of this identity, if it is intact. Blocks."""
+        own = (stored for stored in self._folder.list_all() if stored.backup.identity.site == self._core.site.me)
+        return next((stored for stored in own if stored.is_intact(rereads=rereads)), None)
+
+    async def make(
+        self, began_at: float, terms: bytes, holders: Sequence[Holder], *, has_residency: bool
+    ) -> StoredBackup:
+        """Make a backup that the first of ``holders`` may get. Without any, it is for a folder and has everything."""
+        core, settings = self._core, self._core.settings
+        wanted: list[SampleSet] = []
+        damaged: list[str] = []
+        if settings.backups.samples:
+            wanted, damaged = await asyncio.to_thread(list_sample_sets, settings.samples_dir)
+        samples, places = await self._choose_samples(wanted, holders)
+        datasets = tuple(sample_set.dataset for sample_set in samples)
+        draft = await asyncio.to_thread(self._prepare_draft, datasets)
+        for dataset in datasets:
+            decision = access_decision(dataset, "backed up", "the schedule of backups", core.site.me)
+            await self._audit.write(decision, int(wall_s() * 1000))
+        order = BackupOrder(
+            file=str(draft),
+            config=str(core.config or DEFAULT_PATH),
+            state_dir=str(settings.state_dir),
+            socket=str(settings.admin_socket),
+            recipients=settings.backups.recipients,
+            datasets=datasets,
+            places=tuple(sorted(places)),
+            groups=core.site.trust.groups,
+        )
+        outcome = await run_process_async(
+            module_command("agent.features.backups.cli.backup_writer"), WRITE_S_MAX, stdin=pack(order)
+        )
+        if outcome.failure:
+            raise StoreFault("the backup cannot be written", why=outcome.reason)
+        written = unpack(BackupWritten, outcome.output)
+        if core.settings != settings:
+            raise Busy("the settings have changed during the backup")
+        for dataset in datasets:
+            if await select_places(core, dataset, places) != places:
+                raise Busy("the residency of the samples has changed during the backup")
+
+        keys = self._keys()
+        is_restricted = has_residency or bool(samples) or written.has_labelled_usage
+        description = BackupDescription(
+            digest=await asyncio.to_thread(compute_digest, draft),
+            size_bytes=(await asyncio.to_thread(draft.stat)).st_size,
+            made_at=written.made_at,
+            began_at=began_at,
+            terms=terms,
+            samples=tuple(samples),
+            places=tuple(sorted({keys.identity.claims.jurisdiction, *places})) if is_restricted else (),
+            omitted=tuple(sample_set.dataset for sample_set in wanted if sample_set not in samples),
+            damaged=tuple(damaged),
+        )
+        signed = sign_backup(description, core.signer.sign, Passport(keys.chain))
+        return await asyncio.to_thread(self._replace_former, Backup(description, keys.identity, signed), draft)
+
+    async def _choose_samples(
+        self, wanted: list[SampleSet], holders: Sequence[Holder]
+    ) -> tuple[list[SampleSet], set[str]]:
+        """Return what to include, and where the backup then goes. Samples that no holder may get stay out."""
+        if not holders:
+            return wanted, set()
+        included = []
+        for sample_set in wanted:
+            if places := await select_places(self._core, sample_set.dataset, {holder.place for holder in holders}):
+                included.append(sample_set)
+                holders = [holder for holder in holders if holder.place in places]
+        return included, {holder.place for holder in holders[:HOLDERS_TRIED_MAX]}
+
+    def _prepare_draft(self, datasets: Sequence[str]) -> Path:
+        """A backup must not fill the disk on which the site runs."""
+        settings = self._core.settings
+        self._folder.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        draft = self._folder.path / "draft"
+        for left in self._folder.path.glob(f"*{draft.name}*"):
+            if left.is_file():
+                left.unlink()
+        # The database is copied first, so it counts twice.
+        files = [settings.store_path, settings.store_path]
+        files += [settings.state_dir / store.entry for store in list_backed_up_stores()]
+        files += [path for dataset in datasets for path in (settings.samples_dir / dataset).rglob("*")]
+        needed_bytes = RESERVE_BYTES + sum(map(_measure_file, files))
+        if shutil.disk_usage(self._folder.path).free < needed_bytes:
+            mend = f"make {needed_bytes >> 20} MiB free at {settings.state_dir}"
+            raise StoreFault("there is no room to write a backup", mend=mend)
+        return draft
+
+    def _replace_former(self, backup: Backup, draft: Path) -> StoredBackup:
+        newest = self._folder.complete(backup, draft)
+        for stored in self._folder.list_all():
+            if stored.path != newest.path:
+                stored.delete()
+        return newest
+
+
+def _measure_file(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0

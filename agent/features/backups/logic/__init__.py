@@ -1,0 +1,1 @@
+"""Decides when a backup is due and who holds it, and signs its description."""
