@@ -16,7 +16,8 @@ class LoadedSection(NamedTuple):
 
     name: str
     before: str
-    check: Callable[[Any], Iterable[Problem]] | None
+    check: Callable[..., Iterable[Problem]] | None
+    also_checked: tuple[str, ...]
 
 
 @cache
@@ -26,7 +27,8 @@ def load_sections() -> dict[type[Any], LoadedSection]:
     for feature in list_features():
         for declared in feature.manifest.settings:
             check = load(feature.qualify(declared.check)) if declared.check else None
-            sections[load(feature.qualify(declared.part))] = LoadedSection(declared.name, declared.before, check)
+            part = load(feature.qualify(declared.part))
+            sections[part] = LoadedSection(declared.name, declared.before, check, declared.also_checked)
     return sections
 
 
@@ -47,4 +49,4 @@ def problems_of_features(settings: object) -> Iterator[Problem]:
     """Yield the problems of keys that do not fit together, in the sections of features."""
     for loaded in load_sections().values():
         if loaded.check:
-            yield from loaded.check(getattr(settings, loaded.name))
+            yield from loaded.check(*(getattr(settings, name) for name in (loaded.name, *loaded.also_checked)))

@@ -120,7 +120,6 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from problems_of_sandbox(settings)
     yield from _problems_of_launcher(settings)
     yield from _problems_of_datasets(settings)
-    yield from _problems_of_backups(settings)
     yield from problems_of_endpoints("sources", settings.sources)
     yield from problems_of_endpoints("sinks", settings.sinks)
     yield from problems_of_brokers(settings.sources, settings.sinks)
@@ -139,14 +138,6 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
 def _problems_of_upgrades(settings: SiteSettings) -> Iterator[Problem]:
     if settings.upgrades.consent and not settings.upgrades.needs_consent:
         yield Problem(("upgrades", "consent"), "upgrades.consent does nothing without needs_consent = true")
-
-
-def _problems_of_backups(settings: SiteSettings) -> Iterator[Problem]:
-    folder = settings.backups.folder
-    if folder and settings.backups.sites:
-        yield Problem(("backups", "sites"), "backups go either to backups.folder or to backups.sites; remove one")
-    if folder and folder.is_relative_to(settings.state_dir):
-        yield Problem(("backups", "folder"), "backups.folder is in the state directory; name one on another disk")
 
 
 def _problems_of_network(settings: SiteSettings) -> Iterator[Problem]:

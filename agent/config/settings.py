@@ -37,7 +37,6 @@ from agent.config.sections.site import (
 from agent.config.sections.streams import SINKS_MAX, SOURCES_MAX, SinkPart, SourcePart
 from agent.config.sections.strictness import is_withdrawn
 from agent.config.sections.training import TrainingPart
-from agent.features.backups.settings import BackupsPart
 from agent.foundation.setting_declaration import named_tables, section
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.foundation.toml_reading import Keys, LengthLimit
@@ -62,7 +61,6 @@ class SiteSettings:
     membership: MembershipPart = section(MembershipPart)
     serving: ServingPart = section(ServingPart)
     storage: StoragePart = section(StoragePart)
-    backups: BackupsPart = section(BackupsPart)
     training: TrainingPart = section(TrainingPart)
     datasets: Annotated[Mapping[str, DatasetPart], LengthLimit(DATASETS_MAX), Keys(IS_NAME)] = named_tables(
         example="mnist", is_live=True, stricter=is_withdrawn

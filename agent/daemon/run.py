@@ -42,7 +42,6 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.backups.daemon.feature import wire_backups
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 
@@ -132,7 +131,6 @@ async def _start(
     learning = core.add(await wire_learning(core, audit.log))
     core.add(wire_erasures(core, audit.log, learning.supervisor, lambda: trust.renewing.keys))
     core.add(wire_moves(core, trust, audit.log))
-    core.add(await wire_backups(core, audit.log, lambda: trust.renewing.keys))
     core.add(wire_stored_settings(core, stored))
     for wire in _WIRINGS:
         core.add(await wire(core))

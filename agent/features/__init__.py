@@ -7,6 +7,7 @@ The core imports none of them: ``agent.drivers.system.feature_registry`` finds t
 NAMES = (
     "demo",
     "launcher",
+    "backups",
     "fleet_settings",
     "alerts",
     "web_ui",  # last, because it serves the routes and views of those before it

@@ -22,6 +22,8 @@ class Verb(NamedTuple):
     """The words that people try for it, separated by blanks."""
     has_own_parser: bool = False
     """Its function gets all further words untouched, as ``args.arguments``."""
+    creates_site: bool = False
+    """Without ``--config``, it never means the site of ``atoll serve``."""
 
 
 class Commands(NamedTuple):
@@ -45,6 +47,8 @@ class Section(NamedTuple):
     """Takes the section, and yields a ``Problem`` for keys that do not fit together."""
     before: str = ""
     """The core's section that follows it in the example file and the manual; empty: it comes last."""
+    also_checked: tuple[str, ...] = ()
+    """Other sections, which ``check`` takes after this one."""
 
 
 class Launcher(NamedTuple):

@@ -14,6 +14,7 @@ from agent.cli.shared.context_choice import (
     has_packaged_site,
     named_context,
 )
+from agent.cli.shared.help_text import list_feature_verbs
 from agent.cli.shared.local_site_folder import own_local_site
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import ConfigError, Unreachable, UsageError
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
     from agent.cli.shared.contexts import Context
     from agent.config.settings import SiteSettings
 
-CREATE_OR_RUN_A_SITE = ("init", "join", "recover", "restore", "run")
-"""These verbs never mean the site of ``atoll serve``."""
+CREATE_OR_RUN_A_SITE = ("init", "join", "run")
+"""These verbs never mean the site of ``atoll serve``, nor do those of features that create a site."""
 
 
 def config_path(args: argparse.Namespace) -> Path:
@@ -33,7 +34,8 @@ def config_path(args: argparse.Namespace) -> Path:
     given: Path | None = args.config
     if given is not None:
         return given
-    if getattr(args, "verb", "") in CREATE_OR_RUN_A_SITE or has_packaged_site() or current_context():
+    creating = (verb.name for verb in list_feature_verbs() if verb.creates_site)
+    if getattr(args, "verb", "") in (*CREATE_OR_RUN_A_SITE, *creating) or has_packaged_site() or current_context():
         return DEFAULT_CONFIG
     local = own_local_site().config
     return local if os.path.exists(local) else DEFAULT_CONFIG  # noqa: PTH110 - Path.exists may raise

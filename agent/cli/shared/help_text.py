@@ -16,7 +16,7 @@ GROUPS = {
     "Watch cameras and sensors": "stream source",
     "Configure the cluster": "apply diff get history rollback",
     "Inspect and troubleshoot": "status members doctor logs peers hw support-bundle version",
-    "Operate sites": "site enrol reload restart drain undrain stop leave upgrade backup backups restore recover blobs",
+    "Operate sites": "site enrol reload restart drain undrain stop leave upgrade blobs",
     "Manage trust and compliance": "trust admin issuer renew publisher submitter reviewer code policy audit witnesses",
 }
 """The core's verbs by task, in the order of the help. Each must be here; a feature's are in its manifest."""

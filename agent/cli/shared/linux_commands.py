@@ -15,16 +15,13 @@ _TRIAL: Final = (
 )
 _REASONS: Final = {
     "site.": _SITE,
-    "recovery.": _SITE,
     "doctor.": _SITE,
     "jobs.trial:": _TRIAL,
     "streams.source_try:": _TRIAL,
     "streams.stream_try:": _TRIAL,
 }
 """Why, and what to do, by the beginning of a command's ``module:function``."""
-_PORTABLE: Final = frozenset(
-    {"site.lifecycle:version", "site.backup_commands:make_key", "site.backup_commands:list_backups"}
-)
+_PORTABLE: Final = frozenset({"site.lifecycle:version"})
 
 
 def check_platform(run: str) -> None:

@@ -82,7 +82,7 @@ class SiteSearch:
         limits = [f"data sets without `person`: {', '.join(unnamed)}"] if unnamed else []
         if self._excepted:
             limits.append(f"its settings leave out: {', '.join(self._excepted)}")
-        if self._core.settings.backups.samples and any(part.collect for part in self._datasets.values()):
+        if self._core.site.settings.backs_up_samples and any(part.collect for part in self._datasets.values()):
             limits.append("its encrypted backups have the samples until newer ones have replaced them")
         return "; ".join(limits)
 

@@ -79,7 +79,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     witnesses = BudgetWitnesses(site, store, core.effect_runner.ledgers, core.questions)
     await witnesses.load()
     await BudgetNote(
-        site, store, core.effect_runner.ledgers, witnesses, core.notes, lambda: bool(core.settings.backups.recipients)
+        site, store, core.effect_runner.ledgers, witnesses, core.notes, lambda: site.settings.makes_backups
     ).attach()
     privacy = AdminPrivacy(site, core.effect_runner.ledgers, core.questions, witnesses)
     jobs = AdminJobs(

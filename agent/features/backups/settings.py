@@ -1,13 +1,14 @@
 """Scheduled backups."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
 from agent.config.field_validators import IS_NAME, absolute_path
+from agent.config.sections.site import SitePart
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, setting
-from agent.foundation.toml_reading import Between, Each, LengthLimit
+from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
 
 
 def _has_secret_key(recipients: Sequence[str]) -> bool:
@@ -55,3 +56,12 @@ class BackupsPart:
 
     hold_mib: Annotated[int, AtLeast(0, high=1 << 30)] = setting(10_240, ANY_ADMIN, is_live=True)
     """Disk space for the backups of other sites, MiB. One site gets at most half of it. 0: accept none."""
+
+
+def problems_of_backups(part: BackupsPart, site: SitePart) -> Iterator[Problem]:
+    """Yield the problems of keys that do not fit together."""
+    folder = part.folder
+    if folder and part.sites:
+        yield Problem(("backups", "sites"), "backups go either to backups.folder or to backups.sites; remove one")
+    if folder and folder.is_relative_to(site.state_dir):
+        yield Problem(("backups", "folder"), "backups.folder is in the state directory; name one on another disk")

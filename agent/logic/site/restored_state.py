@@ -159,6 +159,10 @@ class SiteCapabilities:
     """See ``UpgradesPart.only``."""
     sends_alerts: bool = False
     """Whether the operator gets messages from here."""
+    makes_backups: bool = False
+    """Whether it makes backups on a schedule."""
+    backs_up_samples: bool = False
+    """Whether those are to have its samples."""
     listens: bool = True
     """False: it has no port for other sites."""
     has_launcher: bool = False

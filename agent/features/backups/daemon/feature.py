@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -12,7 +13,9 @@ from agent.daemon.api.derived import answer_with, open_to_members
 from agent.daemon.api.json_bodies import Json, read_hex, read_object
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import SiteKeys
@@ -20,8 +23,10 @@ from agent.features.backups.daemon.fleet_report import list_last_backups, tell_l
 from agent.features.backups.daemon.holding import HeldBackups
 from agent.features.backups.daemon.memory import BackupMemory, load_memory
 from agent.features.backups.daemon.standing import Standing
+from agent.features.backups.settings import BackupsPart
 from agent.foundation.errors import NotFound, Refused
 from agent.foundation.ids import ID_BYTES
+from agent.logic.site.restored_state import SiteCapabilities
 from agent.wire.messagepack_codec import pack
 from agent.wire.questions import LAST_BACKUP
 
@@ -31,11 +36,19 @@ if TYPE_CHECKING:
 VIEWS: Final = [View("backups", "Backups", "backups.js", "viewer", position=82)]
 
 
-async def wire_backups(core: Core, audit: AuditLog, keys: Callable[[], SiteKeys]) -> Feature:
-    """``keys`` returns the site's current certificate."""
+def announce_backups(capabilities: SiteCapabilities, settings: SiteSettings) -> SiteCapabilities:
+    """Privacy budgets and the statements about erasures depend on what the backups have."""
+    part = settings.get_section(BackupsPart)
+    return replace(capabilities, makes_backups=bool(part.recipients), backs_up_samples=part.samples)
+
+
+async def wire_backups(core: Core) -> Feature:
+    """Every site holds the backups of others, also one that makes none."""
+    audit = core.get_feature(AuditFeature).log
+    renewing = core.get_feature(TrustFeature).renewing
     held = HeldBackups(core)
     core.lifecycle.close_later(held.close)
-    own = AdminBackups(core, audit, keys, await load_memory(core.store))
+    own = AdminBackups(core, audit, lambda: renewing.keys, await load_memory(core.store))
     own.reconfigure(core.settings)
     return Feature(
         routes=own.routes(),
@@ -62,7 +75,7 @@ class AdminBackups:
 
     def reconfigure(self, settings: SiteSettings) -> None:
         """Load the schedule when it is first wanted, because its modules take memory."""
-        if settings.backups.recipients and self._schedule is None:
+        if settings.get_section(BackupsPart).recipients and self._schedule is None:
             from agent.features.backups.daemon.making import BackupMaker  # noqa: PLC0415
             from agent.features.backups.daemon.schedule import BackupSchedule  # noqa: PLC0415
 
@@ -77,7 +90,7 @@ class AdminBackups:
 
     def standing(self) -> Standing:
         """Say how well the site is backed up."""
-        if self._schedule is None or not self._core.settings.backups.recipients:
+        if self._schedule is None or not self._core.settings.get_section(BackupsPart).recipients:
             return Standing("off")
         return self._schedule.standing()
 
@@ -90,7 +103,7 @@ class AdminBackups:
         return {"backups": [entry.row() for entry in found], "unanswered": unanswered}
 
     async def _back_up_now(self) -> Json:
-        if self._schedule is None or not self._core.settings.backups.recipients:
+        if self._schedule is None or not self._core.settings.get_section(BackupsPart).recipients:
             raise Refused(
                 "this site makes no scheduled backups",
                 why="backups.recipients is not set",

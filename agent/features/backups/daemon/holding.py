@@ -16,6 +16,7 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBackup
 from agent.features.backups.logic.backup_plan import LOSS_KEPT_S, make_room
 from agent.features.backups.logic.backup_signing import Backup, verify_backup
+from agent.features.backups.settings import BackupsPart
 from agent.foundation.disk_space import FREE_BYTES_MIN
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.foundation.ids import SiteId
@@ -128,7 +129,7 @@ class HeldBackups:
 
     def _plan_room(self, backup: Backup) -> list[StoredBackup]:
         """Return the site's own older backups that give way to this one. Those of other identities never do."""
-        hold_mib = self._core.settings.backups.hold_mib
+        hold_mib = self._core.settings.get_section(BackupsPart).hold_mib
         own = {
             stored.backup.description: stored
             for stored in self._list_for(backup.identity)

@@ -19,6 +19,7 @@ from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBac
 from agent.features.backups.logic.backup_order import BackupOrder, BackupWritten
 from agent.features.backups.logic.backup_plan import Holder
 from agent.features.backups.logic.backup_signing import Backup, sign_backup
+from agent.features.backups.settings import BackupsPart
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, StoreFault
 from agent.logic.audit.sample_access import access_decision
@@ -53,7 +54,7 @@ class BackupMaker:
         core, settings = self._core, self._core.settings
         wanted: list[SampleSet] = []
         damaged: list[str] = []
-        if settings.backups.samples:
+        if settings.get_section(BackupsPart).samples:
             wanted, damaged = await asyncio.to_thread(list_sample_sets, settings.samples_dir)
         samples, places = await self._choose_samples(wanted, holders)
         datasets = tuple(sample_set.dataset for sample_set in samples)
@@ -66,7 +67,7 @@ class BackupMaker:
             config=str(core.config or DEFAULT_PATH),
             state_dir=str(settings.state_dir),
             socket=str(settings.admin_socket),
-            recipients=settings.backups.recipients,
+            recipients=settings.get_section(BackupsPart).recipients,
             datasets=datasets,
             places=tuple(sorted(places)),
             groups=core.site.trust.groups,

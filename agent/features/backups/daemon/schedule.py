@@ -30,6 +30,7 @@ from agent.features.backups.daemon.standing import Round, Standing, judge
 from agent.features.backups.drivers.backup_folder import StoredBackup
 from agent.features.backups.logic.backup_plan import Holder, find_period, rank_holders, select_surplus
 from agent.features.backups.logic.backup_signing import Backup
+from agent.features.backups.settings import BackupsPart
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused, StoreFault
 from agent.foundation.ids import SiteId
@@ -72,7 +73,7 @@ class BackupSchedule:
     def standing(self) -> Standing:
         """Judge the last round. It reads only memory."""
         site = self._core.site
-        every_s = self._core.settings.backups.every_hours * 3600
+        every_s = self._core.settings.get_section(BackupsPart).every_hours * 3600
         if site.transfers.text:
             every_s = max(every_s, 86_400)
         return judge(self._last, self._memory.began_at, every_s, wall_s(), monotonic_s() - self._started_at)
@@ -82,7 +83,7 @@ class BackupSchedule:
         while True:
             await asyncio.sleep(LOOK_S)
             async with self._one_at_a_time:
-                if not self._core.settings.backups.recipients:
+                if not self._core.settings.get_section(BackupsPart).recipients:
                     self._last = self._circumstances = None
                     self._started_at = monotonic_s()
                 elif monotonic_s() >= self._next_at or self._circumstances != self._observe():
@@ -113,7 +114,8 @@ class BackupSchedule:
         return self._core.reloading.wanted, site.identity.claims, self._find_period(wall_s()), is_closed, starts
 
     def _find_period(self, at: float) -> int:
-        return find_period(self._core.site.identity.claims.name, self._core.settings.backups.every_hours * 3600, at)
+        every_s = self._core.settings.get_section(BackupsPart).every_hours * 3600
+        return find_period(self._core.site.identity.claims.name, every_s, at)
 
     async def _run_round(self, *, is_ordered: bool) -> Round:
         circumstances = self._observe()
@@ -127,7 +129,7 @@ class BackupSchedule:
             _log.warning("the scheduled backup is incomplete; atoll doctor says why")
         self._last = outcome
         self._circumstances = circumstances
-        wait_s = FOLDER_CHECK_S if self._core.settings.backups.folder else SITES_CHECK_S
+        wait_s = FOLDER_CHECK_S if self._core.settings.get_section(BackupsPart).folder else SITES_CHECK_S
         if outcome.failures:
             wait_s = self._retry_s
         self._retry_s = RETRY.next_s(self._retry_s) if outcome.failures else RETRY.first_s
@@ -135,7 +137,7 @@ class BackupSchedule:
         return outcome
 
     async def _reconcile(self, outcome: Round, *, is_ordered: bool) -> None:
-        core, settings = self._core, self._core.settings.backups
+        core, settings = self._core, self._core.settings.get_section(BackupsPart)
         began_at = self._memory.began_at or wall_s()
         await self._remember(replace(self._memory, began_at=began_at, holders=self._list_holders()))
         rereads = monotonic_s() - self._reread_at >= REREAD_S
@@ -194,7 +196,7 @@ class BackupSchedule:
         return hmac.new(key, text_of(self._core.config or DEFAULT_PATH).encode(), "sha256").hexdigest()
 
     def _compute_terms(self, labels: set[tuple[str, ...]], settings_file: str) -> bytes:
-        settings, claims = self._core.settings.backups, self._core.site.identity.claims
+        settings, claims = self._core.settings.get_section(BackupsPart), self._core.site.identity.claims
         site = (claims.name, claims.jurisdiction, self._memory.began_at)
         residency = (sorted(labels), self._core.site.trust.groups, bool(settings.folder))
         return sha256(orjson.dumps([settings.recipients, settings.samples, site, residency, settings_file])).digest()
@@ -217,7 +219,7 @@ class BackupSchedule:
 
     def _rank_members(self) -> list[Holder]:
         """Return the sites that may hold a backup, those that run first."""
-        site, settings = self._core.site, self._core.settings.backups
+        site, settings = self._core.site, self._core.settings.get_section(BackupsPart)
         allowed = []
         for member in site.swim.members().values():
             identity, record = site.identities.get(member.site), member.record
@@ -243,7 +245,7 @@ class BackupSchedule:
 
     def _choose_holders(self, outcome: Round) -> list[Holder]:
         """As ``_rank_members``, but raise ``Refused`` if none of them runs."""
-        settings = self._core.settings.backups
+        settings = self._core.settings.get_section(BackupsPart)
         holders = self._rank_members()
         outcome.lacks_holders = sum(holder.is_alive for holder in holders) < settings.copies
         if not any(holder.is_alive for holder in holders):
@@ -319,7 +321,7 @@ class BackupSchedule:
             offset = received_bytes
 
     async def _drop_surplus(self, outcome: Round, newest: Backup, *, has_sent: bool) -> None:
-        settings = self._core.settings.backups
+        settings = self._core.settings.get_section(BackupsPart)
         everywhere = (backup.description for backups in outcome.held.values() for backup in backups)
         # The samples of a removed data set are not lost when they have expired.
         collecting = (name for name, dataset in self._core.settings.datasets.items() if dataset.collect)

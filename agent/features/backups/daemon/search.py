@@ -13,6 +13,7 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.backups.daemon.destinations import OperatorFolder, OtherSite
 from agent.features.backups.drivers.backup_folder import compute_digest
 from agent.features.backups.logic.backup_signing import Backup
+from agent.features.backups.settings import BackupsPart
 from agent.foundation.errors import AtollError, Corruption, Unreachable
 from agent.foundation.fleet_answers import Unanswered
 
@@ -54,7 +55,7 @@ async def search_backups(core: Core) -> tuple[list[FoundBackup], list[Unanswered
             note(backup).holders.append(holder)
 
     answers = await ask_fleet(living_names(core.site), ask, offline=core.questions.list_offline(), sites_max=None)
-    if folder := core.settings.backups.folder:
+    if folder := core.settings.get_section(BackupsPart).folder:
         try:
             for stored in await OperatorFolder(core, folder).list_files():
                 note(stored.backup).file = stored.path

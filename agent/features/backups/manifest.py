@@ -1,0 +1,34 @@
+"""What backups and recovery add to the core."""
+
+from agent.foundation.feature_manifest import Commands, Manifest, Section, Verb
+
+MANIFEST = Manifest(
+    commands=Commands(
+        "cli/commands.txt",
+        verbs=(
+            Verb("backup", "Operate sites", before="blobs"),
+            Verb("backups", "Operate sites", before="blobs"),
+            Verb("restore", "Operate sites", before="blobs", creates_site=True),
+            Verb("recover", "Operate sites", before="blobs", creates_site=True),
+        ),
+        need_linux=(
+            "cli.backup:back_up",
+            "cli.backup_commands:back_up_now",
+            "cli.backup_commands:fetch",
+            "cli.restore:restore",
+            "cli.recovery.command:recover",
+        ),
+    ),
+    settings=(
+        Section(
+            "backups",
+            "settings:BackupsPart",
+            check="settings:problems_of_backups",
+            before="training",
+            also_checked=("site",),
+        ),
+    ),
+    state=("daemon.stores:STORES",),
+    capabilities=("daemon.feature:announce_backups",),
+    daemon=("daemon.feature:wire_backups",),
+)
