@@ -51,6 +51,17 @@ class Section(NamedTuple):
     """Other sections, which ``check`` takes after this one."""
 
 
+class Part(NamedTuple):
+    """A subclass that takes the place of a class of the core. That class says what a program without the feature does.
+
+    It suits what the core calls in the middle of its own work, as on the path of a request, where it adds no call.
+    """
+
+    replaces: str
+    """The name of the core's class, which the core passes to ``load_part``."""
+    subclass: Reference
+
+
 class Launcher(NamedTuple):
     """Trains rounds on a site's hosts. It is imported only where ``[training.launcher]`` has a command."""
 
@@ -84,6 +95,10 @@ class Manifest(NamedTuple):
     training: Training = Training()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
+    machines: tuple[Reference, ...] = ()
+    """Each is a pure machine inside the site's machine: a subclass of one that ``Site`` passes to ``choose_machine``.
+    The simulator lists them too (``agent.simulation.fleet.world``)."""
+    parts: tuple[Part, ...] = ()
     gateway_routes: tuple[Reference, ...] = ()
     """Each takes the ``Gateway`` and returns a list of ``Route``. They come after the core's routes."""
     request_counters: tuple[Reference, ...] = ()
