@@ -120,7 +120,6 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from problems_of_sandbox(settings)
     yield from _problems_of_launcher(settings)
     yield from _problems_of_datasets(settings)
-    yield from _problems_of_backups(settings)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
     for name in sorted({other for other in names if names.count(other) > 1}):
         yield Problem(("serving", "shares"), f"serving.shares has {name!r} twice; give it once")
@@ -136,14 +135,6 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
 def _problems_of_upgrades(settings: SiteSettings) -> Iterator[Problem]:
     if settings.upgrades.consent and not settings.upgrades.needs_consent:
         yield Problem(("upgrades", "consent"), "upgrades.consent does nothing without needs_consent = true")
-
-
-def _problems_of_backups(settings: SiteSettings) -> Iterator[Problem]:
-    folder = settings.backups.folder
-    if folder and settings.backups.sites:
-        yield Problem(("backups", "sites"), "backups go either to backups.folder or to backups.sites; remove one")
-    if folder and folder.is_relative_to(settings.state_dir):
-        yield Problem(("backups", "folder"), "backups.folder is in the state directory; name one on another disk")
 
 
 def _problems_of_network(settings: SiteSettings) -> Iterator[Problem]:

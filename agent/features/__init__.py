@@ -8,6 +8,7 @@ NAMES = (
     "demo",
     "demand",
     "launcher",
+    "backups",
     "trees",
     "streams",
     "learning",

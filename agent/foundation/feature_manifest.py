@@ -22,6 +22,8 @@ class Verb(NamedTuple):
     """The words that people try for it, separated by blanks."""
     has_own_parser: bool = False
     """Its function gets all further words untouched, as ``args.arguments``."""
+    creates_site: bool = False
+    """Without ``--config``, it never means the site of ``atoll serve``."""
 
 
 class Commands(NamedTuple):

@@ -41,7 +41,9 @@ class Shop:
 
     def counts(self, zone="UTC", part=PART, now=MIDNIGHT + 200 * 24 * HOUR):
         hours = MaintenancePart(time_zone=zone)
-        settings = SimpleNamespace(totals_path=self.path, sources={"door": part}, maintenance=hours)
+        settings = SimpleNamespace(
+            totals_path=self.path, get_tables={SourcePart: {"door": part}}.get, maintenance=hours
+        )
         return counts.Counts(settings, {RUN: part}, now)
 
     async def ask(self, query=(), recipient=OPERATOR, **site):
