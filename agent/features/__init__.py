@@ -8,11 +8,11 @@ NAMES = (
     "demo",
     "demand",
     "launcher",
-    "backups",
     "trees",
     "streams",
     "learning",
     "erasure",
+    "backups",
     "fleet_settings",
     "alerts",
     "web_ui",  # last, because it serves the routes and views of those before it

@@ -32,6 +32,7 @@ from agent.features.backups.cli.recovery.sources import DAMAGED_DATABASES, Sourc
 from agent.features.backups.cli.recovery.waiting_requests import keep_waiting_requests, set_aside_damaged_requests
 from agent.features.backups.cli.recovery.workspace import Workspace
 from agent.features.backups.cli.restore import keep_restrictions, make_replaced_folder, move_site
+from agent.features.learning.drivers import sample_store
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_entries import StateFile, StateFolder
 

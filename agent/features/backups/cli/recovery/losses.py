@@ -7,6 +7,7 @@ from pathlib import Path
 
 from agent.cli.shared.output import utc
 from agent.cli.shared.text_files import read_text
+from agent.config.data_origins import source_origins
 from agent.config.delegation import settings_in
 from agent.config.holding_kinds import AWAITED_FEEDBACK, EVENTS, HISTORY, SNAPSHOTS
 from agent.config.layers import read_own

@@ -8,6 +8,7 @@ from pathlib import Path
 from agent.config.settings import SiteSettings
 from agent.features.backups.cli.recovery.report import Report
 from agent.features.backups.cli.restore import make_replaced_folder
+from agent.features.erasure.settings import ErasurePart
 from agent.features.learning.drivers.erasure_journal import Journal, read_journal
 from agent.features.learning.drivers.sample_store import FILE_NAME, WAITING, SampleStore, is_damaged
 from agent.foundation.errors import Corruption

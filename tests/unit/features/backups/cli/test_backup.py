@@ -25,6 +25,9 @@ from agent.drivers.database.store_downgrade import copy_for
 from agent.drivers.system import age_encryption, keystore
 from agent.drivers.system.tensor_memory import TensorMemory, locate_memory, read_memory, write_memory
 from agent.features.backups.cli import backup, backup_file
+from agent.features.learning.drivers.sample_store import Sample, SampleStore
+from agent.features.streams.drivers.totals_store import Batch, TotalsStore
+from agent.features.streams.logic.totals import Series, Totals
 from agent.foundation.database_write_requests import Put, Write
 from agent.logic.audit.hash_chain import AuditChain, Decision
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY

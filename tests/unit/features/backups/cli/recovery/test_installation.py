@@ -18,6 +18,9 @@ from agent.features.backups.cli.recovery.installation import install_site, resto
 from agent.features.backups.cli.recovery.report import Report
 from agent.features.backups.cli.recovery.sources import Source, copy_own_state
 from agent.features.backups.cli.recovery.workspace import Workspace
+from agent.features.erasure.settings import ErasurePart
+from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person, write_journal
+from agent.features.learning.drivers.sample_store import WAITING, Sample, SampleStore
 from agent.foundation.database_write_requests import Put
 from agent.logic.identity.certificates import issue_site
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
