@@ -8,6 +8,7 @@ NAMES = (
     "demo",
     "demand",
     "launcher",
+    "trees",
     "backups",
     "fleet_settings",
     "alerts",

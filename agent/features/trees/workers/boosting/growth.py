@@ -11,12 +11,12 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from agent.features.trees.workers.boosting.binning import FIXED, cuts_between, finer_cells, quantile_cells
+from agent.features.trees.workers.boosting.fine_binning import FINE_CELLS, CellCounts, cells_of
+from agent.features.trees.workers.boosting.forest import SUMS, Floats, Forest, Integers, Reals, key_of, value_of
 from agent.foundation.errors import Malformed
 from agent.wire.boosted_trees import BINNING_ROUNDS, CELLS, Trees
 from agent.wire.catalog_documents import Job
-from agent.workers.trees.binning import FIXED, cuts_between, finer_cells, quantile_cells
-from agent.workers.trees.fine_binning import FINE_CELLS, CellCounts, cells_of
-from agent.workers.trees.forest import SUMS, Floats, Forest, Integers, Reals, key_of, value_of
 
 GAIN_MIN: Final = 1e-6
 """A smaller gain comes from rounding; as in XGBoost."""
@@ -30,6 +30,14 @@ BINNING_ROUNDS_MAX: Final = 8
 """A sum adds up to three digits, and float64 has sixteen."""
 MISPLACED_MAX: Final = 0.005
 """If float32 puts a larger share of the rows into another bin of some feature, the model takes float64."""
+
+
+def finish_round(job: Job, base: Mapping[str, Floats] | None, mean: Mapping[str, Floats], samples: int) -> None:
+    """The recipe's ``FinishRound``. A region passes its sums on, and an evaluation changes nothing."""
+    assert job.trees is not None, "the job has this recipe"
+    if not (job.trees.is_regional or job.evaluate_only):
+        assert base is not None, "trees grow from the round's parameters"
+        grow(job, base, mean, samples)
 
 
 def grow(job: Job, base: Mapping[str, Floats], mean: Mapping[str, Floats], samples: int) -> None:
