@@ -13,8 +13,8 @@ from agent.cli.bundles.wheel_targets import WheelTarget, sites
 from agent.cli.models.code_bundling import bundled, is_code, open_blobs, read_fitted
 from agent.cli.models.encoder_conversion import converted_encoder, encoder_task, golden_of
 from agent.cli.models.folder_files import config_if_any
+from agent.cli.models.formats.gguf import check_no_gguf_options, gguf_model, would_convert
 from agent.cli.models.gguf_files import is_gguf
-from agent.cli.models.gguf_push import check_no_gguf_options, gguf_model, would_convert
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.models.hugging_face.pipeline_conversion import (

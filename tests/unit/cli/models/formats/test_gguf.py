@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from agent.cli.models import gguf_push
-from agent.cli.models.gguf_push import Sites, check_no_gguf_options, gguf_model
+from agent.cli.models.formats import gguf as gguf_push
+from agent.cli.models.formats.gguf import Sites, check_no_gguf_options, gguf_model
 from agent.cli.models.push_options import read_push_options
 from agent.cli.parser import parse
 from agent.cli.shared.client import AdminClient
