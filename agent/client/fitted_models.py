@@ -8,7 +8,8 @@ from os import PathLike
 from pathlib import Path
 from typing import Any
 
-from agent.cli.models.table_push import OPTIONS, read_missing
+from agent.cli.models.table_options import LASTING_OPTIONS
+from agent.cli.models.table_push import read_missing
 from agent.client.own_code import name_lambdas, write_own_code
 from agent.drivers.system.extras import require
 from agent.foundation.errors import UsageError
@@ -31,7 +32,7 @@ def save_fitted(model: Any, folder: Path, options: dict[str, Any]) -> tuple[Path
             sample = ask_directly(model, sample, stated)
     decision = decide(model, sample, stated)
     if decision.runtime == ONNX:
-        for name in (*OPTIONS, "runtime", "wheels", "code", "trust", "saved_with"):
+        for name in (*LASTING_OPTIONS, "runtime", "wheels", "code", "trust", "saved_with"):
             options.pop(name, None)
         path = folder / "model.onnx"
         path.write_bytes(decision.content)

@@ -55,6 +55,8 @@ class Manifest(NamedTuple):
     commands: Commands = Commands()
     catalog_hooks: tuple[Reference, ...] = ()
     """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
+    model_formats: tuple[Reference, ...] = ()
+    """Each is a ``ModelFormat`` for ``atoll model push``. They are asked before the core's formats of files."""
     settings: tuple[Section, ...] = ()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""

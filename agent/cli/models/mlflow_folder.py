@@ -14,9 +14,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
+from agent.cli.models.formats.tasks import TaskOptions
 from agent.cli.models.mlflow_inputs import list_types, write_sample
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.table_files import read_provenance, table_library
+from agent.cli.models.table_options import TablePushOptions
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import read_text
@@ -79,8 +81,9 @@ def _unwrap(options: PushOptions, description: Mapping[str, Any], scratch: Path)
     table_flavor = next((name for name in SAFE_FORMATS if name in flavors), "")
     if table_flavor:
         file = _find_table_file(folder, table_flavor, flavors)
-        saved_with = (*_list_versions(folder, file, flavors[table_flavor]), *(options.saved_with or ()))
-        options = _add_inputs(replace(options, saved_with=saved_with), folder, description, scratch)
+        stated = options.get(TablePushOptions).saved_with or ()
+        saved_with = (*_list_versions(folder, file, flavors[table_flavor]), *stated)
+        options = _add_inputs(options.change(TablePushOptions, saved_with=saved_with), folder, description, scratch)
     elif "onnx" in flavors:
         file = _find_part(folder, flavors["onnx"]["data"])
     elif "sentence_transformers" in flavors:
@@ -88,8 +91,8 @@ def _unwrap(options: PushOptions, description: Mapping[str, Any], scratch: Path)
     elif "transformers" in flavors:
         file = _join_pipeline(folder, flavors["transformers"], scratch / "model")
         task = flavors["transformers"].get("task")
-        if options.task is None and task in TASKS | TORCH_TASKS:
-            options = replace(options, task=task)
+        if options.get(TaskOptions).task is None and task in TASKS | TORCH_TASKS:
+            options = options.change(TaskOptions, task=task)
     elif "pytorch" in flavors:
         raise UsageError(
             f"{folder} has a model of PyTorch",
@@ -150,23 +153,25 @@ def _list_versions(folder: Path, file: Path, flavor: Mapping[str, Any]) -> Itera
 
 def _add_inputs(options: PushOptions, folder: Path, description: Mapping[str, Any], scratch: Path) -> PushOptions:
     """Make the input example ``--rows``, or else the signature ``--columns`` and ``--types``."""
+    own = options.get(TablePushOptions)
     specs = json.loads((description.get("signature") or {}).get("inputs") or "[]")
     info = description.get("saved_input_example_info") or {}
     if specs:
         options = replace(options, stated_by_folder=("columns", "types", "rows"))
-    if info and not (options.rows or options.answers):
+    if info and not (own.rows or own.answers):
         example = json.loads(read_text(_find_part(folder, info["artifact_path"]), EXAMPLE_BYTES_MAX))
         sample = write_sample(example, info, specs)
         if sample:
             rows = scratch / "input_example.json"
             rows.write_bytes(sample.encode())
-            if not specs and not options.types:
+            if not specs and not own.types:
                 note("atoll: the directory has no signature; if your rows are float32, give --types")
-            return replace(options, rows=rows)
+            return options.change(TablePushOptions, rows=rows)
     names = tuple(spec.get("name") for spec in specs if spec["type"] != "tensor")
+    columns = own.columns
     if names and all(isinstance(name, str) for name in names):
-        options = replace(options, columns=options.columns or names)
-    return replace(options, types=options.types or list_types(info, specs, options.columns or ()))
+        columns = columns or names
+    return options.change(TablePushOptions, columns=columns, types=own.types or list_types(info, specs, columns or ()))
 
 
 def _join_pipeline(folder: Path, flavor: Mapping[str, Any], joined: Path) -> Path:

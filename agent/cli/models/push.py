@@ -13,12 +13,11 @@ from typing import Any, Protocol
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.cli.models.changed_names import warn_of_changed_names
-from agent.cli.models.hugging_face.torch_files import read_defaults
-from agent.cli.models.hugging_face.trial_photos import trial_photos
-from agent.cli.models.mlflow_folder import is_mlflow_folder, unwrap_mlflow
+from agent.cli.models.formats.model_format import PreparedModel, Push
+from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.push_documents import PushPlan, check_no_place, draft_documents, read_golden
-from agent.cli.models.push_options import PushOptions, read_push_options
-from agent.cli.models.push_preparation import PreparedModel, check_task_option, fetch_model, prepare_model
+from agent.cli.models.push_options import PushOptions
+from agent.cli.models.push_preparation import complete_options, fetch_model, prepare_model
 from agent.cli.models.push_waiting import Patience, Served, read_site_ids, wait_until_served, waits_for_request
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
 from agent.cli.models.stream_checks import warn_of_unfit_streams
@@ -147,18 +146,14 @@ def push_model(options: PushOptions, caller: Caller, signing: PushSigner | None 
     """
     signing = signing or KeySigner(caller)
     with reporting_to(caller.reporter), ExitStack() as stack:
-        if options.upstream is None and is_mlflow_folder(options.file):
-            options = stack.enter_context(unwrap_mlflow(options))
         # All that does not depend on the model's files comes first: their download and conversion can take an hour.
-        check_task_option(options)
-        read_defaults(options.defaults)
-        photos = trial_photos(options.reduced_decoding) if options.reduced_decoding else []
+        options = complete_options(options, stack)
         golden = None if options.golden is None else read_golden(options.golden)
         options = _check_allowed(options, caller, signing)
 
         client = caller.client
         options = fetch_model(client, options, stack)
-        model = prepare_model(client, options, photos, stack, may_run_code=signing.may_run_code)
+        model = prepare_model(Push(client, options, stack, signing.may_run_code))
         published = client.at_one_site(lambda: _publish(options, caller, signing, model, golden))
         return _follow(options, caller, model, published)
 

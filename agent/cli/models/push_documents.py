@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.models.push_options import PushOptions
-from agent.cli.models.repeated_options import given_options
 from agent.cli.models.rollout import continue_rollouts
 from agent.cli.shared.catalog_document_submission import find_body, unpack_body
 from agent.cli.shared.client import AdminClient
@@ -134,7 +133,7 @@ class PushPlan:
                 published_ms=published_ms,
                 weights=b"".join(blobs[1:2]),
                 more_files=tuple(blobs[2:]),
-                pushed_with=given_options(options),
+                pushed_with=options.pushed_with,
             ).as_kind(self._kind, self._upstream)
         if not former.kind.takes_golden:
             former = replace(former, golden="")  # no site knows what another server answers

@@ -1,12 +1,14 @@
-"""The options of a push."""
+"""The options that all pushes have. Each format of models declares its own."""
 
-import argparse
-from collections.abc import Sequence
-from dataclasses import dataclass, field, fields
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any, Self, TypeVar, cast
 
 from agent.cli.shared.catalog_document_submission import SignerScope
 from agent.logic.identity.claims import Tier
+
+FormatOptions = TypeVar("FormatOptions")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,31 +20,11 @@ class PushOptions:
     version: str | None = None
     upstream: str | None = None
 
-    # Language models, and others from Hugging Face
-    projector: Path | None = None
-    as_is: bool = False
-    convert: bool = False
+    # How it is prepared
     precision: str | None = None
-    reduced_decoding: Path | None = None
-    task: str | None = None
-    defaults: str | None = None
-    query_prefix: str | None = None
-    document_prefix: str | None = None
-
-    # Models of tables, and code
-    columns: tuple[str, ...] | None = None
-    classes: tuple[str, ...] | None = None
-    categories: Sequence[tuple[str, tuple[str, ...]]] | None = None
-    target: str | None = None
-    rows: Path | None = None
-    answers: Path | None = None
-    types: Sequence[str] | None = None
-    missing: str | None = None
-    runtime: str | None = None
-    saved_with: tuple[str, ...] | None = None
-    code: Path | None = None
-    trust: tuple[str, ...] | None = None
     wheels: Path | None = None
+    of_formats: Mapping[type, Any] = field(default_factory=dict)
+    """The formats' own options, by their dataclasses."""
 
     # Where it is served
     residency: tuple[str, ...] | None = None
@@ -77,16 +59,21 @@ class PushOptions:
     source: str | None = None
     """Where the model is from, if the name of ``file`` does not say it."""
     stated_by_folder: tuple[str, ...] = ()
-    """Options that the signature in a folder of MLflow makes unnecessary."""
+    """Options that need not be repeated, because the model's folder says the same."""
     client_options: Sequence[str] | None = None
     """The options with which ``agent.client`` has checked a fitted model, and made ``file`` of it."""
     receipt: Path | None = None
     """A file that gets the version and its digest before they are published, in case the caller is killed."""
     scope: SignerScope = field(default_factory=SignerScope)
     """What the signer may do; the push finds that out."""
+    pushed_with: tuple[str, ...] = ()
+    """See ``ModelVersion``; the push asks the formats for it."""
 
+    def get(self, options_type: type[FormatOptions]) -> FormatOptions:
+        """Return the options of one format."""
+        return cast("FormatOptions", self.of_formats.get(options_type) or options_type())
 
-def read_push_options(args: argparse.Namespace) -> PushOptions:
-    """Return the options of a parsed ``atoll model push``."""
-    names = {option.name for option in fields(PushOptions)}
-    return PushOptions(**{name: value for name, value in vars(args).items() if name in names})
+    def change(self, options_type: type[Any], **changes: object) -> Self:
+        """Return a copy in which some options of one format have other values."""
+        changed = replace(self.get(options_type), **changes)
+        return replace(self, of_formats={**self.of_formats, options_type: changed})

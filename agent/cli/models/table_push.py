@@ -4,18 +4,20 @@ import json
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from packaging.version import Version
 
 from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels
-from agent.cli.bundles.wheel_targets import WheelTarget, this_machine
+from agent.cli.bundles.wheel_targets import WheelTarget, sites, this_machine
 from agent.cli.models.code_bundling import open_blobs
-from agent.cli.models.model_files import ModelFile, opened
+from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push
+from agent.cli.models.mlflow_folder import is_mlflow_folder, unwrap_mlflow
+from agent.cli.models.model_files import opened
 from agent.cli.models.push_options import PushOptions
-from agent.cli.models.table_files import read_provenance
+from agent.cli.models.table_files import read_provenance, table_library
+from agent.cli.models.table_options import TablePushOptions, list_lasting_options, must_repeat
 from agent.cli.models.table_packages import (
     bundle_code,
     complete_versions,
@@ -35,12 +37,9 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.fitted_files import ANSWERS_UNCHECKED, LAYOUT, SAVED_MODEL
 from agent.logic.bundles.missing_packages import lacking
-from agent.wire.model_kinds import LIBRARY, ONNX, ModelKind
+from agent.wire.model_kinds import LIBRARY, ONNX
 
 CONVERTER: Final = "agent.workers.tables.push_check"
-OPTIONS: Final = ("columns", "classes", "categories", "target", "rows", "types", "missing")
-"""Those that change the answers, so that the next version has to repeat them."""
-OTHER_OPTIONS: Final = ("answers", "runtime", "saved_with", "code", "trust")
 TIMEOUT_S: Final = 1800.0
 """A large forest takes minutes; a damaged tree may loop for ever."""
 FIRST_WITH_SHARES: Final = Version("1.4")
@@ -50,24 +49,15 @@ ONLY_INSTALLED: Final = "the web UI runs only the packages that are installed at
 PROVE_VERSION: Final = "give --wheels with that version, or --rows and --answers to check the installed one"
 
 
-@dataclass(frozen=True, slots=True)
-class PreparedTable:
-    """What a push publishes."""
-
-    kind: ModelKind
-    files: Sequence[ModelFile]
-    facts: Mapping[str, Any]
-    """Further keys for ``--json``."""
+def _unwrap(options: PushOptions, stack: ExitStack) -> PushOptions:
+    if options.upstream is None and is_mlflow_folder(options.file):
+        return stack.enter_context(unwrap_mlflow(options))
+    return options
 
 
-def check_no_table_options(options: PushOptions) -> None:
-    """Raise ``UsageError`` if an option for models of tables is given."""
-    if given := [option for option in (*OPTIONS, *OTHER_OPTIONS) if getattr(options, option)]:
-        raise UsageError(
-            f"--{given[0].replace('_', '-')} does nothing for {options.file}",
-            why="it is for the files of XGBoost, LightGBM, CatBoost and skops",
-            mend="leave it out",
-        )
+def _prepare(push: Push) -> PreparedModel:
+    library, target = table_library(push.options.file), sites(is_login=push.client.is_login)
+    return push.stack.enter_context(prepare_table(push.options, library, may_run_code=push.may_run_code, target=target))
 
 
 def read_missing(given: Any) -> float | None:
@@ -79,7 +69,7 @@ def read_missing(given: Any) -> float | None:
 
 
 def describe_library(facts: Mapping[str, Any]) -> list[str]:
-    """Return the lines on a model that is not converted, from ``PreparedTable.facts``."""
+    """Return the lines on a model that is not converted, from ``PreparedModel.facts``."""
     approval = "sites that lack these get them with the model, and have to approve them once"
     if facts["has_code"]:
         approval = "it has code, which other sites have to approve"
@@ -100,7 +90,7 @@ def describe_unchecked(unchecked: Sequence[str]) -> str:
 @contextmanager
 def prepare_table(
     options: PushOptions, library: str, *, may_run_code: bool = True, target: WheelTarget | None = None
-) -> Iterator[PreparedTable]:
+) -> Iterator[PreparedModel]:
     """Check the file, say how it is served, and open what is to be published.
 
     Without ``may_run_code``, it runs only the packages that are installed here.
@@ -108,7 +98,8 @@ def prepare_table(
     Raises:
         UsageError: sites would not answer as the library that saved it does.
     """
-    if options.answers and not options.rows:
+    own = options.get(TablePushOptions)
+    if own.answers and not own.rows:
         raise UsageError("--answers needs --rows", mend="give the rows that these are the predictions for")
     with ExitStack() as stack:
         yield _Preparation(options, library, target, stack, may_run_code=may_run_code).prepare()
@@ -121,6 +112,7 @@ class _Preparation:
         self, options: PushOptions, library: str, target: WheelTarget | None, stack: ExitStack, *, may_run_code: bool
     ) -> None:
         self._options = options
+        self._own = options.get(TablePushOptions)
         self._library = library
         self._target = target
         self._stack = stack
@@ -129,11 +121,11 @@ class _Preparation:
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="atoll-")))
         provenance = read_provenance(options.file, library)
         self._types = provenance.types
-        self._versions = provenance.versions | read_stated_versions(options.saved_with or ())
+        self._versions = provenance.versions | read_stated_versions(self._own.saved_with or ())
         self._bundle = self._make_bundle(self._versions)
         self._wheels: LockedWheels | None = None
 
-    def prepare(self) -> PreparedTable:
+    def prepare(self) -> PreparedModel:
         result = self._check()
         if "why" in result:
             raise UsageError(self._what, why=clean(result["why"]), mend=clean(result["mend"]))
@@ -141,12 +133,12 @@ class _Preparation:
         result["packages"] = self._bundle.needs
         if result["runtime"] == ONNX.name:
             files = self._stack.enter_context(opened(self._folder / "model.onnx"))
-            prepared = PreparedTable(ONNX, files, result)
+            prepared = PreparedModel(ONNX, files, facts=result)
         else:
             self._check_may_run(lacking(self._bundle.needs, version_of))  # the site is going to try it
             fitted = {SAVED_MODEL: self._options.file.read_bytes(), LAYOUT: (self._folder / LAYOUT).read_bytes()}
             blobs = self._stack.enter_context(open_blobs(self._bundle, self._wheels or self._lock_wheels(), fitted))
-            prepared = PreparedTable(LIBRARY, blobs, result | {"has_code": self._bundle.has_code})
+            prepared = PreparedModel(LIBRARY, blobs, facts=result | {"has_code": self._bundle.has_code})
             report += describe_library(prepared.facts)
         if self._options.client_options is None:  # otherwise the client has checked the model, and reports that
             current_reporter().finding("\n".join(map(clean, report)))
@@ -155,9 +147,7 @@ class _Preparation:
         return prepared
 
     def _make_bundle(self, versions: Mapping[str, str]) -> CodeBundle:
-        return bundle_code(
-            list_needs(self._library, versions), self._options.code, self._types, self._options.trust or ()
-        )
+        return bundle_code(list_needs(self._library, versions), self._own.code, self._types, self._own.trust or ())
 
     def _check_may_run(self, lacked: str) -> None:
         if lacked and not self._may_run_code:
@@ -209,7 +199,7 @@ class _Preparation:
         if has_trees and "scikit-learn" in others and Version(others["scikit-learn"]) < FIRST_WITH_SHARES:
             raise UsageError(self._what, why="later versions misread its trees", mend="give --wheels with that version")
         is_newer = "xgboost" in others and Version(others["xgboost"]) > Version(find_installed("xgboost"))
-        result = self._run_check(is_from_newer_xgboost=is_newer and not self._options.answers)
+        result = self._run_check(is_from_newer_xgboost=is_newer and not self._own.answers)
         if "why" in result:
             return result | {"mend": result["mend"] or PROVE_VERSION}
         if ANSWERS_UNCHECKED in result["unchecked"]:
@@ -219,17 +209,17 @@ class _Preparation:
         return result
 
     def _run_check(self, *, packages: Path | None = None, is_from_newer_xgboost: bool = False) -> dict[str, Any]:
-        options = self._options
-        stated = {name: getattr(options, name) for name in ("columns", "classes", "target", "types", "runtime")}
+        own = self._own
+        stated = {name: getattr(own, name) for name in ("columns", "classes", "target", "types", "runtime")}
         stated = {name: value for name, value in stated.items() if value}
-        stated |= {"categories": dict(options.categories or ()), "missing": read_missing(options.missing)}
+        stated |= {"categories": dict(own.categories or ()), "missing": read_missing(own.missing)}
         order: dict[str, Any] = {"options": stated, "is_from_newer_xgboost": is_from_newer_xgboost}
-        for name, path in (("rows", options.rows), ("answers", options.answers), ("packages", packages)):
+        for name, path in (("rows", own.rows), ("answers", own.answers), ("packages", packages)):
             order[name] = str(path.resolve()) if path else ""
         (self._folder / "bundle").write_bytes(self._bundle.packed())
         given = json.dumps(order).encode()
         done = run_converter(
-            CONVERTER, self._library, options.file, folder=self._folder, limit_s=TIMEOUT_S, stdin=given
+            CONVERTER, self._library, self._options.file, folder=self._folder, limit_s=TIMEOUT_S, stdin=given
         )
         if done.failure:
             mend = "save it again, or name the versions that saved it with --saved-with"
@@ -239,3 +229,15 @@ class _Preparation:
             unknown = [name for name, version in self._versions.items() if not version]
             result["unchecked"] += [f"which version of {name} saved it" for name in unknown]
         return result
+
+
+FORMAT: Final = ModelFormat(
+    recognizes=lambda options: bool(table_library(options.file)),
+    prepare=_prepare,
+    unwrap=_unwrap,
+    takes_wheels=True,
+    options=TablePushOptions,
+    why_refused="it is for the files of XGBoost, LightGBM, CatBoost and skops",
+    list_lasting_options=list_lasting_options,
+    must_repeat=must_repeat,
+)

@@ -5,12 +5,10 @@ import shlex
 import signal
 import sys
 from contextlib import redirect_stdout, suppress
-from dataclasses import fields
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from agent.cli.models.push_options import PushOptions
 from agent.cli.serve.start import default_name, start_serving
 from agent.cli.shared.config_lookup import is_default_site
 from agent.cli.shared.output import clean, print_json
@@ -19,7 +17,11 @@ from agent.foundation.errors import NotFound, UsageError
 if TYPE_CHECKING:
     from agent.cli.serve.served_model import ServedModel
 
-_FOR_THE_PUSH = {field.name for field in fields(PushOptions)} - {"file", "name", "timeout"}
+_NOT_FOR_THE_PUSH = {
+    *("config", "socket", "context", "json", "arguments", "verb", "run"),  # of every command
+    *("file", "name", "port", "refresh", "timeout"),
+}
+"""Listed this way round, because a second start does not import the formats, which declare the push's options."""
 
 
 def serve(args: argparse.Namespace) -> int:
@@ -29,7 +31,7 @@ def serve(args: argparse.Namespace) -> int:
             "`atoll serve` always uses your local site", mend="publish a model at another site with `atoll model push`"
         )
     name = args.name or default_name(args.file, is_upstream=args.upstream is not None)
-    options = {key: value for key, value in vars(args).items() if key in _FOR_THE_PUSH}
+    options = select_push_options(args)
     for number in (signal.SIGTERM, signal.SIGINT):  # a script starts its background jobs with SIGINT ignored
         signal.signal(number, signal.default_int_handler)
     push = partial(_push, args.file, name)
@@ -43,13 +45,19 @@ def serve(args: argparse.Namespace) -> int:
     return 0
 
 
+def select_push_options(args: argparse.Namespace) -> dict[str, Any]:
+    """Return the options that ``atoll serve`` passes on to the push."""
+    return {key: value for key, value in vars(args).items() if key not in _NOT_FOR_THE_PUSH}
+
+
 def _push(file: Path, name: str, config: Path, options: dict[str, Any]) -> None:
-    from agent.cli.models.push import push_model  # noqa: PLC0415 - a second start does without it
+    from agent.cli.models.formats.registry import read_push_options  # noqa: PLC0415 - a second start does without it
+    from agent.cli.models.push import push_model  # noqa: PLC0415 - the same
     from agent.cli.shared.caller import command_caller  # noqa: PLC0415 - the same
 
     site = argparse.Namespace(config=config, socket=None, context=None, admin_key=None, yes=True, json=False)
     with redirect_stdout(sys.stderr):
-        push_model(PushOptions(file=file, name=name, **options), command_caller(site))
+        push_model(read_push_options(argparse.Namespace(file=file, name=name, **options)), command_caller(site))
 
 
 def _announce(args: argparse.Namespace, served: "ServedModel") -> None:

@@ -5,8 +5,11 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
-from agent.cli.models.gguf_files import check_sizes, open_gguf
+from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push, check_no_wheels
+from agent.cli.models.gguf_files import check_sizes, is_gguf, open_gguf
+from agent.cli.models.language_conversion import GOLDEN, converted
 from agent.cli.models.model_files import ModelFile
 from agent.cli.models.push_documents import draft_documents, present_deployment
 from agent.cli.models.push_options import PushOptions
@@ -28,6 +31,15 @@ _INSTALL = (
 )
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GgufOptions:
+    """For a GGUF model."""
+
+    projector: Path | None = None
+    as_is: bool = False
+    convert: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class Sites:
     """The living sites that a push is for."""
@@ -41,6 +53,18 @@ class Sites:
     """The kind of the version that is pushed again, or else of the deployed one."""
 
 
+def _recognizes(options: PushOptions) -> bool:
+    return is_gguf(options.file)
+
+
+def _prepare(push: Push) -> PreparedModel:
+    options = push.options
+    check_no_wheels(options)
+    model = gguf_model(push.client, options, lambda path: converted(path, push.report_comparison, options.precision))
+    kind, files, can_be_tried = push.stack.enter_context(model)
+    return PreparedModel(kind, files, GOLDEN, can_be_tried=can_be_tried)
+
+
 @contextmanager
 def gguf_model(
     client: AdminClient, options: PushOptions, convert: Callable[[Path], AbstractContextManager[Files]]
@@ -50,25 +74,26 @@ def gguf_model(
     Raises:
         UsageError: no site that it is for could serve the model; says why.
     """
+    own = options.get(GgufOptions)
     with ExitStack() as stack:
-        files = open_gguf(options.file, options.projector, stack)
+        files = open_gguf(options.file, own.projector, stack)
         path = Path(files[0].name)
         if _must_convert(options, files):
             yield LANGUAGE, stack.enter_context(convert(path)), True
             return
         sites = _sites(client, options)
-        if not options.as_is and len(files) == 1 and (reason := _why_converted(sites)):
+        if not own.as_is and len(files) == 1 and (reason := _why_converted(sites)):
             try:
-                converted = stack.enter_context(convert(path))
+                converted_files = stack.enter_context(convert(path))
             except UsageError as error:
                 if not sites.able:
                     mend = f"{error.mend}. To serve it as it is, {_INSTALL}"
                     raise UsageError(error.what, why=error.why, mend=mend) from None
             else:
                 _note(f"it is converted, because {reason}; --as-is leaves it to llama-server")
-                yield LANGUAGE, converted, True
+                yield LANGUAGE, converted_files, True
                 return
-        if not (sites.able or options.as_is or sites.former is GGUF):
+        if not (sites.able or own.as_is or sites.former is GGUF):
             what = f"{options.file} needs llama-server, and none of its sites has it"
             raise UsageError(what, why=_NOT_ONE_FILE, mend=_INSTALL)
         check_sizes(files)
@@ -78,28 +103,21 @@ def gguf_model(
 
 def would_convert(client: AdminClient, options: PushOptions) -> bool:
     """Whether ``gguf_model`` would try to convert a model in one file."""
-    if options.as_is or options.projector:
+    own = options.get(GgufOptions)
+    if own.as_is or own.projector:
         return False
     return _must_convert(options, ()) or bool(_why_converted(_sites(client, options)))
 
 
-def check_no_gguf_options(options: PushOptions) -> None:
-    """Raise ``UsageError`` if the command has options that only GGUF files take."""
-    given = {"--projector": options.projector, "--as-is": options.as_is, "--convert": options.convert}
-    for option in filter(given.get, given):
-        raise UsageError(
-            f"{option} does nothing for {options.file}", why="it is only for GGUF files", mend="leave it out"
-        )
-
-
 def _must_convert(options: PushOptions, files: Files) -> bool:
     """Whether an option asks for what only a converted model has."""
-    given = {"--convert": options.convert, "--golden": options.golden, "--precision": options.precision}
+    own = options.get(GgufOptions)
+    given = {"--convert": own.convert, "--golden": options.golden, "--precision": options.precision}
     option = next(filter(given.get, given), "")
-    if option and (options.as_is or len(files) > 1):
+    if option and (own.as_is or len(files) > 1):
         raise UsageError(
             f"{option} is only for a GGUF file that is converted",
-            why="--as-is is given too" if options.as_is else _NOT_ONE_FILE,
+            why="--as-is is given too" if own.as_is else _NOT_ONE_FILE,
             mend="leave it out",
         )
     return bool(option)
@@ -143,3 +161,12 @@ def _names(sites: tuple[str, ...]) -> str:
 
 def _note(text: str) -> None:
     note(f"atoll: {text}")
+
+
+FORMAT: Final = ModelFormat(
+    recognizes=_recognizes,
+    prepare=_prepare,
+    takes_precision=_recognizes,
+    options=GgufOptions,
+    why_refused="it is only for GGUF files",
+)

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from typing import TextIO
 
 from agent.cli import parser
+from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.push import push_model
-from agent.cli.models.push_options import read_push_options
 from agent.cli.shared import unexpected_errors
 from agent.cli.shared.caller import command_caller
 from agent.cli.shared.client import Json

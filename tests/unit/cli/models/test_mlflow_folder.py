@@ -17,10 +17,12 @@ from skops.io import dumps, get_untrusted_types
 from threadpoolctl import threadpool_limits
 from xgboost import XGBRegressor
 
+from agent.cli.models.formats.tasks import TaskOptions
 from agent.cli.models.hugging_face.pipeline_conversion import fitting_tasks
 from agent.cli.models.mlflow_folder import is_mlflow_folder, unwrap_mlflow
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.table_files import table_library
+from agent.cli.models.table_options import TablePushOptions
 from agent.foundation.errors import UsageError
 from agent.workers.tables.decision import decide
 from agent.workers.tables.options import TableOptions
@@ -64,10 +66,9 @@ def save(tmp_path):
 def serve(args):
     with unwrap_mlflow(args) as unwrapped:
         model = load(table_library(unwrapped.file), unwrapped.file.read_bytes())
-        sample = read_sample(unwrapped.rows, None) if unwrapped.rows else None
-        return Served(
-            model, decide(model, sample, TableOptions(columns=unwrapped.columns or (), types=unwrapped.types or ()))
-        )
+        own = unwrapped.get(TablePushOptions)
+        sample = read_sample(own.rows, None) if own.rows else None
+        return Served(model, decide(model, sample, TableOptions(columns=own.columns or (), types=own.types or ())))
 
 
 CASES = {
@@ -94,7 +95,7 @@ def test_a_folder_answers_as_its_model(case, has_example, save):
     asked = pd.DataFrame(rows).rename(columns={0: "text" if case == "texts" else "x0", 1: "x1"})
     check_answers(args, asked, model.predict(rows))
     with unwrap_mlflow(args) as unwrapped:
-        assert bool(unwrapped.rows) == has_example
+        assert bool(unwrapped.get(TablePushOptions).rows) == has_example
 
 
 @pytest.mark.parametrize("form", [sparse.csr_matrix, sparse.csc_matrix])
@@ -110,7 +111,7 @@ def test_the_folder_gives_the_versions_that_the_file_lacks(save):
     model = make_pipeline(LGBMRegressor(**LGB)).fit(NUMBERS, TARGET)
     args = save("sklearn", model, pip_requirements=["lightgbm==4.1.0", "scikit-learn==1.0", "psutil==5.9"])
     with unwrap_mlflow(args) as unwrapped:
-        assert unwrapped.saved_with == ("lightgbm==4.1.0",)
+        assert unwrapped.get(TablePushOptions).saved_with == ("lightgbm==4.1.0",)
 
 
 @pytest.mark.parametrize(
@@ -153,5 +154,5 @@ def test_a_pipeline_of_transformers_becomes_one_folder(save, tmp_path, monkeypat
     original = pipeline("text-classification", str(text_folder(tmp_path / "original", "BertForSequenceClassification")))
     args = save("transformers", original, signature=infer_signature("text"))
     with unwrap_mlflow(args) as unwrapped:
-        assert unwrapped.task in fitting_tasks(unwrapped.file)
-        assert pipeline(unwrapped.task, str(unwrapped.file))(TEXT) == original(TEXT)
+        assert unwrapped.get(TaskOptions).task in fitting_tasks(unwrapped.file)
+        assert pipeline(unwrapped.get(TaskOptions).task, str(unwrapped.file))(TEXT) == original(TEXT)

@@ -13,6 +13,7 @@ import pytest
 
 from agent.cli.models import push as model_push
 from agent.cli.models import push_preparation, push_waiting
+from agent.cli.models.formats import gguf, language, onnx, pipeline, python_code
 from agent.cli.shared.client import AdminClient
 from agent.foundation.errors import UsageError
 from agent.logic.distribution.manifest import build, digest_of, encode
@@ -78,7 +79,7 @@ def test_a_new_kind_is_published_with_its_mark(
 ) -> None:
     kind = ModelKind(name="llama", mark="@llama", worker="a.module", settings="language")
     monkeypatch.setitem(KINDS, kind.name, kind)
-    monkeypatch.setattr(push_preparation, "ONNX", kind)
+    monkeypatch.setattr(onnx, "ONNX", kind)
     found = push()
     version, deployment = canned.bodies
     assert (found.code, version.kind, deployment.sites) == (0, kind, ("berlin",))
@@ -171,8 +172,9 @@ def test_a_signature_of_another_admin_is_refused_by_the_site(canned: "CannedSite
 def test_nothing_is_downloaded_or_converted_for_a_push_that_must_fail(
     canned, bare, socket_path, founded, tmp_path, monkeypatch, model
 ):
-    for work in ("downloaded", "gguf_model", "converted", "locked_wheels"):
-        monkeypatch.setattr(push_preparation, work, lambda *_, **__: pytest.fail("the long work has begun"))
+    works = {push_preparation: "downloaded", gguf: "gguf_model", language: "converted", python_code: "locked_wheels"}
+    for module, work in works.items():
+        monkeypatch.setattr(module, work, lambda *_, **__: pytest.fail("the long work has begun"))
     monkeypatch.chdir(tmp_path)
     Path("model.gguf").write_bytes(b"GGUF")
     Path("serve.py").write_text("def answer(text: str) -> str:\n    return text\n")
@@ -258,17 +260,17 @@ def test_a_golden_question_of_the_version_before_is_dropped_where_it_is_answered
 def test_a_language_model_keeps_the_golden_question_that_older_sites_cannot_answer(
     canned: "CannedSite", push: Push, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(push_preparation, "is_language_model", lambda _: True)
-    monkeypatch.setattr(push_preparation, "converted", lambda path, *_: push_preparation.opened(path))
+    monkeypatch.setattr(language, "is_language_model", lambda _: True)
+    monkeypatch.setattr(language, "converted", lambda path, *_: onnx.opened(path))
     known(canned, golden='{"inputs": [], "outputs": []}')
     canned.trial_error = UsageError("no", why="it fails its smoke test (golden question)")
     canned.refused_golden = '{"inputs": [], "outputs": []}'
     assert push("--version", "2", "--no-wait").code == 0
     version = canned.bodies[0]
     assert isinstance(version, ModelVersion)
-    assert version.golden == push_preparation.GENERATES
+    assert version.golden == language.GOLDEN
 
-    canned.refused_golden = push_preparation.GENERATES
+    canned.refused_golden = language.GOLDEN
     assert push("--version", "3", "--no-wait").code == 1
 
 
@@ -471,8 +473,8 @@ def test_a_named_task_is_taken_instead_of_the_usual_one(
     (folder := tmp_path / "reranker").mkdir()
     (folder / "config.json").write_text('{"architectures": ["BertForSequenceClassification"], "num_labels": 1}')
     tasks = []
-    converted = lambda _, task, *__: tasks.append(task) or push_preparation.opened(tmp_path / "m.onnx")  # noqa: E731
-    monkeypatch.setattr(push_preparation, "converted_pipeline", converted)
+    converted = lambda _, task, *__: tasks.append(task) or onnx.opened(tmp_path / "m.onnx")  # noqa: E731
+    monkeypatch.setattr(pipeline, "converted_pipeline", converted)
     found = atoll(
         "model", "push", folder, "--name", "m", "--config", founded, "--no-wait", "--task", "text-classification"
     )
@@ -487,8 +489,8 @@ def test_a_push_that_moves_to_another_site_uploads_again_but_does_not_convert_ag
         canned.bodies.clear()
         return work()
 
-    opened = Mock(wraps=push_preparation.opened)
-    monkeypatch.setattr(push_preparation, "opened", opened)
+    opened = Mock(wraps=onnx.opened)
+    monkeypatch.setattr(onnx, "opened", opened)
     monkeypatch.setattr(AdminClient, "at_one_site", move)
     found = push("--no-wait")
     assert (found.code, found.out.count("published"), opened.call_count) == (0, 1, 1)

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.push_documents import wanted_deployment
-from agent.cli.models.push_options import read_push_options
 from agent.cli.parser import parse
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import Deployment

@@ -7,10 +7,12 @@ import pytest
 import xgboost
 
 from agent.cli import parser
+from agent.cli.models.formats import onnx
+from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.model_files import opened
-from agent.cli.models.push_options import read_push_options
+from agent.cli.models.push_preparation import check_no_foreign_options
 from agent.cli.models.table_files import read_provenance, table_library
-from agent.cli.models.table_push import check_no_table_options, prepare_table
+from agent.cli.models.table_push import prepare_table
 from agent.foundation.errors import UsageError
 
 
@@ -32,7 +34,7 @@ def test_a_pickle_is_refused_with_the_lines_that_save_it_safely(module, tmp_path
 
 def test_options_for_tables_are_refused_for_other_files():
     with pytest.raises(UsageError, match="--target does nothing"):
-        check_no_table_options(parse("model.onnx", "--target", "price"))
+        check_no_foreign_options(parse("model.onnx", "--target", "price"), onnx.FORMAT)
 
 
 @pytest.mark.parametrize("ending", ["json", "ubj"])

@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from agent.cli.models.formats import gguf as gguf_push
-from agent.cli.models.formats.gguf import Sites, check_no_gguf_options, gguf_model
-from agent.cli.models.push_options import read_push_options
+from agent.cli.models.formats import gguf, onnx
+from agent.cli.models.formats.gguf import Sites, gguf_model
+from agent.cli.models.formats.registry import read_push_options
+from agent.cli.models.push_preparation import check_no_foreign_options
 from agent.cli.parser import parse
 from agent.cli.shared.client import AdminClient
 from agent.foundation.errors import UsageError
@@ -55,7 +56,7 @@ def test_the_kind_follows_from_the_options_the_sites_and_the_version_before(
     line: str, sites: Sites, outcome: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(gguf_push, "_sites", lambda *_: sites)
+    monkeypatch.setattr(gguf, "_sites", lambda *_: sites)
     args = arguments(line)
     generator(args.file, args.file.stem)
     projector(Path("p.gguf"))
@@ -69,6 +70,6 @@ def test_the_kind_follows_from_the_options_the_sites_and_the_version_before(
 
 @pytest.mark.parametrize("option", ["--as-is", "--convert", "--projector p.gguf"])
 def test_its_options_are_refused_for_other_models(option: str) -> None:
-    check_no_gguf_options(arguments("m.onnx"))
+    check_no_foreign_options(arguments("m.onnx"), onnx.FORMAT)
     with pytest.raises(UsageError, match=r"does nothing for m\.onnx"):
-        check_no_gguf_options(arguments(f"m.onnx {option}"))
+        check_no_foreign_options(arguments(f"m.onnx {option}"), onnx.FORMAT)

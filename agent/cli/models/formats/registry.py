@@ -1,0 +1,46 @@
+"""Lists the formats of models, and gives each its options."""
+
+import argparse
+from collections.abc import Mapping
+from dataclasses import fields
+from functools import cache
+from typing import Any, Final
+
+from agent.cli.models import table_push
+from agent.cli.models.formats import encoder, gguf, language, onnx, pipeline, python_code, transformers, upstream
+from agent.cli.models.formats.model_format import ModelFormat
+from agent.cli.models.push_options import PushOptions
+from agent.drivers.system.feature_registry import load_all
+
+FILE_FORMATS: Final = (
+    table_push.FORMAT,
+    gguf.FORMAT,
+    transformers.FORMAT,
+    pipeline.FORMAT,
+    encoder.FORMAT,
+    language.FORMAT,
+    python_code.FORMAT,
+    onnx.FORMAT,  # last, because it takes any file, and explains one that is no model
+)
+"""The core's, in the order of recognition."""
+
+
+@cache
+def list_formats() -> tuple[ModelFormat, ...]:
+    """Return all formats in the order of recognition. With ``--upstream`` there is no file, so that comes first."""
+    return upstream.FORMAT, *load_all(lambda manifest: manifest.model_formats), *FILE_FORMATS
+
+
+def read_push_options(args: argparse.Namespace) -> PushOptions:
+    """Return the options of a parsed ``atoll model push``."""
+    given = vars(args)
+    of_formats = {
+        model_format.options: model_format.options(**_select_fields(model_format.options, given))
+        for model_format in list_formats()
+        if model_format.options is not None
+    }
+    return PushOptions(**_select_fields(PushOptions, given), of_formats=of_formats)
+
+
+def _select_fields(options_type: type, given: Mapping[str, Any]) -> dict[str, Any]:
+    return {option.name: given[option.name] for option in fields(options_type) if option.name in given}
