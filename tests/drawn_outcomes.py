@@ -12,8 +12,8 @@ from pathlib import Path
 import pandas as pd
 import skops.io
 
+from agent.features.tables.workers.samples import take_sample
 from agent.foundation.errors import UsageError
-from agent.workers.tables.samples import take_sample
 from tests.drawn_pipelines import BOOSTERS, draw
 from tests.served_tables import ask_library, check_answers, list_records, push
 

@@ -7,21 +7,21 @@ import numpy as np
 import orjson
 import pandas as pd
 
-from agent.cli.models.table_files import table_library
 from agent.client.fitted_models import save_fitted
 from agent.client.values import body_of, row_of
+from agent.features.tables.cli.table_files import table_library
+from agent.features.tables.workers.decision import decide
+from agent.features.tables.workers.graph import session_of
+from agent.features.tables.workers.layout import Layout
+from agent.features.tables.workers.options import TableOptions
+from agent.features.tables.workers.sample_files import read_sample
+from agent.features.tables.workers.saved_models import load
+from agent.features.tables.workers.served_table import ServedTable
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
 from agent.logic.serving.named.questions import Message, read_question
 from agent.logic.serving.request import parse_request
 from agent.workers.runtime.tensors import array_of
-from agent.workers.tables.decision import decide
-from agent.workers.tables.graph import session_of
-from agent.workers.tables.layout import Layout
-from agent.workers.tables.options import TableOptions
-from agent.workers.tables.sample_files import read_sample
-from agent.workers.tables.saved_models import load
-from agent.workers.tables.served_table import ServedTable
 
 ONNX_TYPES = {"tensor(double)": "FP64", "tensor(float)": "FP32", "tensor(int64)": "INT64", "tensor(string)": "BYTES"}
 

@@ -12,7 +12,6 @@ from urllib.parse import quote
 
 from agent.cli.models.catalog_changes import ApplyOptions, CatalogChanges
 from agent.cli.models.encoder_requests import RERANK_PATH, embed_in_batches, vectors_in
-from agent.cli.models.table_push import describe_library, describe_unchecked
 from agent.cli.shared.context_choice import chosen_context
 from agent.cli.streams.counts import count_rows
 from agent.cli.streams.watch import newest_id, read_events
@@ -26,6 +25,7 @@ from agent.client.progress import Progress, warn
 from agent.client.usage_reports import read_own_usage, spell_parameters, usage_frame
 from agent.client.values import is_a
 from agent.drivers.system.extras import require
+from agent.features.tables.cli.table_push import describe_library, describe_unchecked
 from agent.foundation.errors import Unreachable, UsageError
 
 if TYPE_CHECKING:

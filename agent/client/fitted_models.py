@@ -8,19 +8,19 @@ from os import PathLike
 from pathlib import Path
 from typing import Any
 
-from agent.cli.models.table_options import LASTING_OPTIONS
-from agent.cli.models.table_push import read_missing
 from agent.client.own_code import name_lambdas, write_own_code
 from agent.drivers.system.extras import require
+from agent.features.tables.cli.table_options import LASTING_OPTIONS
+from agent.features.tables.cli.table_push import read_missing
+from agent.features.tables.workers.decision import LIBRARY, ONNX, Decision, decide
+from agent.features.tables.workers.library_check import ask_directly, name_format
+from agent.features.tables.workers.model_parts import derives_from, summarize_error, walk_parts
+from agent.features.tables.workers.options import TableOptions
+from agent.features.tables.workers.sample_files import read_sample
+from agent.features.tables.workers.samples import Sample, take_sample
+from agent.features.tables.workers.saved_models import is_trusted
+from agent.features.tables.workers.skops_import import import_skops
 from agent.foundation.errors import UsageError
-from agent.workers.tables.decision import LIBRARY, ONNX, Decision, decide
-from agent.workers.tables.library_check import ask_directly, name_format
-from agent.workers.tables.model_parts import derives_from, summarize_error, walk_parts
-from agent.workers.tables.options import TableOptions
-from agent.workers.tables.sample_files import read_sample
-from agent.workers.tables.samples import Sample, take_sample
-from agent.workers.tables.saved_models import is_trusted
-from agent.workers.tables.skops_import import import_skops
 
 
 def save_fitted(model: Any, folder: Path, options: dict[str, Any]) -> tuple[Path, Decision]:

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from agent.cli.models.table_packages import pin_packages
+from agent.features.tables.cli.table_packages import pin_packages
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import REQUIREMENTS
 

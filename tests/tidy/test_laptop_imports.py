@@ -50,7 +50,7 @@ def test_the_converters_import(tmp_path):
     places = [ROOT / "agent" / name for name in STARTERS]
     files = [file for place in places for file in ([place] if place.is_file() else place.rglob("*.py"))]
     modules = {name for file in files for name in re.findall(r'"(agent\.workers\.[\w.]+)"', file.read_text())}
-    assert "agent.workers.tables.push_check" in modules
+    assert "agent.features.tables.workers.push_check" in modules
     modules |= {"agent.workers.bundles.wheel_unpacking", "agent.workers.training.module_conversion"}
     modules |= {f"agent.workers.language.comparison.{kind}_comparison" for kind in ("decoder", "encoder")}
     done = run_without_linux("".join(f"import {name}\n" for name in sorted(modules)), tmp_path)

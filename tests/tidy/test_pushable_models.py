@@ -18,7 +18,7 @@ TESTS = {
     "a model of XGBoost": (
         "process/learning/test_pushed_tables_process.py::test_a_pushed_file_answers_as_its_library_at_a_second_site"
     ),
-    "a model that MLflow": "unit/cli/models/test_mlflow_folder.py::test_a_folder_answers_as_its_model",
+    "a model that MLflow": "unit/features/tables/cli/test_mlflow_folder.py::test_a_folder_answers_as_its_model",
     "a `torch.nn.Module`": "process/models/test_pushed_forms_process.py::test_a_module_answers_any_batch",
     "a language model from Hugging Face": (
         f"{PUBLISHING}::test_a_language_model_is_pushed_as_a_folder_and_answers_piece_by_piece_at_both_sites"

@@ -152,13 +152,13 @@ MACHINES = {
     "cli/models/language_conversion.py": {"_notes", "_opened"},
     "workers/convert/decoder_weights.py": {"folder_tensors", "read_folder"},
     "workers/convert/model_builder.py": {"_round_rest"},
-    "cli/models/table_files.py": {"table_library", "read_provenance"},
-    "cli/models/table_push.py": {"_Preparation.prepare"},
-    "workers/tables/push_check.py": {"run", "_decide"},
-    "workers/tables/sample_files.py": {"_read_file"},  # CSV goes to decode_spreadsheet
+    "features/tables/cli/table_files.py": {"table_library", "read_provenance"},
+    "features/tables/cli/table_push.py": {"_Preparation.prepare"},
+    "features/tables/workers/push_check.py": {"run", "_decide"},
+    "features/tables/workers/sample_files.py": {"_read_file"},  # CSV goes to decode_spreadsheet
     "cli/models/code_bundling.py": {"is_code", "open_blobs", "read_fitted"},
     "cli/bundles/source_files.py": {"_read"},  # Python decodes its source itself
-    "cli/models/mlflow_folder.py": {"is_mlflow_folder"},
+    "features/tables/cli/mlflow_folder.py": {"is_mlflow_folder"},
     "cli/models/gguf_files.py": {"_open", "is_gguf"},
     "cli/models/infer.py": {"_read"},  # for a model: a file of any kind
     "client/values.py": {"_file"},  # likewise

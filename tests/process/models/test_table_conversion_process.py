@@ -23,16 +23,16 @@ from sklearn.neural_network import MLPClassifier
 from sklearn.pipeline import make_pipeline, make_union
 from threadpoolctl import threadpool_limits
 
+from agent.features.tables.workers import boosters
+from agent.features.tables.workers.columns import INPUT
+from agent.features.tables.workers.comparison import outputs_of
+from agent.features.tables.workers.conversion import convert
+from agent.features.tables.workers.graph import session_of
+from agent.features.tables.workers.saved_models import load
 from agent.foundation.errors import UsageError
 from agent.logic.serving.named.answers import named_answer, predicted_answer
 from agent.logic.serving.named.model_names import NOTE, read_names
 from agent.logic.serving.named.rows import RowReader
-from agent.workers.tables import boosters
-from agent.workers.tables.columns import INPUT
-from agent.workers.tables.comparison import outputs_of
-from agent.workers.tables.conversion import convert
-from agent.workers.tables.graph import session_of
-from agent.workers.tables.saved_models import load
 
 pytestmark = [pytest.mark.process, pytest.mark.filterwarnings("ignore")]
 

@@ -134,7 +134,9 @@ def test_an_interrupt_stops_the_conversion_and_removes_its_files(berlin, tmp_pat
 
         def find_converter():
             children = psutil.Process(notebook.pid).children()
-            return next((child for child in children if "agent.workers.tables.push_check" in child.cmdline()), None)
+            return next(
+                (child for child in children if "agent.features.tables.workers.push_check" in child.cmdline()), None
+            )
 
         converter = wait_for(find_converter, 120, "the conversion has begun")
         converter.suspend()  # so that it cannot end by itself

@@ -36,8 +36,8 @@ from sklearn.preprocessing import OneHotEncoder
 from agent.cli.bundles.wheel_locking import cache_folder, locked_wheels
 from agent.client import Client
 from agent.drivers.system.installed_packages import version_of
+from agent.features.tables.workers.skops_import import import_skops
 from agent.foundation.errors import AtollError
-from agent.workers.tables.skops_import import import_skops
 from tests.served_tables import ask_library, check_answers, list_records
 
 sys.path.append(str(ROOT / "packaging"))

@@ -6,11 +6,11 @@ from dataclasses import fields
 from functools import cache
 from typing import Any, Final
 
-from agent.cli.models import table_push
 from agent.cli.models.formats import encoder, gguf, language, onnx, pipeline, python_code, transformers, upstream
 from agent.cli.models.formats.model_format import ModelFormat
 from agent.cli.models.push_options import PushOptions
 from agent.drivers.system.feature_registry import load_all
+from agent.features.tables.cli import table_push
 
 FILE_FORMATS: Final = (
     table_push.FORMAT,

@@ -1,0 +1,1 @@
+"""Prepares a saved model of tables for ``atoll model push``."""

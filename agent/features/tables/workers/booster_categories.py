@@ -1,0 +1,122 @@
+"""Finds the columns of a booster that have categories, and the order of their codes."""
+
+import json
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import pairwise
+from typing import Any, Final
+
+import numpy as np
+
+from agent.features.tables.workers.columns import TableColumn, class_name
+from agent.foundation.errors import UsageError
+
+_INTEGERS: Final = dict(enumerate(("int8", "uint8", "int16", "uint16", "int32", "uint32", "int64", "uint64"), 9))
+"""The types of categories in XGBoost's files."""
+_STATE: Final = (
+    "give --rows as Parquet or a DataFrame, or --categories COLUMN=A,B,C for each column of pandas' type category, in"
+    " the order of the codes"
+)
+
+
+def find_xgboost_categories(booster: Any, columns: Mapping[int, TableColumn]) -> dict[int, Any]:
+    """Return the categories of those ``columns`` that have any; both are by their places in the booster's input."""
+    places = [at for at, kind in enumerate(booster.feature_types or ()) if kind == "c" and at in columns]
+    if not places:
+        return {}
+    boosting = json.loads(booster.save_raw("json"))["learner"]["gradient_booster"]
+    stored = boosting.get("gbtree", boosting)["model"].get("cats", {}).get("enc")
+    return {at: _read_stored(columns[at], stored[at] if stored else {}) for at in places}
+
+
+def _read_stored(column: TableColumn, stored: Mapping[str, Any]) -> Any:
+    values = stored.get("values", ())
+    if values and "offsets" not in stored:
+        return np.array(values, _INTEGERS[stored["type"]])
+    text = bytes(value % 256 for value in values)
+    is_named = bool(text) and text.isascii()
+    if text and not is_named:
+        names = _complete_names(text, stored["offsets"], column.stated or column.seen)
+        if names:
+            return names
+    if column.stated and not (is_named and column.has_categories):  # a few rows may lack some categories
+        count = len(stored.get("offsets", ())) - 1
+        if column.has_categories and len(column.stated) < count:
+            raise UsageError(
+                f"the model has {count} categories of {column.name!r}, and the rows only {len(column.stated)}",
+                why="XGBoost cuts off names that are not ASCII",
+                mend="give rows with all of them, or --categories COLUMN=A,B,C in the order of the codes",
+            )
+        return column.stated
+    if not is_named:
+        why = "XGBoost cuts off names that are not ASCII" if values else "only XGBoost 3.1 and later saves them"
+        raise UsageError(f"the model does not name the categories of {column.name!r}", why=why, mend=_STATE)
+    return [text[start:end].decode() for start, end in pairwise(stored["offsets"])]
+
+
+def _complete_names(text: bytes, offsets: Sequence[int], known: Iterable[Any]) -> list[str]:
+    """XGBoost counts characters but saves as many bytes, so the last names lack their ends. Find those among ``known``.
+
+    Return nothing if one stays open.
+    """
+    letters = text.decode(errors="ignore")
+    unplaced = set(map(str, known))
+    names = []
+    for start, end in pairwise(offsets):
+        name = letters[start:end]
+        if len(name) < end - start:
+            fitting = [other for other in unplaced if len(other) == end - start and other.startswith(name)]
+            if len(fitting) != 1:
+                return []
+            name = fitting[0]
+        unplaced.discard(name)
+        names.append(name)
+    return names
+
+
+def read_feature_ranges(booster: Any) -> list[str]:
+    """Return what LightGBM has seen of each column: ``[LOW:HIGH]``, codes such as ``-1:2:0``, or ``none``."""
+    text: str = booster.model_to_string(num_iteration=1)
+    return text.partition("\nfeature_infos=")[2].partition("\n")[0].split()
+
+
+def find_lightgbm_categories(booster: Any, columns: Mapping[int, TableColumn], remarks: list[str]) -> dict[int, Any]:
+    """As ``find_xgboost_categories``. The file has lists of categories, but not their columns.
+
+    It marks the columns that are split by category. Those may be plain integers, while ordered categories are split as
+    numbers.
+    """
+    stated = {at: column.stated for at, column in columns.items() if column.stated}
+    lists = booster.pandas_categorical
+    if not lists:
+        return stated
+    ranges = read_feature_ranges(booster)
+    codes = {at: {*map(int, seen.split(":"))} - {-1} for at, seen in enumerate(ranges) if seen[0] not in "[n"}
+    declared = re.search(r"^\[categorical_feature: ([\d,]+)\]", booster.model_to_string(num_iteration=1), re.MULTILINE)
+    marked = {*map(int, declared[1].split(",") if declared else ()), *codes}
+    certain = {at for at, column in columns.items() if column.stated or column.has_categories}
+    places = sorted(certain if len(certain) == len(lists) else marked | certain)
+    found = dict(zip(places, lists, strict=False))
+    if len(places) != len(lists) or any(max(codes.get(at) or [0]) >= len(found[at]) for at in places):
+        raise _unknown_columns(lists)
+
+    for at in sorted(found.keys() - certain):
+        count = len(found[at])
+        rivals = [other for other, seen in enumerate(ranges) if seen == f"[0:{count - 1}]" and other not in found]
+        if not rivals or at not in columns or found[at] == [*range(count)]:
+            continue
+        remark = f"only {columns[at].name!r} takes {_show(found[at])}; if another column has them"
+        if isinstance(found[at][0], str):  # if texts belong to the other column, every request is refused
+            remarks.append(f"{remark}, {_STATE}")
+        else:  # released programs push such files, which is right unless they were fitted with categorical_feature
+            remarks.append(f"WARNING: {remark}, the predictions will be wrong; {_STATE}")
+    return found
+
+
+def _unknown_columns(lists: Sequence[Sequence[Any]]) -> UsageError:
+    why = f"it has {'; '.join(map(_show, lists))}"
+    return UsageError("the model does not say which columns have its categories", why=why, mend=_STATE)
+
+
+def _show(categories: Sequence[Any]) -> str:
+    return ",".join(map(class_name, categories))[:60]

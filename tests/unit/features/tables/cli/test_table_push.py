@@ -1,0 +1,83 @@
+"""Files that are no model of tables, are damaged, or come from a version that is not available."""
+
+import json
+
+import numpy as np
+import pytest
+import xgboost
+
+from agent.cli import parser
+from agent.cli.models.formats import onnx
+from agent.cli.models.formats.registry import read_push_options
+from agent.cli.models.model_files import opened
+from agent.cli.models.push_preparation import check_no_foreign_options
+from agent.features.tables.cli.table_files import read_provenance, table_library
+from agent.features.tables.cli.table_push import prepare_table
+from agent.foundation.errors import UsageError
+
+
+def parse(path, *options):
+    return read_push_options(parser.parse(["model", "push", str(path), "--name", "risk", *map(str, options)]))
+
+
+def fit_booster():
+    return xgboost.train({"nthread": 1}, xgboost.DMatrix(np.eye(4), [1, 2, 3, 4]), 2)
+
+
+@pytest.mark.parametrize("module", [b"sklearn.pipeline", b"xgboost.core", b"__main__"])
+def test_a_pickle_is_refused_with_the_lines_that_save_it_safely(module, tmp_path):
+    (path := tmp_path / "model.skops").write_bytes(b"\x80\x02c%b\nModel\n." % module)
+    assert not table_library(path)
+    with pytest.raises(UsageError, match=r"import skops\.io.*skops\.io\.dump\(model"), opened(path):
+        pass
+
+
+def test_options_for_tables_are_refused_for_other_files():
+    with pytest.raises(UsageError, match="--target does nothing"):
+        check_no_foreign_options(parse("model.onnx", "--target", "price"), onnx.FORMAT)
+
+
+@pytest.mark.parametrize("ending", ["json", "ubj"])
+def test_the_version_of_xgboost_is_read_from_its_file(ending, tmp_path):
+    fit_booster().save_model(path := tmp_path / f"model.{ending}")
+    assert read_provenance(path, "xgboost").versions == {"xgboost": xgboost.__version__}
+
+
+@pytest.mark.parametrize("stamp", ["Branch: tags/v1.2.5", "Summary: CatBoost release 1.2.5. 73c7"])
+def test_the_version_of_catboost_is_read_from_its_stamp_and_not_from_a_column(stamp, tmp_path):
+    (path := tmp_path / "model.cbm").write_text(f"CBM1 Release 2.0 {stamp}")
+    assert read_provenance(path, "catboost").versions == {"catboost": "1.2.5"}
+
+
+def test_without_its_version_a_file_is_converted_with_a_warning_unless_a_field_would_be_ignored(tmp_path, capsys):
+    path = tmp_path / "model.json"
+    args = parse(path, "--wheels", tmp_path)
+    saved = json.loads(fit_booster().save_raw("json")) | {"version": [99, 0, 0]}
+    path.write_text(json.dumps(saved))
+    with prepare_table(args, "xgboost") as table:
+        assert table.facts["runtime"] == "onnx"
+    assert "whether version 99.0.0 of xgboost" in capsys.readouterr().err
+    saved["learner"]["gradient_booster"]["model"]["later_weights"] = [0.5, 0.5]
+    path.write_text(json.dumps(saved))
+    with pytest.raises(UsageError, match="would ignore its later_weights"), prepare_table(args, "xgboost"):
+        pass
+
+
+def test_the_web_ui_runs_no_package_that_the_site_lacks(tmp_path, monkeypatch):
+    monkeypatch.setattr("agent.features.tables.cli.table_packages.version_of", lambda _: None)
+    fit_booster().save_model(path := tmp_path / "model.json")
+    args = parse(path, "--wheels", tmp_path)
+    with (
+        pytest.raises(UsageError, match=r"only the packages.*xgboost.*atoll model push"),
+        prepare_table(args, "xgboost", may_run_code=False),
+    ):
+        pass
+
+
+@pytest.mark.prove
+@pytest.mark.parametrize(("content", "reason"), [(b"tree\r\nversion=v4", "cut off"), (b'{ "learner":', "XGBoostError")])
+def test_a_damaged_file_is_refused(content, reason, tmp_path):
+    (path := tmp_path / "model").write_bytes(content)
+    args = parse(path)
+    with pytest.raises(UsageError, match=reason), prepare_table(args, table_library(path)):
+        pass
