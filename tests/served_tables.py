@@ -9,7 +9,7 @@ import pandas as pd
 
 from agent.client.fitted_models import save_fitted
 from agent.client.values import body_of, row_of
-from agent.features.tables.cli.table_files import table_library
+from agent.drivers.model_files.table_file_detection import table_library
 from agent.features.tables.workers.decision import decide
 from agent.features.tables.workers.graph import session_of
 from agent.features.tables.workers.layout import Layout

@@ -40,8 +40,10 @@ _TYPES = {"int": int, **vars(argument_types)}
 #     alone         not together with the others that have this word
 #
 # ``@name`` stands for the arguments below that name, at the top of the same table or in that of ``shared``.
+# Only ``@format-options`` stands for those of all tables: a feature adds the flags of its model formats to it.
 TABLE = "commands.txt"
 """The name of each folder's table of commands. The tables are text, so that no command imports another's packages."""
+_FORMAT_OPTIONS = "@format-options"
 _EXAMPLE = "$ "
 _PARSING = threading.Lock()
 """A parser changes its own arguments while it parses."""
@@ -202,19 +204,26 @@ def _qualify_function(head: str, feature: ListedFeature | None) -> str:
     return "  ".join([words, feature.qualify(run), *about]) if feature and ":" in run else head
 
 
-def _commands() -> list[tuple[str, list[str]]]:
-    """The line of each command with the lines of its arguments, in the order of the help."""
-    shared: dict[str, list[str]] = {}
-    commands = []
+def _read_blocks() -> Iterator[tuple[str, list[str]]]:
+    """Yield the line of each command or ``@name``, with the lines that are indented below it."""
     for path, feature in _list_tables():
         table = path.read_text(encoding="utf-8")
         for block in table.replace("\n  ", "\0").splitlines():
             head, *lines = block.split("\0")
-            if head.startswith("@"):
-                shared[head] = lines
-            elif head and not head.startswith("#"):
-                arguments = [argument for line in lines for argument in shared.get(line, [line])]
-                commands.append((_qualify_function(head, feature), arguments))
+            if head and not head.startswith("#"):
+                yield head if head.startswith("@") else _qualify_function(head, feature), lines
+
+
+def _commands() -> list[tuple[str, list[str]]]:
+    """The line of each command with the lines of its arguments, in the order of the help."""
+    blocks = list(_read_blocks())
+    shared = {_FORMAT_OPTIONS: [line for head, lines in blocks if head == _FORMAT_OPTIONS for line in lines]}
+    commands = []
+    for head, lines in blocks:
+        if not head.startswith("@"):
+            commands.append((head, [argument for line in lines for argument in shared.get(line, [line])]))
+        elif head != _FORMAT_OPTIONS:
+            shared[head] = lines
     by_path = {head.partition("  ")[0]: (head, lines) for head, lines in commands}
     for head, _ in commands:
         alias, _, original = head.partition("  =")

@@ -25,7 +25,6 @@ from agent.client.progress import Progress, warn
 from agent.client.usage_reports import read_own_usage, spell_parameters, usage_frame
 from agent.client.values import is_a
 from agent.drivers.system.extras import require
-from agent.features.tables.cli.table_push import describe_library, describe_unchecked
 from agent.foundation.errors import Unreachable, UsageError
 
 if TYPE_CHECKING:
@@ -345,6 +344,8 @@ class Client:
     def _push_fitted(self, model: object, scratch: str, options: dict[str, Any]) -> str:
         given = [name for name, value in options.items() if value is not None]
         path, decision = _import_fitted_models().save_fitted(model, Path(scratch), options)
+        from agent.features.tables.cli.table_push import describe_library, describe_unchecked  # noqa: PLC0415
+
         self._say(*decision.report)
         if decision.unchecked:
             warn(describe_unchecked(decision.unchecked))

@@ -6,6 +6,7 @@ The core imports none of them: ``agent.drivers.system.feature_registry`` finds t
 # fmt: off
 NAMES = (
     "demo",
+    "tables",
     "launcher",
     "fleet_settings",
     "alerts",

@@ -35,6 +35,15 @@ class Commands(NamedTuple):
     """The functions that set up, run or examine a site on this machine."""
 
 
+class ModelWorker(NamedTuple):
+    """The process that runs the models of one kind. A site without it refuses to load them."""
+
+    kind: str
+    """A name in ``KINDS`` of ``agent.wire.model_kinds``."""
+    module: str
+    """Below the feature's folder."""
+
+
 class Section(NamedTuple):
     """A section of ``atoll.toml``. The feature reads it with ``SiteSettings.get_section``."""
 
@@ -76,6 +85,7 @@ class Manifest(NamedTuple):
     """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
     model_formats: tuple[Reference, ...] = ()
     """Each is a ``ModelFormat`` for ``atoll model push``. They are asked before the core's formats of files."""
+    model_workers: tuple[ModelWorker, ...] = ()
     settings: tuple[Section, ...] = ()
     training: Training = Training()
     capabilities: tuple[Reference, ...] = ()

@@ -26,8 +26,8 @@ class ModelKind:
     """The version is served where and while another version of its model is, and never answers in that one's place."""
 
     # --- its worker ---
-    worker: str
-    """Module that runs it."""
+    worker: str = ""
+    """Module that runs it; empty if a feature names that in ``model_workers`` of its manifest."""
     settings: Literal["onnx", "code", "language", "pipeline", "upstream", "llama_server"]
     """The message of ``wire/worker_settings.py`` that the worker starts with."""
     is_shared: bool = False
@@ -167,14 +167,7 @@ LOAD: Final = ModelKind(
     streams=True,
 )
 """A job's code, beside the model that it has published (``site/models/trained_versions.py``)."""
-LIBRARY: Final = ModelKind(
-    name="library",
-    mark="@library",
-    worker="agent.features.tables.workers.library.library_worker",
-    settings="code",
-    needs_approval=True,
-    runs_library=True,
-)
+LIBRARY: Final = ModelKind(name="library", mark="@library", settings="code", needs_approval=True, runs_library=True)
 """A model of tables that is not converted."""
 
 KINDS: Final = {

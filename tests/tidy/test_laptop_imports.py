@@ -29,7 +29,12 @@ NEED_LINUX = {
     *("backup", "restore", "doctor", "support-bundle", "job try", "source try", "stream try"),
     *("backups now", "backups fetch", "recover"),
 }
-STARTERS = ("cli/models", "cli/jobs/detector_recipe.py", "drivers/processes/converter_process.py")
+STARTERS = (
+    "cli/models",
+    "features/tables/cli",
+    "cli/jobs/detector_recipe.py",
+    "drivers/processes/converter_process.py",
+)
 """Where commands name the modules that they run as processes."""
 
 
@@ -49,7 +54,11 @@ def test_every_command_imports_or_says_that_it_needs_linux(tmp_path):
 def test_the_converters_import(tmp_path):
     places = [ROOT / "agent" / name for name in STARTERS]
     files = [file for place in places for file in ([place] if place.is_file() else place.rglob("*.py"))]
-    modules = {name for file in files for name in re.findall(r'"(agent\.workers\.[\w.]+)"', file.read_text())}
+    modules = {
+        name
+        for file in files
+        for name in re.findall(r'"(agent\.(?:features\.\w+\.)?workers\.[\w.]+)"', file.read_text())
+    }
     assert "agent.features.tables.workers.push_check" in modules
     modules |= {"agent.workers.bundles.wheel_unpacking", "agent.workers.training.module_conversion"}
     modules |= {f"agent.workers.language.comparison.{kind}_comparison" for kind in ("decoder", "encoder")}

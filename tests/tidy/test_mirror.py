@@ -69,6 +69,7 @@ def _imports(path: Path) -> set[str]:
     if path.match("features/*/manifest.py"):
         text_of_tables = "".join(table.read_text() for table in path.parent.glob("*/commands.txt"))
         found |= {f"agent.features.{path.parent.name}.{name}" for name in COMMAND.findall(text + text_of_tables)}
+        found |= {f"agent.features.{path.parent.name}.{name}" for name in re.findall(r'"(workers\.[\w.]+)"', text)}
     for module, names in IMPORT.findall(text):
         found |= {module, *(f"{module}.{name}" for name in re.findall(r"\w+", names))}
         found |= set() if module else {*re.findall(r"[\w.]+", names)}

@@ -152,7 +152,8 @@ MACHINES = {
     "cli/models/language_conversion.py": {"_notes", "_opened"},
     "workers/convert/decoder_weights.py": {"folder_tensors", "read_folder"},
     "workers/convert/model_builder.py": {"_round_rest"},
-    "features/tables/cli/table_files.py": {"table_library", "read_provenance"},
+    "drivers/model_files/table_file_detection.py": {"table_library"},
+    "features/tables/cli/table_files.py": {"read_provenance"},
     "features/tables/cli/table_push.py": {"_Preparation.prepare"},
     "features/tables/workers/push_check.py": {"run", "_decide"},
     "features/tables/workers/sample_files.py": {"_read_file"},  # CSV goes to decode_spreadsheet

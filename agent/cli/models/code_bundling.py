@@ -11,7 +11,7 @@ from pathlib import Path
 from agent.cli.bundles.source_files import Advice, compile_sources, list_sources, main_file, pack_sources, read_sources
 from agent.cli.bundles.wheel_locking import LockedWheels
 from agent.cli.models.model_files import ModelFile
-from agent.features.tables.cli.table_files import table_library
+from agent.drivers.model_files.table_file_detection import table_library
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import (
     BUNDLE_BYTES_MAX,

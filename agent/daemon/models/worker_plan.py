@@ -11,6 +11,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
 from agent.drivers.hardware.sysfs_facts import usable_memory_bytes
 from agent.drivers.processes.shared_memory import SLOTS_MAX, slot_bytes
+from agent.drivers.system.feature_registry import list_features
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import NotFound
 from agent.foundation.state_entries import StateFolder
@@ -23,7 +24,7 @@ from agent.logic.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.live_settings import live
-from agent.wire.model_kinds import LOAD, ONNX
+from agent.wire.model_kinds import LOAD, ONNX, ModelKind
 from agent.wire.worker_settings import (
     CPU_SLOTS_MIN,
     GPU_SLOTS_MIN,
@@ -168,10 +169,11 @@ class WorkerPlan:
         """Return how a worker for this model alone is started.
 
         Raises:
-            NotFound: it is a model of an upstream that this site does not have, or needs llama-server and there is
-                none.
+            NotFound: it is a model of an upstream that this site does not have, or needs llama-server or a feature,
+                and there is none.
         """
         kind = version.kind
+        module = find_worker(kind)
         environment = {"GLIBC_TUNABLES": kind.tunables} if kind.tunables else {}
         if kind is LOAD:
             environment["PYTHONHASHSEED"] = HASH_SEED
@@ -180,7 +182,7 @@ class WorkerPlan:
                 raise NotFound(
                     "this site has no llama-server", mend="push the model at a site that has it, or with --no-check"
                 )
-            return Launch(kind.worker, self.llama_server, environment, self.llama_server.requests)
+            return Launch(module, self.llama_server, environment, self.llama_server.requests)
         if kind.settings != "upstream":
             settings: dict[str, WorkerSettings] = {
                 "onnx": ISOLATED,
@@ -188,7 +190,7 @@ class WorkerPlan:
                 "language": self.language,
                 "pipeline": replace(self.language, memory_bytes=self.onnx.memory_bytes),
             }
-            return Launch(kind.worker, settings[kind.settings], environment)
+            return Launch(module, settings[kind.settings], environment)
         if (server := self.upstreams.get(version.upstream_name)) is None:
             raise NotFound(
                 f"this site has no [upstreams.{version.upstream_name}]",
@@ -196,7 +198,7 @@ class WorkerPlan:
             )
         if (key := os.environ.get(server.key_variable)) is not None:
             environment[server.key_variable] = key
-        return Launch(kind.worker, server, environment, slots=LINK_REQUESTS)
+        return Launch(module, server, environment, slots=LINK_REQUESTS)
 
     def _fit_files(self, version: ModelVersion) -> CodeSettings:
         """The limit of a log holds for every file that a process writes, and code gets its fitted models as files."""
@@ -332,3 +334,17 @@ def _devices(count: int, gpus: Sequence[str]) -> tuple[str, ...]:
     if len(gpus) <= 1:
         return ("",) * count
     return tuple(gpus[index % len(gpus)] for index in range(count))
+
+
+def find_worker(kind: ModelKind) -> str:
+    """Return the module that runs the models of a kind; raise ``NotFound`` if this program lacks its feature."""
+    if kind.worker:
+        return kind.worker
+    for feature in list_features():
+        for worker in feature.manifest.model_workers:
+            if worker.kind == kind.name:
+                return feature.qualify(worker.module)
+    raise NotFound(
+        f"this site's program has no worker for models of the kind {kind.name}",
+        mend="push the model at a site that has it, or with --no-check",
+    )

@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 from agent.daemon.models.late_driver import Probe, try_driver
+from agent.daemon.models.worker_plan import find_worker
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.child_process import bare_environment
 from agent.drivers.system.python_command import module_command
@@ -123,7 +124,7 @@ def started(kind, gpu):
     environment = bare_environment()
     environment["PYTHONPATH"] = os.pathsep.join(filter(None, (str(gpu), environment.get("PYTHONPATH"))))
     ours, theirs = pair()
-    command = module_command(kind.worker, "--channel-fd", str(theirs.fileno()))
+    command = module_command(find_worker(kind), "--channel-fd", str(theirs.fileno()))
     with ExitStack() as stack:
         with theirs:
             worker = stack.enter_context(subprocess.Popen(command, pass_fds=[theirs.fileno()], env=environment))

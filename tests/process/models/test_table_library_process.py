@@ -22,6 +22,7 @@ from sklearn.ensemble import IsolationForest, RandomForestClassifier
 
 from agent.cli.bundles.wheel_locking import cache_folder
 from agent.client import Client, UsageError
+from agent.daemon.models.worker_plan import find_worker
 from agent.wire.model_kinds import LIBRARY
 from tests.drawn_pipelines import draw
 from tests.effort import only_first
@@ -96,7 +97,7 @@ def test_an_installed_library_needs_no_approval_and_takes_every_kind_of_request(
     assert (pushed["runtime"], pushed["ready"], pushed["has_code"]) == ("library", True, False)
     assert "float32" in str(pushed["unchecked"])
     children = psutil.Process(paris.process.pid).children()
-    (worker,) = (child for child in children if LIBRARY.worker in child.cmdline())
+    (worker,) = (child for child in children if find_worker(LIBRARY) in child.cmdline())
     assert not any("libtorch" in part.path for part in worker.memory_maps()), "it would double the time and memory"
     for body in list_records(ROWS), ROWS.to_dict("list"), ROWS.to_csv(index=False).encode():
         check_answers(ask(berlin, "odd", body), ask_library(model, ROWS))

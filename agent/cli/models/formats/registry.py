@@ -10,10 +10,8 @@ from agent.cli.models.formats import encoder, gguf, language, onnx, pipeline, py
 from agent.cli.models.formats.model_format import ModelFormat
 from agent.cli.models.push_options import PushOptions
 from agent.drivers.system.feature_registry import load_all
-from agent.features.tables.cli import table_push
 
 FILE_FORMATS: Final = (
-    table_push.FORMAT,
     gguf.FORMAT,
     transformers.FORMAT,
     pipeline.FORMAT,

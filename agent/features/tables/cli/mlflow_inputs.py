@@ -43,7 +43,7 @@ def list_types(info: Mapping[str, Any], specs: Specs, columns: Sequence[str]) ->
 
 
 def write_sample(example: Any, info: Mapping[str, Any], specs: Specs) -> str:
-    """Return the example as ``agent.features.tables.workers.samples.Sample`` reads it; empty if it has no usable row."""
+    """Return the example as the workers' ``Sample`` reads it; empty if it has no usable row."""
     if "params" in info:
         example = example["inputs"]
     rows, container = _read_rows(example, info["type"])

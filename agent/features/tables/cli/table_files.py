@@ -1,6 +1,5 @@
-"""Recognizes a saved model of tables, and reads what has saved it, without loading it."""
+"""Reads what has saved a model of tables, without loading it."""
 
-import contextlib
 import re
 import zipfile
 from dataclasses import dataclass, field
@@ -8,16 +7,10 @@ from pathlib import Path
 from typing import Final
 
 from agent.cli.shared.text_files import unreadable
-from agent.drivers.model_files.non_onnx_file_detection import HEAD_BYTES
+from agent.drivers.model_files.table_file_detection import BEGINNINGS
 from agent.foundation.errors import UsageError
-from agent.foundation.magic_numbers import ZIP
 from agent.foundation.zip_errors import ZIP_ERRORS
 
-_BEGINNINGS: Final = {
-    "xgboost": rb'\s*\{(\s*"|L\0{7}\x07)learner',
-    "lightgbm": rb"tree\r?\nversion=",
-    "catboost": rb"CBM1",
-}
 _TYPE: Final = re.compile(rb'"__class__":\s*"([^"]+)",\s*"__module__":\s*"([^"]+)"')
 _SKLEARN_VERSION: Final = re.compile(rb'"_sklearn_version":\s*\{[^{}]*?"content":\s*"\\"(\d[\w.+]*)')
 _XGBOOST_IN_JSON: Final = re.compile(rb'"version":\s*\[\s*(\d+),\s*(\d+),\s*(\d+)\s*\]')
@@ -33,18 +26,6 @@ class Provenance:
     """By library; empty where the file does not record one."""
     types: set[str] = field(default_factory=set)
     """The full names of the classes and functions in a file of skops."""
-
-
-def table_library(path: Path) -> str:
-    """Return the library that has saved this model of tables; empty for any other file."""
-    if not path.is_file():
-        return ""
-    with contextlib.suppress(OSError, *ZIP_ERRORS), path.open("rb") as file:
-        if (head := file.read(HEAD_BYTES)).startswith(ZIP):
-            names = zipfile.ZipFile(file).namelist()
-            return "skops" if "schema.json" in names and not any(name.endswith(".onnx") for name in names) else ""
-        return next((library for library, pattern in _BEGINNINGS.items() if re.match(pattern, head)), "")
-    return ""
 
 
 def read_provenance(path: Path, library: str) -> Provenance:
@@ -65,7 +46,7 @@ def _read_skops(archive: zipfile.ZipFile) -> Provenance:
     types = {(module + b"." + name).decode(errors="replace") for name, module in _TYPE.findall(schema)}
     stamp = _SKLEARN_VERSION.search(schema)
     versions = {"scikit-learn": stamp[1].decode() if stamp else ""}
-    for library in _BEGINNINGS:
+    for library in BEGINNINGS:
         if any(name.startswith(f"{library}.") for name in types):
             found = (_find_version(library, archive.read(name)) for name in archive.namelist() if name.endswith(".bin"))
             versions[library] = next(filter(None, found), "")

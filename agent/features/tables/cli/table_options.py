@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from agent.cli.models.push_options import PushOptions
-from agent.features.tables.cli.table_files import table_library
+from agent.drivers.model_files.table_file_detection import table_library
 from agent.wire.catalog_documents import ModelVersion
 
 LASTING_OPTIONS: Final = ("columns", "classes", "categories", "target", "rows", "types", "missing")

@@ -1,4 +1,4 @@
-"""Prepares a saved model of XGBoost, LightGBM, CatBoost or scikit-learn; ``agent.features.tables.workers`` does the checks."""
+"""Prepares a saved model of XGBoost, LightGBM, CatBoost or scikit-learn; the feature's ``workers`` check it."""
 
 import json
 import tempfile
@@ -17,12 +17,13 @@ from agent.cli.models.model_files import opened
 from agent.cli.models.push_options import PushOptions
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import current_reporter, note
+from agent.drivers.model_files.table_file_detection import table_library
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.platforms import IS_LINUX
 from agent.features.tables.cli.mlflow_folder import is_mlflow_folder, unwrap_mlflow
-from agent.features.tables.cli.table_files import read_provenance, table_library
+from agent.features.tables.cli.table_files import read_provenance
 from agent.features.tables.cli.table_options import TablePushOptions, list_lasting_options, must_repeat
 from agent.features.tables.cli.table_packages import (
     bundle_code,

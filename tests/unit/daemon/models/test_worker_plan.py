@@ -9,8 +9,9 @@ import pytest
 
 from agent.config.sections.serving import LlamaServerPart, ModelCodePart, ServingPart, UpstreamPart
 from agent.config.settings import SiteSettings
-from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
+from agent.daemon.models.worker_plan import WorkerPlan, find_worker, worker_plan
 from agent.drivers.processes.shared_memory import SLOTS_MAX
+from agent.foundation.errors import NotFound
 from agent.logic.serving.admission import flow_requests_max
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, PIPELINE, UPSTREAM, ModelKind
@@ -115,7 +116,7 @@ def test_only_the_worker_of_an_upstream_hears_of_it_and_the_key_is_in_no_message
         VERSION.as_kind(kind, "big/llama" * kind.needs_upstream)
     )
     packed = TO_WORKER.pack(launch.settings)
-    assert (launch.module, TO_WORKER.unpack(packed)) == (kind.worker, launch.settings)
+    assert (launch.module, TO_WORKER.unpack(packed)) == (find_worker(kind), launch.settings)
     assert b"sk-1" not in packed
     assert (b"/key" in packed, "BIG_KEY" in launch.environment) == (kind.needs_upstream,) * 2
 
@@ -155,3 +156,9 @@ def test_a_model_is_pinned_only_to_gpus_that_have_a_worker_for_it() -> None:
 def test_several_pins_of_one_model_add_up():
     found = plan(7, ("0", "1", "2"), model_gpus=("ocr=0,1", "chat=1", "ocr=1,2"))
     assert found.pinned_gpus == {"ocr": ("0", "1", "2"), "chat": ("1",)}
+
+
+def test_a_kind_whose_feature_is_missing_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("agent.daemon.models.worker_plan.list_features", tuple)
+    with pytest.raises(NotFound, match="no worker for models of the kind library"):
+        plan().dedicated(VERSION.as_kind(KINDS["library"], ""))

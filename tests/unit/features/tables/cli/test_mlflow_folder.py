@@ -20,8 +20,8 @@ from xgboost import XGBRegressor
 from agent.cli.models.formats.tasks import TaskOptions
 from agent.cli.models.hugging_face.pipeline_conversion import fitting_tasks
 from agent.cli.models.push_options import PushOptions
+from agent.drivers.model_files.table_file_detection import table_library
 from agent.features.tables.cli.mlflow_folder import is_mlflow_folder, unwrap_mlflow
-from agent.features.tables.cli.table_files import table_library
 from agent.features.tables.cli.table_options import TablePushOptions
 from agent.features.tables.workers.decision import decide
 from agent.features.tables.workers.options import TableOptions

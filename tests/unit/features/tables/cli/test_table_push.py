@@ -11,7 +11,8 @@ from agent.cli.models.formats import onnx
 from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.model_files import opened
 from agent.cli.models.push_preparation import check_no_foreign_options
-from agent.features.tables.cli.table_files import read_provenance, table_library
+from agent.drivers.model_files.table_file_detection import table_library
+from agent.features.tables.cli.table_files import read_provenance
 from agent.features.tables.cli.table_push import prepare_table
 from agent.foundation.errors import UsageError
 
