@@ -118,7 +118,7 @@ MACHINES = {
     "gateway/grpc/message_classes.py": {"_load"},
     "daemon/moves/own_move.py": {"OwnMove._has_consent"},  # written by the agent
     "features/web_ui/daemon/page/server.py": {"_read_files"},  # its own static files
-    "cli/parser.py": {"_commands"},  # its own tables
+    "cli/parser.py": {"_read_blocks"},  # its own tables
     "cli/site/new_site_files.py": {"add_settings"},  # changes a file only if it is plain UTF-8
     "config/initial_config_file.py": {"_read_example"},  # the shipped file
     "workers/training/tensors_kept_between_rounds.py": {"KeptTensors.newest"},
