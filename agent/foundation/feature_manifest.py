@@ -87,6 +87,8 @@ class Manifest(NamedTuple):
     """Each is a ``ModelFormat`` for ``atoll model push``. They are asked before the core's formats of files."""
     model_workers: tuple[ModelWorker, ...] = ()
     settings: tuple[Section, ...] = ()
+    state: tuple[Reference, ...] = ()
+    """Each is a tuple of ``StateStore``: how its files are checked, backed up, restored, moved and erased."""
     training: Training = Training()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
