@@ -7,7 +7,9 @@ The core imports none of them: ``agent.drivers.system.feature_registry`` finds t
 NAMES = (
     "demo",
     "tables",
+    "demand",
     "launcher",
+    "trees",
     "fleet_settings",
     "alerts",
     "web_ui",  # last, because it serves the routes and views of those before it

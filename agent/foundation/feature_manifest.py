@@ -56,6 +56,32 @@ class Section(NamedTuple):
     """The core's section that follows it in the example file and the manual; empty: it comes last."""
 
 
+class Recipe(NamedTuple):
+    """A way to train that is no PyTorch model. Its settings in a job's document belong to ``wire``."""
+
+    name: str
+    """As in ``Job.optional_recipe``. It is also the value of ``recipe`` in a job file, and the name of its table."""
+    keys: Reference
+    """A ``RecipeKeys``, for those who read job files."""
+    permission: Reference
+    """Takes the ``SiteSettings``, and returns a ``RecipePermission`` for the control process."""
+    trainer: Reference
+    """A ``RecipeTraining``, for the trainer."""
+    finish_round: Reference
+    """A ``FinishRound``, for the aggregation process."""
+
+
+class Part(NamedTuple):
+    """A subclass that takes the place of a class of the core. That class says what a program without the feature does.
+
+    It suits what the core calls in the middle of its own work, as on the path of a request, where it adds no call.
+    """
+
+    replaces: str
+    """The name of the core's class, which the core passes to ``load_part``."""
+    subclass: Reference
+
+
 class Launcher(NamedTuple):
     """Trains rounds on a site's hosts. It is imported only where ``[training.launcher]`` has a command."""
 
@@ -72,6 +98,7 @@ class Training(NamedTuple):
     What a job or a site's settings ask for, and no feature has registered, is refused.
     """
 
+    recipes: tuple[Recipe, ...] = ()
     launchers: tuple[Launcher, ...] = ()
 
 
@@ -92,6 +119,10 @@ class Manifest(NamedTuple):
     training: Training = Training()
     capabilities: tuple[Reference, ...] = ()
     """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
+    machines: tuple[Reference, ...] = ()
+    """Each is a pure machine inside the site's machine: a subclass of one that ``Site`` passes to ``choose_machine``.
+    The simulator lists them too (``agent.simulation.fleet.world``)."""
+    parts: tuple[Part, ...] = ()
     gateway_routes: tuple[Reference, ...] = ()
     """Each takes the ``Gateway`` and returns a list of ``Route``. They come after the core's routes."""
     request_counters: tuple[Reference, ...] = ()
