@@ -92,11 +92,9 @@ async def _submit(agent: Atoll, bodies: Sequence[Body]) -> None:
 
 async def _equal(world: AtollWorld, agents: Sequence[Atoll], was: str) -> float:
     """When all ``agents`` have the same catalog and the first one's digest is no longer ``was``."""
-    at = await world.until(
-        lambda: agents[0].catalog != was and len({agent.logic.catalog for agent in agents}) == 1, LIMIT_S
-    )
+    at = await world.until(lambda: agents[0].catalog != was and len({site.catalog for site in agents}) == 1, LIMIT_S)
     if at is None:
-        raise RuntimeError(f"not equal after {LIMIT_S} s: {[agent.logic.catalog for agent in agents]}")
+        raise RuntimeError(f"not equal after {LIMIT_S} s: {[site.catalog for site in agents]}")
     return at
 
 
