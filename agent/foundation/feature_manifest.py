@@ -41,6 +41,15 @@ class Commands(NamedTuple):
     """The functions that print JSON line by line, so that the Python client returns a list."""
 
 
+class ModelWorker(NamedTuple):
+    """The process that runs the models of one kind. A site without it refuses to load them."""
+
+    kind: str
+    """A name in ``KINDS`` of ``agent.wire.model_kinds``."""
+    module: str
+    """Below the feature's folder."""
+
+
 class Section(NamedTuple):
     """A section of ``atoll.toml``. The feature reads it with ``SiteSettings.get_section``."""
 
@@ -114,6 +123,9 @@ class Manifest(NamedTuple):
     dataset_checks: tuple[Reference, ...] = ()
     """For ``atoll doctor``. Each takes a data set's name, its settings and the folder of samples, and returns the
     ``Finding`` of a problem, or None."""
+    model_formats: tuple[Reference, ...] = ()
+    """Each is a ``ModelFormat`` for ``atoll model push``. They are asked before the core's formats of files."""
+    model_workers: tuple[ModelWorker, ...] = ()
     settings: tuple[Section, ...] = ()
     source_origins: tuple[Reference, ...] = ()
     """Each takes the ``SiteSettings``, and returns an ``Origin`` for each source of live data that they name."""
