@@ -27,14 +27,14 @@ def learning_settings(folder):
 
 @pytest.mark.parametrize(
     ("worker", "settings"),
-    [("streams.stream_worker", stream_settings), ("learning.learning_worker", learning_settings)],
+    [("streams.workers.stream_worker", stream_settings), ("learning.workers.learning_worker", learning_settings)],
 )
 def test_a_worker_whose_report_nobody_reads_ends_without_an_error(worker, settings):
     control, inherited = socket.socketpair()
     with scratch() as folder, inherited:
         with control:
             BlockingChannel(control).send(settings(folder))
-        command = [sys.executable, "-m", f"agent.workers.{worker}", "--channel-fd", str(inherited.fileno())]
+        command = [sys.executable, "-m", f"agent.features.{worker}", "--channel-fd", str(inherited.fileno())]
         done = subprocess.run(
             command, pass_fds=[inherited.fileno()], cwd=ROOT, capture_output=True, text=True, check=False
         )
