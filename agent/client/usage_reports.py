@@ -7,13 +7,13 @@ from datetime import date
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
-from agent.cli.cluster.usage import list_gaps, list_notes
 from agent.cli.models.gateway_request import gateway_response
 from agent.cli.shared.client import Json, read_body
 from agent.client import frames
 from agent.client.progress import warn
+from agent.features.applications.cli.usage import list_gaps, list_notes
+from agent.features.applications.logic.usage.sums import COLUMNS
 from agent.foundation.errors import Unreachable
-from agent.logic.serving.usage.sums import COLUMNS
 from agent.wire.usage_records import REPORT_BYTES_MAX
 
 if TYPE_CHECKING:

@@ -25,7 +25,6 @@ from agent.daemon.health.log_origins import wire_log_origins
 from agent.daemon.health.reload_and_restart import is_needed_by_others
 from agent.daemon.jobs.feature import wire_jobs
 from agent.daemon.learning.feature import wire_learning
-from agent.daemon.limits.feature import wire_limits
 from agent.daemon.logins.feature import wire_logins
 from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
@@ -36,12 +35,13 @@ from agent.daemon.storage.feature import wire_storage
 from agent.daemon.streams.feature import wire_streams
 from agent.daemon.trust.feature import wire_trust
 from agent.daemon.upgrades.feature import wire_upgrades
-from agent.daemon.usage.feature import wire_usage
 from agent.daemon.witnesses.feature import wait_for_witnesses, wire_witnesses
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
+from agent.features.applications.daemon.limits.feature import wire_limits
+from agent.features.applications.daemon.usage.feature import wire_usage
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 

@@ -3,13 +3,13 @@
 from typing import Final
 
 from agent.drivers.system.feature_registry import load_all
+from agent.features.applications.gateway.own_limits import limit_routes
+from agent.features.applications.gateway.own_usage import usage_routes
 from agent.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.feedback import feedback_routes
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_routes import open_inference_routes
-from agent.gateway.rest.own_limits import limit_routes
-from agent.gateway.rest.own_usage import usage_routes
 from agent.gateway.rest.site_choice import site_choice_routes
 from agent.gateway.rest.site_requests import multiplexing_routes
 from agent.gateway.rest.stopped_requests import stopped_request_routes

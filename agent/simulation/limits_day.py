@@ -13,8 +13,8 @@ from functools import partial
 from itertools import accumulate
 from typing import Final
 
-from agent.logic.limits.allowance import METERED
-from agent.logic.limits.terms import DAY_S
+from agent.features.applications.logic.limits.allowance import METERED
+from agent.features.applications.logic.limits.terms import DAY_S
 from agent.simulation.limits_world import LimitsWorld, SimulatedSite
 from agent.wire.limit_messages import Limit
 

@@ -14,12 +14,12 @@ from itertools import count
 from random import Random
 from typing import Final
 
+from agent.features.applications.logic.limits.allowance import WIRED, Allowance, Refusal, confirm
+from agent.features.applications.logic.limits.coordinator import Coordinator, StoredUsage
+from agent.features.applications.logic.limits.slots import WAIT_S_MAX, Waiter
+from agent.features.applications.logic.limits.terms import DAILY, DAY_S, MONTHLY, find_period
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.limits.allowance import WIRED, Allowance, Refusal, confirm
-from agent.logic.limits.coordinator import Coordinator, StoredUsage
-from agent.logic.limits.slots import WAIT_S_MAX, Waiter
-from agent.logic.limits.terms import DAILY, DAY_S, MONTHLY, find_period
 from agent.logic.membership.coordinator_choice import Candidate, CoordinatorChoice
 from agent.wire.limit_messages import Grants, Limit, LimitReport, LimitReports, ReportsWanted
 from agent.wire.mesh_calls import CALLS, REPLIES, Done

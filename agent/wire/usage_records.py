@@ -55,7 +55,7 @@ RowKey = tuple[UnixTime, Name, Name, Name, Name, Name]
 """The start of a quarter of an hour, the application, the model that has done the work, the requested model, the site
 that has answered, and the outcome."""
 Parameters = tuple[tuple[str, str], ...]
-"""See ``agent.logic.serving.usage.query``."""
+"""See ``agent.features.applications.logic.usage.query``."""
 Cursor = tuple[LedgerId, RowKey]
 """The last row that was read."""
 

@@ -4,9 +4,9 @@ from functools import partial
 
 import pytest
 
+from agent.features.applications.logic.limits.allowance import METERED
+from agent.features.applications.logic.limits.terms import DAY_S
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.limits.allowance import METERED
-from agent.logic.limits.terms import DAY_S
 from agent.simulation.limits_day import run_day
 from agent.simulation.limits_world import LimitsWorld
 from agent.wire.limit_messages import Limit

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
+from agent.features.applications.logic.limits.allowance import METERED
+from agent.features.applications.logic.limits.slots import WAIT_S_MAX
+from agent.features.applications.logic.limits.terms import CUT_OFF_S
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.limits.allowance import METERED
-from agent.logic.limits.slots import WAIT_S_MAX
-from agent.logic.limits.terms import CUT_OFF_S
 from agent.simulation.limits_world import DELAY_S, LimitsWorld
 from agent.wire.limit_messages import Limit
 

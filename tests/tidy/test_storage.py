@@ -72,7 +72,7 @@ TABLES = {
     "drivers/database/outbox.py": "events",
     "drivers/database/sample_store.py": "samples|disputes|facts|periods|origins|requests|provenance",
     "drivers/database/totals_store.py": "series|labels|quarters|seen|recordings",
-    "drivers/database/usage_store.py": "usage_ledgers|usage_rows",
+    "features/applications/drivers/usage_store.py": "usage_ledgers|usage_rows",
     "workers/streams/sources/folder.py": "finished|progress|failed_files",
 }
 """``atoll.db`` is not listed: features read their own rows of it through ``Store``."""

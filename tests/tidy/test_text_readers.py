@@ -65,7 +65,7 @@ MACHINES = {
     "cli/serve/local_site.py": {"LocalSite._failure"},
     "cli/serve/site_settings.py": {"read_config"},
     "drivers/database/store_checks.py": {"check_header"},
-    "daemon/state/usage_stores.py": {"Usage.open_copy"},
+    "features/applications/daemon/usage_stores.py": {"Usage.open_copy"},
     "drivers/system/state_files.py": {"read_state_file"},
     "cli/doctor/gpu/check.py": {"_report"},
     "cli/jobs/model_use.py": {"names_in"},

@@ -2,7 +2,7 @@
 
 from datetime import datetime
 
-from agent.logic.serving.usage.query import read_query
+from agent.features.applications.logic.usage.query import read_query
 from agent.wire.usage_records import LEDGER_S, QUARTER_S, Ledger
 
 NOW = int(datetime.fromisoformat("2026-11-10T12:00Z").timestamp())

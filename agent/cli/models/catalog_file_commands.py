@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.models.absent_sites import is_catching_up, list_to_sign_again, warn_of_unheard_login_sites
-from agent.cli.models.application_checks import check_applications
 from agent.cli.models.apply_waiting import read_patience, wait_for_deployments
 from agent.cli.models.catalog_changes import (
     DIFFERS,
@@ -41,6 +40,7 @@ from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
+from agent.features.applications.cli.application_checks import check_applications
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.logic.catalog.immutable_versions import content_differs
 from agent.logic.catalog.pruning import list_paused_by_command

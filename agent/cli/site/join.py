@@ -21,7 +21,6 @@ from agent.cli.shared.standard_streams import report
 from agent.cli.shared.text_files import read_line
 from agent.cli.site.enrolment import enrol
 from agent.cli.site.environment_proxy import keep_proxy
-from agent.cli.site.former_usage import take_former_usage
 from agent.cli.site.join_conversation import REFUSED, IssuedCredentials, Ways, admit
 from agent.cli.site.new_site_files import (
     add_settings,
@@ -43,6 +42,7 @@ from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
 from agent.drivers.database.store import Store
 from agent.drivers.system.keystore import complete_join, prepare_join
+from agent.features.applications.daemon.former_usage import take_former_usage
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import ConfigError, Refused, Unreachable, UsageError
 from agent.logic.identity.certificates import read_passport

@@ -33,7 +33,7 @@ from agent.logic.serving.cluster_wide_application_tokens import (
 from agent.logic.serving.revoked_tokens import REVOKED_KEY, RevokedTokens
 from agent.logic.serving.token_authentication import EVERY_MODEL, MAKE_ONE, PAGE, SECRET_BYTES, check_scopes, mint
 from agent.logic.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
-from agent.logic.site.application_entries import list_all_entries, list_entries
+from agent.logic.site.entries_in_force import list_all_entries, list_entries
 from agent.logic.site.site import Site
 from agent.wire.catalog_documents import Scope
 from agent.wire.documents.application import ApplicationEntry, EntryToken, token_id

@@ -18,7 +18,6 @@ from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.models import health
 from agent.daemon.models.accuracy_readiness import AccuracySurvey
-from agent.daemon.models.application_enforcement import check_enforcement, sites_route
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.downloads import Downloads
@@ -31,11 +30,12 @@ from agent.daemon.models.loading import AdminModels
 from agent.daemon.models.publish_preflight import AdminPublishing
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.models.serving_supervisor import GatewayProcess
-from agent.daemon.models.token_expiry import check_expiry
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.logic.site.application_entries import list_entries
+from agent.features.applications.daemon.application_enforcement import check_enforcement, sites_route
+from agent.features.applications.daemon.token_expiry import check_expiry
+from agent.logic.site.entries_in_force import list_entries
 from agent.logic.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.questions import ACCURACY_READINESS, DOWNLOADS, MODEL_REQUESTS, ROLLOUT_REASONS

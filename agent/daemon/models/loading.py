@@ -23,7 +23,7 @@ from agent.foundation.valid_name_patterns import JURISDICTION, MODEL
 from agent.logic.routing.view import View
 from agent.logic.serving.fair_queue import is_application_name
 from agent.logic.serving.token_authentication import LOCAL
-from agent.logic.site.application_entries import list_entries
+from agent.logic.site.entries_in_force import list_entries
 from agent.logic.site.gateway_view import known_models, view_of
 from agent.logic.site.model_load_overrides import ALL
 from agent.logic.site.models.devices import device_name

@@ -6,9 +6,10 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
-from agent.daemon.state import backup_stores, erasure_stores, sample_stores, stream_stores, usage_stores
+from agent.daemon.state import backup_stores, erasure_stores, sample_stores, stream_stores
 from agent.daemon.state.store_interface import BackedUpStore, StateStore
 from agent.drivers.system.feature_registry import load_all
+from agent.features.applications.daemon import usage_stores
 from agent.foundation.errors import Refused
 from agent.foundation.state_entries import StateFile, StateFolder
 

@@ -5,8 +5,8 @@ The code's own answers carry the sum, so it reaches the site that the applicatio
 
 from dataclasses import replace
 
+from agent.features.applications.gateway.call_limits import CallLimits
 from agent.foundation.errors import AtollError
-from agent.gateway.core.call_limits import CallLimits
 from agent.logic.serving.called_models import CalledModel, add_calls
 from agent.logic.serving.error_responses import CALL_LIMITED, OverLimit, status_of
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats

@@ -6,12 +6,12 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from agent.drivers.mesh.unreachable_reason import NotConnected
+from agent.features.applications.gateway.late_usage import LateUsage
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.inference_dataclasses import InferenceRequest
-from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.peer_calls import CertificateExpired, NoFreeConnection
 from agent.gateway.core.request_outcomes import Measurement, RequestOutcome
 from agent.gateway.core.request_spans import Kind

@@ -5,14 +5,14 @@ from dataclasses import replace
 from http import HTTPStatus
 
 from agent.drivers.system.clock import wall_s
+from agent.features.applications.gateway.application_limits import Permit
+from agent.features.applications.gateway.late_usage import LateUsage
 from agent.foundation.errors import Busy
 from agent.foundation.ids import SiteId
-from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.failed_and_slow_request_log import SLOW_S, RequestLog
 from agent.gateway.core.forward_recorder import ForwardObservers
 from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
-from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.metrics import ApplicationMetrics
 from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOutcome
 from agent.gateway.core.request_spans import Kind

@@ -18,9 +18,10 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.feature_registry import load_all, load_part
 from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.drivers.telemetry.prometheus_format import metric_family
+from agent.features.applications.gateway.application_limits import ApplicationLimits
+from agent.features.applications.gateway.usage_counts import UsageCounts
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
-from agent.gateway.core.application_limits import ApplicationLimits
 from agent.gateway.core.attempt_health import AttemptHealth
 from agent.gateway.core.code_worker_pool import CodeModels
 from agent.gateway.core.dead_peer_cancellation import PeerFailures
@@ -29,7 +30,6 @@ from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCoun
 from agent.gateway.core.request_reports import RequestReports
 from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
-from agent.gateway.core.usage_counts import UsageCounts
 from agent.gateway.core.worker_link import WorkerLink
 from agent.logic.audit.refusals import Refusals
 from agent.logic.routing.decisions.attempt_log import Awaited

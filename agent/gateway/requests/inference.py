@@ -6,11 +6,11 @@ The stages before it are authorization, the application's limits and the choice 
 
 from collections.abc import Awaitable
 
+from agent.features.applications.gateway.late_usage import LateUsage
 from agent.foundation.errors import UsageError
 from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece
-from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.peer_calls import PeerClient
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder

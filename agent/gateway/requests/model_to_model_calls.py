@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from agent.drivers.system.clock import monotonic_s
+from agent.features.applications.gateway.application_limits import Permit
+from agent.features.applications.gateway.call_limits import CallLimits, CallRefusal
 from agent.foundation.errors import AtollError, Refused, UsageError
-from agent.gateway.core.application_limits import Permit
-from agent.gateway.core.call_limits import CallLimits, CallRefusal
 from agent.gateway.core.called_tokens import describe_call
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.model_to_model_connection import Call

@@ -5,8 +5,8 @@ from http import HTTPStatus
 
 from aiohttp import web
 
+from agent.features.applications.gateway.late_usage import LateUsage
 from agent.foundation.ids import SiteId
-from agent.gateway.core.late_usage import LateUsage
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER, write_report
 from agent.gateway.core.peer_calls import ID_HEADER, STOPPED_PATH, TENANT_HEADER
 from agent.gateway.requests.authorization import Scope

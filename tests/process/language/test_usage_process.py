@@ -17,7 +17,7 @@ from chromium import Chromium
 from daemon_cluster import ROOT, that_met, token_for, wait_for
 
 from agent.client import Client
-from agent.drivers.database.usage_store import UsageStore
+from agent.features.applications.drivers.usage_store import UsageStore
 from agent.foundation.errors import Refused, Unreachable
 from tests.llama_cpp_programs import program
 from tests.unit.workers.tiny_gguf_models import generator

@@ -4,9 +4,9 @@ import asyncio
 from functools import partial
 
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.features.applications.logic.limits.coordinator import Coordinator
+from agent.features.applications.logic.limits.terms import read_limits, read_zone
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.limits.coordinator import Coordinator
-from agent.logic.limits.terms import read_limits, read_zone
 from agent.wire.limit_messages import ReportsWanted
 
 

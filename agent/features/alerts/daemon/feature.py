@@ -10,7 +10,7 @@ from agent.daemon.hardware.feature import HardwareFeature
 from agent.features.alerts.daemon.alerting import Alerting
 from agent.features.alerts.daemon.causes import Causes
 from agent.features.alerts.settings import AlertsPart
-from agent.logic.site.application_entries import list_entries
+from agent.logic.site.entries_in_force import list_entries
 from agent.logic.site.restored_state import SiteCapabilities
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import is_within

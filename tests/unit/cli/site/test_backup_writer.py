@@ -7,8 +7,8 @@ from agent.cli.site.backup_file import read_backup
 from agent.cli.site.backup_writer import write_ordered
 from agent.config.delegation import needs_delegation, settings_in, why_never
 from agent.config.read import load
-from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system.age_keys import BackupKey
+from agent.features.applications.drivers.usage_store import UsageStore
 from agent.wire.internal.backup_order import BackupOrder
 from agent.wire.usage_records import LEDGER_ID_BYTES, Ledger, LedgerHead, LedgerPart
 

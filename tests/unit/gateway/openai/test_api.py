@@ -10,8 +10,8 @@ from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
+from agent.features.applications.gateway.application_limits import ApplicationLimits
 from agent.foundation.errors import NotFound, UsageError
-from agent.gateway.core.application_limits import ApplicationLimits
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai import api

@@ -1,0 +1,1 @@
+"""The control process's part of limits and usage."""

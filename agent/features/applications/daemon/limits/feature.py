@@ -1,0 +1,41 @@
+"""Wires the limits of applications."""
+
+from aiohttp import web
+
+from agent.daemon.api.derived import itemized, open_to_members
+from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.features.applications.daemon.limits.directory import Directory
+from agent.features.applications.daemon.limits.exchange import Exchange
+from agent.features.applications.daemon.limits.overview import Overview
+from agent.features.applications.daemon.limits.recount import Recount
+from agent.features.applications.daemon.usage.fleet_report import FleetUsage
+from agent.features.applications.logic.limits.coordinator import Coordinator
+from agent.wire.documents.application import ApplicationEntry
+
+
+async def wire_limits(core: Core, inference: GatewayProcess, usage: FleetUsage) -> Feature:
+    """Connect the gateway to the coordinators, and be one. Nothing runs while no application has limits."""
+    coordinator = Coordinator()
+    directory = Directory(core.site, coordinator)
+    exchange = Exchange(core, coordinator, directory, inference.post)
+    recount = Recount(core.site, coordinator, exchange, usage)
+    exchange.is_recounted = recount.is_complete
+    overview = Overview(core, coordinator, directory, exchange, recount)
+
+    await exchange.last.load()
+    exchange.follow_catalog()
+    inference.on_limit_reports = exchange.receive
+    inference.on_gateway_start.append(exchange.resume_gateway)
+    core.effect_runner.on_trust.append(exchange.follow_catalog)
+    core.lifecycle.close_later(exchange.close)
+    return Feature(
+        routes=[PageRoute("viewer", web.get("/1/limits", itemized(overview.show)))],
+        views=[View("limits", "Limits", "limits.js", "viewer", position=45, group="Serve")],
+        calls=[exchange.wrap, overview.wrap],
+        checks=[open_to_members(overview.check_contact)],
+        slow_checks=[itemized(overview.check_quotas)],
+        documents={ApplicationEntry: exchange.follow_catalog},
+        tasks=[exchange.follow_members, exchange.last.keep_saving, recount.run],
+    )

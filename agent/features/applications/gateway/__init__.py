@@ -1,0 +1,1 @@
+"""Holds requests to the limits of their applications, and counts their usage."""

@@ -1,0 +1,75 @@
+"""Holds each call of a model's code to the token limits of the application that has asked that model.
+
+The site of the code decides. The calls' tokens stay held there until the run ends, and are then billed with the request
+by the site that the application has asked.
+"""
+
+import asyncio
+from typing import NamedTuple
+
+from agent.features.applications.gateway.application_limits import ApplicationLimits, Permit
+from agent.features.applications.logic.limits.allowance import Allowance
+from agent.logic.serving.error_responses import OverLimit, error_body
+from agent.wire.gateway_control_messages import KnownModel
+
+
+class CallRefusal(NamedTuple):
+    """The response to a call that is beyond a limit."""
+
+    body: bytes
+    retry_after: str | None
+
+
+class CallLimits:
+    """The calls of one run."""
+
+    def __init__(self, limits: ApplicationLimits, allowance: Allowance, caller: Permit | None) -> None:
+        """``caller``: what the run's own request holds, if it was admitted at this site."""
+        self._limits = limits
+        self._allowance = allowance
+        self._caller = caller
+        self._spent = 0
+        self._is_closed = False
+        self._awaited: set[Permit] = set()
+        """The running calls that end by themselves. A stream may wait for the code that reads it."""
+        self._has_ended = asyncio.Event()
+        self.refusal: CallRefusal | None = None
+        """Set if a limit has refused the latest call, or one that the called model's code has made."""
+
+    async def admit(self, model: KnownModel, *, is_stream: bool = False) -> Permit:
+        """Begin a call, or raise ``OverLimit``. ``finish`` must follow.
+
+        Calls hold more than they take. So one that finds no room waits for those that the code makes beside it.
+        """
+        while True:
+            try:
+                permit = self._limits.admit_call(self._allowance, model, self._spent)
+            except OverLimit as error:
+                if not self._awaited:
+                    self.refusal = CallRefusal(error_body(str(error), error.code), error.headers["Retry-After"])
+                    raise
+            else:
+                if not is_stream:
+                    self._awaited.add(permit)
+                self.refusal = None
+                return permit
+            self._has_ended.clear()
+            await self._has_ended.wait()
+
+    def finish(self, permit: Permit, tokens: int) -> None:
+        """Hold a call's tokens in place of their estimate."""
+        if self._is_closed:
+            tokens = 0
+        self._spent += tokens
+        self._limits.hold_for_calls(self._allowance, tokens - (permit.tokens or 0))
+        permit.tokens = None
+        self._awaited.discard(permit)
+        self._has_ended.set()
+        if self._caller is not None:
+            self._caller.release(tokens)
+
+    def close(self) -> None:
+        """Free what the run has held."""
+        if not self._is_closed:
+            self._is_closed = True
+            self._limits.hold_for_calls(self._allowance, -self._spent)

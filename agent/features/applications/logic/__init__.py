@@ -1,0 +1,1 @@
+"""Decisions on limits and usage, without I/O."""
