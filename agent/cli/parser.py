@@ -223,7 +223,12 @@ def _commands() -> list[tuple[str, list[str]]]:
             run = original_head.split("  ")[1]
             by_path[alias] = f"{alias}  {run}  The same as `{PROGRAM} {original}`.", _without_examples(lines)
     order = [verb for verbs in help_text.group_verbs().values() for verb in verbs]
-    return sorted(by_path.values(), key=lambda command: order.index(command[0].partition(" ")[0]))
+    paths = sorted(by_path, key=lambda words: order.index(words.partition(" ")[0]))
+    for listed in list_features():
+        for words, following in listed.manifest.commands.before:
+            paths.remove(words)
+            paths.insert(paths.index(following), words)
+    return [by_path[words] for words in paths]
 
 
 def _without_examples(lines: Sequence[str]) -> list[str]:

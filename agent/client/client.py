@@ -23,7 +23,6 @@ from agent.client.model_calls import ModelCalls
 from agent.client.nearest.failover import Failover
 from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.client.progress import Progress, warn
-from agent.client.usage_reports import read_own_usage, spell_parameters, usage_frame
 from agent.client.values import is_a
 from agent.drivers.system.extras import require
 from agent.foundation.errors import Unreachable, UsageError
@@ -223,6 +222,9 @@ class Client:
         A client with a ``token`` or a ``url`` reads the usage of its own application. If the report lacks a site, that
         raises ``Unreachable``, unless ``partial`` is set.
         """
+        # Here, so that the client also works in a program without that feature.
+        from agent.client.usage_reports import read_own_usage, spell_parameters, usage_frame  # noqa: PLC0415
+
         parameters = spell_parameters(options)
         if self._site.token or self._has_only_url():
             report = read_own_usage(self._site, parameters)

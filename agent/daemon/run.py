@@ -40,8 +40,6 @@ from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
 from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
-from agent.features.applications.daemon.limits.feature import wire_limits
-from agent.features.applications.daemon.usage.feature import wire_usage
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
 
@@ -134,8 +132,6 @@ async def _start(
     core.add(wire_stored_settings(core, stored))
     for wire in _WIRINGS:
         core.add(await wire(core))
-    usage = core.add(await wire_usage(core, models.inference))
-    core.add(await wire_limits(core, models.inference, usage.fleet))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.
     core.driver.start()

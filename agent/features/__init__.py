@@ -9,6 +9,7 @@ NAMES = (
     "demand",
     "launcher",
     "fleet_settings",
+    "applications",
     "alerts",
     "web_ui",  # last, because it serves the routes and views of those before it
 )

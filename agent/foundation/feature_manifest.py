@@ -31,6 +31,8 @@ class Commands(NamedTuple):
     """The path of its ``commands.txt`` below the feature's folder. Each function in there is a ``Reference``."""
     verbs: tuple[Verb, ...] = ()
     """The verbs that the table adds."""
+    before: tuple[tuple[str, str], ...] = ()
+    """Commands that it adds to another's verb, each with the one that follows it in the help. The others come last."""
     need_linux: tuple[Reference, ...] = ()
     """The functions that set up, run or examine a site on this machine."""
 

@@ -3,8 +3,6 @@
 from typing import Final
 
 from agent.drivers.system.feature_registry import load_all
-from agent.features.applications.gateway.own_limits import limit_routes
-from agent.features.applications.gateway.own_usage import usage_routes
 from agent.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.feedback import feedback_routes
@@ -21,8 +19,6 @@ CORE_ROUTES: Final = (
     blob_routes,
     stream_routes,
     feedback_routes,
-    usage_routes,
-    limit_routes,
     site_choice_routes,
     stopped_request_routes,
     multiplexing_routes,

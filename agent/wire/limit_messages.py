@@ -1,4 +1,4 @@
-"""What sites, gateways and coordinators tell each other about the limits of applications (``agent.features.applications.logic.limits``)."""
+"""What sites, gateways and coordinators tell each other about the limits of applications."""
 
 from dataclasses import dataclass
 from enum import IntEnum

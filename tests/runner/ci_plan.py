@@ -38,7 +38,7 @@ AREAS = {
         "torch_pipelines",
     },
     "platforms": {"firmware_profiles", "packaging", "sandbox", "systemd"},
-    "requests": {"client", "gateway", "routing", "runtime", "serving"},
+    "requests": {"applications", "client", "gateway", "routing", "runtime", "serving"},
     "simulation": {"catalog", "demand", "election", "federation", "membership", "routing", "simulation", "site"},
     "storage": {"blobs", "database", "distribution", "storage"},
     "streams": {"streams"},

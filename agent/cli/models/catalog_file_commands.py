@@ -22,6 +22,7 @@ from agent.cli.models.catalog_changes import (
 )
 from agent.cli.models.catalog_hooks import list_feature_warnings, load_hooks
 from agent.cli.models.diff_warnings import warn_of_refusals
+from agent.cli.models.entry_review import EntryReview
 from agent.cli.models.fallback_checks import check_fallbacks
 from agent.cli.models.prune import confirm_pruning, list_changeable_records, plan_pruning
 from agent.cli.models.push_documents import blobs_in
@@ -40,7 +41,7 @@ from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
-from agent.features.applications.cli.application_checks import check_applications
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import NotFound, Refused, UsageError
 from agent.logic.catalog.immutable_versions import content_differs
 from agent.logic.catalog.pruning import list_paused_by_command
@@ -120,7 +121,7 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         bodies = [note_outcome(client, body, present.get(key)) for key, body in (differing | pruning.pruned).items()]
         bodies.sort(key=_submit_order)
         check_streams(client, bodies)
-        check_applications(client, bodies, present)
+        load_part(EntryReview)(client).check(bodies, present)
         check_fallbacks(client, bodies, present)
         if bodies or pruning.records:
             signer = caller.signer
@@ -262,7 +263,7 @@ def rollback(args: argparse.Namespace) -> int:
 
 def _check_restored_terms(client: AdminClient, body: Body) -> None:
     if isinstance(body, ApplicationEntry | Scope):  # other rollbacks need not read the whole catalog
-        check_applications(client, [body], _present(client))
+        load_part(EntryReview)(client).check([body], _present(client))
 
 
 def _warn_of_restarts(client: AdminClient, args: argparse.Namespace, body: Body, present: Body) -> None:

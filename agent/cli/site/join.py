@@ -40,9 +40,9 @@ from agent.cli.site.returning_site import find_returning_site, mark_lost_databas
 from agent.config.field_validators import is_loopback
 from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings
+from agent.daemon.state.stores import list_stores
 from agent.drivers.database.store import Store
 from agent.drivers.system.keystore import complete_join, prepare_join
-from agent.features.applications.daemon.former_usage import take_former_usage
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import ConfigError, Refused, Unreachable, UsageError
 from agent.logic.identity.certificates import read_passport
@@ -157,7 +157,8 @@ def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wante
     asyncio.run(keep_seeds(settings, admission.seeds))
     done = complete_join(settings.identity_dir, chain=reply.chain, root=reply.root, trust=reply.trust)
     keep_root_certificate(done.root, config)
-    usage = "" if returning else take_former_usage(settings, done)
+    taken_over = [] if returning else [store.take_over(settings, done) for store in list_stores()]
+    usage = "; ".join(filter(None, taken_over))
     adopt(settings, config)
     claims = done.identity.claims
     if args.json:

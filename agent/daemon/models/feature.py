@@ -21,6 +21,7 @@ from agent.daemon.models.accuracy_readiness import AccuracySurvey
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.downloads import Downloads
+from agent.daemon.models.entry_health import EntryHealth
 from agent.daemon.models.failing_models import failing_checks
 from agent.daemon.models.file_copies import check_copies, show_copies
 from agent.daemon.models.gateway_settings import gateway_settings
@@ -30,12 +31,11 @@ from agent.daemon.models.loading import AdminModels
 from agent.daemon.models.publish_preflight import AdminPublishing
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.daemon.models.token_sites import sites_route
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.drivers.database.audit_log import AuditLog
-from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.features.applications.daemon.application_enforcement import check_enforcement, sites_route
-from agent.features.applications.daemon.token_expiry import check_expiry
-from agent.logic.site.entries_in_force import list_entries
+from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.feature_registry import load_part
 from agent.logic.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.questions import ACCURACY_READINESS, DOWNLOADS, MODEL_REQUESTS, ROLLOUT_REASONS
@@ -147,8 +147,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         slow_checks=[
             open_to_members(accuracy.check),
             open_to_members(lambda: check_copies(site, monotonic_s())),
-            no_data(lambda: check_enforcement(site)),
-            no_data(lambda: check_expiry(tokens.tokens(), list_entries(site), wall_s())),
+            no_data(load_part(EntryHealth)(site, tokens).check),
             no_data(lambda: [admin.check(), *health.refused_models(site, admin.troubles())]),
         ],
         status=open_to_members(status),

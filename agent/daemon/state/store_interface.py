@@ -15,6 +15,7 @@ from agent.wire.residency_matching import Group
 
 if TYPE_CHECKING:
     from agent.daemon.core.feature_interface import Core
+    from agent.drivers.system.keystore import SiteKeys
 
 Check: TypeAlias = Callable[[], object]
 """Raises ``Corruption`` if a file is damaged, and ``Busy`` if that cannot be told now."""
@@ -63,6 +64,10 @@ class StateStore:
 
     def clean_up(self, _settings: SiteSettings, _place: str, _groups: Sequence[Group], /) -> None:
         """Delete the records that may not be in the new place. No worker runs yet, and a crash repeats the call."""
+
+    def take_over(self, _settings: SiteSettings, _keys: "SiteKeys", /) -> str:
+        """The machine has joined again. Carry data over from its former state folder, and say what has become of it."""
+        return ""
 
     def describe_unerased(self, _settings: SiteSettings, /) -> Iterable[str]:
         """Say what remains here of a person whom a data set forgets."""

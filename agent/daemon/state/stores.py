@@ -9,7 +9,6 @@ from typing import Final
 from agent.daemon.state import backup_stores, erasure_stores, sample_stores, stream_stores
 from agent.daemon.state.store_interface import BackedUpStore, StateStore
 from agent.drivers.system.feature_registry import load_all
-from agent.features.applications.daemon import usage_stores
 from agent.foundation.errors import Refused
 from agent.foundation.state_entries import StateFile, StateFolder
 
@@ -18,13 +17,7 @@ BACKED_UP: Final = (StateFile.TOTALS, StateFile.USAGE)
 RESTRICTED: Final = (*BACKED_UP, StateFolder.STREAMS, StateFolder.SAMPLES, StateFolder.BACKUPS)
 """The entries that may have data with a residency."""
 
-_BUILT_IN: Final = (
-    backup_stores.STORES,
-    erasure_stores.STORES,
-    sample_stores.STORES,
-    stream_stores.STORES,
-    usage_stores.STORES,
-)
+_BUILT_IN: Final = (backup_stores.STORES, erasure_stores.STORES, sample_stores.STORES, stream_stores.STORES)
 
 
 @cache

@@ -4,9 +4,10 @@ The code's own answers carry the sum, so it reaches the site that the applicatio
 """
 
 from dataclasses import replace
+from typing import Any
 
-from agent.features.applications.gateway.call_limits import CallLimits
 from agent.foundation.errors import AtollError
+from agent.gateway.core.limit_stage import RunLimits
 from agent.logic.serving.called_models import CalledModel, add_calls
 from agent.logic.serving.error_responses import CALL_LIMITED, OverLimit, status_of
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
@@ -40,7 +41,7 @@ class CalledTokens:
     def __init__(self) -> None:
         self._calls: dict[int, tuple[RunStats, tuple[CalledModel, ...]]] = {}
         """By the number of the call. The request's deadline limits how many there are."""
-        self.limits: CallLimits | None = None
+        self.limits: RunLimits[Any] | None = None
         """Set with the first call that may take tokens, if the application has a limit of them."""
 
     def note(self, number: int, ran: RunStats, called: tuple[CalledModel, ...]) -> None:

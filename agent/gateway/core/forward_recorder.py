@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from agent.drivers.mesh.unreachable_reason import NotConnected
-from agent.features.applications.gateway.late_usage import LateUsage
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.foundation.read_only_dataclass import read_only
@@ -16,6 +15,7 @@ from agent.gateway.core.peer_calls import CertificateExpired, NoFreeConnection
 from agent.gateway.core.request_outcomes import Measurement, RequestOutcome
 from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.core.stopped_work_observer import StoppedWorkObserver
 from agent.logic.routing.decisions.attempt_log import Attempt
 from agent.logic.serving.trace_context import SPAN_BYTES
 from agent.wire.gateway_control_messages import KnownModel
@@ -35,7 +35,7 @@ class ForwardObservers:
 
     state: SiteState
     audit: ControlChannel
-    late: LateUsage | None
+    late: StoppedWorkObserver | None
     end_span: Callable[[Kind, str, str, KnownModel, RequestOutcome, Mapping[str, str]], None]
 
 

@@ -7,10 +7,10 @@ from typing import Protocol
 
 import orjson
 
-from agent.features.applications.gateway.application_limits import Permit
 from agent.foundation.errors import AtollError
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.called_tokens import CalledTokens
+from agent.gateway.core.limit_stage import Permit
 from agent.gateway.core.stopped_work import StoppedAttempt
 from agent.logic.routing.decisions.attempt_log import Attempt
 from agent.logic.routing.site_eligibility import RoutingRequest

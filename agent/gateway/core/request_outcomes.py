@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
-from agent.features.applications.gateway.application_limits import Permit
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, ModelAttempt, ReceiverFailed
+from agent.gateway.core.limit_stage import Permit
 from agent.gateway.core.stopped_work import StoppedAttempt
 from agent.logic.routing.decisions.situation import extended_deadline
 from agent.logic.routing.site_eligibility import RoutingRequest

@@ -5,18 +5,18 @@ from dataclasses import replace
 from http import HTTPStatus
 
 from agent.drivers.system.clock import wall_s
-from agent.features.applications.gateway.application_limits import Permit
-from agent.features.applications.gateway.late_usage import LateUsage
 from agent.foundation.errors import Busy
 from agent.foundation.ids import SiteId
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.failed_and_slow_request_log import SLOW_S, RequestLog
 from agent.gateway.core.forward_recorder import ForwardObservers
 from agent.gateway.core.inference_dataclasses import InferenceRequest, Run
+from agent.gateway.core.limit_stage import Permit
 from agent.gateway.core.metrics import ApplicationMetrics
 from agent.gateway.core.request_outcomes import NO_USAGE, Measurement, RequestOutcome
 from agent.gateway.core.request_spans import Kind
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.core.stopped_work_observer import StoppedWorkObserver
 from agent.gateway.core.version_blame import RunCopy, VersionBlame
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import (
@@ -42,7 +42,11 @@ class RequestRecorder:
     """Measures requests and their runs at this site; ``forward_recorder`` measures their forwards."""
 
     def __init__(
-        self, state: SiteState, audit: ControlChannel, run_copy: RunCopy | None = None, late: LateUsage | None = None
+        self,
+        state: SiteState,
+        audit: ControlChannel,
+        run_copy: RunCopy | None = None,
+        late: StoppedWorkObserver | None = None,
     ) -> None:
         self._late = late
         self._blame = None if run_copy is None else VersionBlame(state, run_copy)

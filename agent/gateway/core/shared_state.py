@@ -12,24 +12,24 @@ from dataclasses import replace
 from functools import partial
 from itertools import islice
 from random import Random
-from typing import Protocol
+from typing import Any, Protocol
 
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.feature_registry import load_all, load_part
 from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.features.applications.gateway.application_limits import ApplicationLimits
-from agent.features.applications.gateway.usage_counts import UsageCounts
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core.attempt_health import AttemptHealth
 from agent.gateway.core.code_worker_pool import CodeModels
 from agent.gateway.core.dead_peer_cancellation import PeerFailures
 from agent.gateway.core.demand_observer import DemandObserver
+from agent.gateway.core.limit_stage import LimitStage
 from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCounts
 from agent.gateway.core.request_reports import RequestReports
 from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
+from agent.gateway.core.usage_observer import UsageObserver
 from agent.gateway.core.worker_link import WorkerLink
 from agent.logic.audit.refusals import Refusals
 from agent.logic.routing.decisions.attempt_log import Awaited
@@ -91,7 +91,7 @@ class SiteState:
         """Runs of the models that this site is to serve, by key."""
         counters = [make() for make in load_all(lambda manifest: manifest.request_counters)]
         self.history = RequestReports(monotonic_s(), counters)
-        self.usage = UsageCounts()
+        self.usage = load_part(UsageObserver)()
         self.queue_metrics = QueueMetrics()
         self.batch_max: dict[str, int] = {}
         """``max_batch_size`` of models for which a load has set it."""
@@ -106,7 +106,7 @@ class SiteState:
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
         self.applications: Mapping[str, ApplicationEntry] = {}
         """The active entries by name. Each change replaces the whole mapping."""
-        self.application_limits = ApplicationLimits()
+        self.application_limits: LimitStage[Any] = load_part(LimitStage)()
         self.lag = EventLoopLag("atoll_loop_lag_seconds", "Delay of the gateway's event loop")
         self.workers: dict[int, WorkerLink] = {}
         self.movable: Mapping[bytes, bool] = {}

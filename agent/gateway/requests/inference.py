@@ -6,7 +6,7 @@ The stages before it are authorization, the application's limits and the choice 
 
 from collections.abc import Awaitable
 
-from agent.features.applications.gateway.late_usage import LateUsage
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import UsageError
 from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.control_channel import ControlChannel
@@ -15,6 +15,7 @@ from agent.gateway.core.peer_calls import PeerClient
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.core.stopped_work_observer import StoppedWorkObserver
 from agent.gateway.forwarding.forwarding import Forwarding
 from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
 from agent.gateway.requests.health_trials import HealthTrials
@@ -41,7 +42,7 @@ class InferenceHandler:
         state.under_way = peers.under_way
         self._idempotency = IdempotencyCache(control)
         self._texts = PrefixAwareRouting(state)
-        self.late_usage = LateUsage(state, peers)
+        self.late_usage = load_part(StoppedWorkObserver)(state, peers)
         self.recorder = RequestRecorder(state, control, lambda copy: self.runs.run_copy(copy), self.late_usage)  # noqa: PLW0108 - made next
         self.runs: LocalRuns = LocalRuns(state, self.recorder, self.tap)
         self.forwarding = Forwarding(state, peers, self.recorder)

@@ -5,11 +5,11 @@ from dataclasses import replace
 from math import ceil
 
 from agent.drivers.system.clock import monotonic_s
-from agent.features.applications.gateway.call_limits import CallRefusal
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.code_worker_pool import CodeWorkerPool
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece, Run, drop_piece
+from agent.gateway.core.limit_stage import CallRefusal
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState

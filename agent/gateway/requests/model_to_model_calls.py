@@ -14,11 +14,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from agent.drivers.system.clock import monotonic_s
-from agent.features.applications.gateway.application_limits import Permit
-from agent.features.applications.gateway.call_limits import CallLimits, CallRefusal
 from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.gateway.core.called_tokens import describe_call
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.limit_stage import CallRefusal, Permit, RunLimits
 from agent.gateway.core.model_to_model_connection import Call
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
@@ -156,14 +155,13 @@ class ModelCallServer:
             if limits is not None and request.permit is not None:
                 _settle(limits, request.permit, measurement.outcome)
 
-    def _find_limits(self, call: Call, model: KnownModel) -> CallLimits | None:
+    def _find_limits(self, call: Call, model: KnownModel) -> RunLimits[Permit] | None:
         """Return what holds this call to the application's token limits, if any apply."""
         run = call.run
         if run is None or run.called is None or not (model.kind.takes_text or model.kind.calls_models):
             return None
-        limits = self._state.application_limits
-        if run.called.limits is None and (allowance := limits.find_token_allowance(run.request.account)):
-            run.called.limits = CallLimits(limits, allowance, run.request.permit)
+        if run.called.limits is None:
+            run.called.limits = self._state.application_limits.limit_calls(run.request.account, run.request.permit)
         return run.called.limits
 
     async def _run(self, call: Call, request: InferenceRequest, outcome: RequestOutcome) -> InferenceResponse:
@@ -246,7 +244,7 @@ def _check_may_call(call: Call, name: str) -> None:
         )
 
 
-def _settle(limits: CallLimits, permit: Permit, outcome: RequestOutcome) -> None:
+def _settle(limits: RunLimits[Permit], permit: Permit, outcome: RequestOutcome) -> None:
     limits.finish(permit, outcome.usage.prompt_tokens + outcome.usage.answer_tokens)
     if outcome.last is not None and outcome.last.is_call_limited:
         limits.refusal = CallRefusal(outcome.last.body, outcome.last.retry_after)

@@ -1,8 +1,9 @@
 """Checks that the entries of applications will do what they say, before they are signed."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from fnmatch import fnmatchcase
 
+from agent.cli.models.entry_review import EntryReview
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged
 from agent.cli.shared.reporting import note
@@ -16,24 +17,28 @@ from agent.wire.documents.kinds import key_of
 NAMES_SHOWN_MAX = 8
 
 
-def check_applications(client: AdminClient, changed: Iterable[Body], present: Mapping[Key, Body]) -> None:
-    """Refuse terms that would be ignored, and name what may surprise.
+class ApplicationReview(EntryReview):
+    """Asks the site about the cluster."""
 
-    Raises:
-        UsageError: a site of an older release would accept a token without its terms, or a key has no effect.
-    """
-    changes = {key_of(body): body for body in changed}
-    names = {body.name for body in changes.values() if isinstance(body, ApplicationEntry | Scope)}
-    catalog = {**present, **changes}.values()
-    entries = [body for body in catalog if isinstance(body, ApplicationEntry) and body.name in names]
-    if not entries:
-        return
-    _check_older_sites(client, entries, [body for body in catalog if isinstance(body, Scope)])
-    models = {body.name for body in catalog if isinstance(body, ModelVersion)}
-    models.update(row["name"] for row in client.get("/1/models")["models"])  # jobs publish without a document
-    for entry in entries:
-        _check_entry(entry, present.get(key_of(entry)), models)
-    _check_residencies(client, [entry for entry in entries if entry.is_active and entry.residency])
+    def check(self, changed: Collection[Body], present: Mapping[Key, Body]) -> None:
+        """Refuse terms that would be ignored, and name what may surprise.
+
+        Raises:
+            UsageError: an older site would accept a token without its terms, or a key has no effect.
+        """
+        client = self._client
+        changes = {key_of(body): body for body in changed}
+        names = {body.name for body in changes.values() if isinstance(body, ApplicationEntry | Scope)}
+        catalog = {**present, **changes}.values()
+        entries = [body for body in catalog if isinstance(body, ApplicationEntry) and body.name in names]
+        if not entries:
+            return
+        _check_older_sites(client, entries, [body for body in catalog if isinstance(body, Scope)])
+        models = {body.name for body in catalog if isinstance(body, ModelVersion)}
+        models.update(row["name"] for row in client.get("/1/models")["models"])  # jobs publish without a document
+        for entry in entries:
+            _check_entry(entry, present.get(key_of(entry)), models)
+        _check_residencies(client, [entry for entry in entries if entry.is_active and entry.residency])
 
 
 def _check_residencies(client: AdminClient, entries: list[ApplicationEntry]) -> None:

@@ -11,7 +11,9 @@ from agent.config.settings import SiteSettings
 from agent.daemon.state.store_interface import BackedUpStore, Check, Deletion, LabelFilter
 from agent.drivers.database.sqlite_files import damaged_path
 from agent.drivers.database.store_checks import check_store, find_quarantined
+from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.state_files import delete_durably
+from agent.features.applications.daemon.former_usage import take_former_usage
 from agent.features.applications.daemon.restored_usage import restore_usage
 from agent.features.applications.drivers.usage_store import FORMAT, DamagedUsage, UsageStore
 from agent.features.applications.logic.usage.copy_plan import may_keep
@@ -41,6 +43,9 @@ class Usage(BackedUpStore):
 
     def clean_up(self, settings: SiteSettings, place: str, groups: Sequence[Group]) -> None:
         delete_usage(settings.usage_path, place, groups)
+
+    def take_over(self, settings: SiteSettings, keys: SiteKeys) -> str:
+        return take_former_usage(settings, keys)
 
     @contextmanager
     def open_copy(self, path: Path, is_kept: LabelFilter | None) -> Iterator[BinaryIO]:

@@ -3,21 +3,21 @@
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.features.applications.gateway.call_limits import CallLimits
+from agent.features.applications.gateway.permit import LimitPermit, SlotWait
 from agent.features.applications.logic.limits.allowance import METERED, WIRED, Allowance, Refusal
-from agent.features.applications.logic.limits.responses import make_error, write_headers
+from agent.features.applications.logic.limits.responses import make_error
 from agent.features.applications.logic.limits.slots import WAIT_S_MAX, Waiter
 from agent.features.applications.logic.limits.terms import KEYS, QUOTAS, describe_balance, read_limits, read_zone
 from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.routing.text_length import TOKEN_BYTES, TextOutline
-from agent.logic.serving.error_responses import OverLimit
-from agent.logic.serving.language.text_request import CHOICES_MAX
+from agent.gateway.core.limit_stage import LimitStage
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.limit_messages import (
@@ -25,7 +25,6 @@ from agent.wire.limit_messages import (
     Balance,
     CoordinatorUnheard,
     Grants,
-    Limit,
     LimitReports,
     LimitsResumed,
     ReportsWanted,
@@ -45,70 +44,11 @@ FRESH_STEP_S: Final = 0.02
 """An application that asks what is left waits for the coordinator, but only briefly."""
 
 
-class SlotWait(NamedTuple):
-    """A request's wait for a slot of ``requests_at_once``."""
-
-    waiter: Waiter
-    ended: asyncio.Future[OverLimit | None]
-
-
-class Permit:
-    """A request that was admitted or waits for a slot, with the tokens that are held for it until it ends."""
-
-    __slots__ = ("_answer_tokens", "_is_call", "_is_guess", "allowance", "model", "tokens", "wait")
-
-    def __init__(self, allowance: Allowance, model: KnownModel, tokens: int, *, is_call: bool = False) -> None:
-        self._is_call = is_call
-        self.allowance = allowance
-        self.model = model
-        self.tokens: int | None = tokens
-        """None once the request has ended."""
-        self.wait: SlotWait | None = None
-        """Set as long as the request is not admitted."""
-        self._answer_tokens = tokens
-        self._is_guess = True
-
-    def expect(self, text: TextOutline) -> None:
-        """Hold what the request may take, now that it is read. Those that are divided call this for each part."""
-        if self.tokens is None:
-            return
-        answer_tokens = (text.answer_max or self._answer_tokens) * min(text.answers, CHOICES_MAX)
-        more = len(text.prompt) // TOKEN_BYTES + answer_tokens
-        if self._is_guess:
-            more -= self.tokens
-            self._is_guess = False
-        self._hold(more)
-
-    def release(self, tokens: int) -> None:
-        """Hold less for a model's code, because one of its calls holds these tokens now."""
-        self._hold(-min(tokens, self.tokens or 0))
-
-    def _hold(self, more: int) -> None:
-        if self.tokens is None:
-            return
-        self.tokens += more
-        if self._is_call:
-            self.allowance.hold_for_calls(more)
-        else:
-            self.allowance.hold(0, more)
-
-    @property
-    def limits_concurrency(self) -> bool:
-        """Whether the application has ``requests_at_once``."""
-        return Limit.REQUESTS_AT_ONCE in self.allowance.meters
-
-    def write_headers(self) -> dict[str, str]:
-        """Return the response's headers that say what is left."""
-        return write_headers(self.allowance, monotonic_s())
-
-
-class ApplicationLimits:
+class ApplicationLimits(LimitStage[LimitPermit]):
     """Drives an ``Allowance`` for each application with limits that has used this site."""
 
     def __init__(self) -> None:
-        self.entries: Mapping[str, ApplicationEntry] = {}
-        """Only those with limits."""
-        self.post: Callable[[LimitReports], None] = lambda _: None
+        super().__init__()
         self._allowances: dict[str, Allowance] = {}
         self._unlimited = Counter[str]()
         """Running requests of applications without limits. They count if a limit is set meanwhile."""
@@ -116,7 +56,7 @@ class ApplicationLimits:
         self._pace = WIRED
         self._rng = Random()  # noqa: S311 - tells runs apart, and staggers sites
         self._waiting: set[Allowance] = set()
-        self._waiting_permits: dict[Waiter, Permit] = {}
+        self._waiting_permits: dict[Waiter, LimitPermit] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER
         self._paused_until = -NEVER
@@ -124,7 +64,7 @@ class ApplicationLimits:
     def set_entries(self, entries: Mapping[str, ApplicationEntry]) -> None:
         """Apply these limits from the next request on."""
         former = self.entries
-        self.entries = {name: entry for name, entry in entries.items() if entry.has_limits}
+        super().set_entries(entries)
         for name, allowance in tuple(self._allowances.items()):
             if name not in self.entries:
                 if allowance.waiters:
@@ -140,7 +80,7 @@ class ApplicationLimits:
         for name in self._unlimited.keys() & self.entries.keys():
             self._hurry(self._open(name))
 
-    def admit(self, application: str, model: KnownModel) -> Permit:
+    def admit(self, application: str, model: KnownModel) -> LimitPermit:
         """Begin a request of an application in ``entries``, or raise ``OverLimit``. ``finish`` must follow.
 
         If the permit has a ``wait``, the request must ``wait_for_slot`` before it does anything else.
@@ -155,17 +95,17 @@ class ApplicationLimits:
         verdict = allowance.admit(tokens, now)
         if verdict is None:
             self._schedule(allowance)
-            return Permit(allowance, model, tokens or 0)
+            return LimitPermit(allowance, model, tokens or 0)
         if isinstance(verdict, Refusal):
             self._schedule(allowance)
             raise make_error(allowance, verdict, now)
-        permit = Permit(allowance, model, tokens or 0)
+        permit = LimitPermit(allowance, model, tokens or 0)
         permit.wait = SlotWait(verdict, asyncio.get_running_loop().create_future())
         self._waiting_permits[verdict] = permit
         self._schedule(allowance)
         return permit
 
-    async def wait_for_slot(self, permit: Permit, deadline: float) -> None:
+    async def wait_for_slot(self, permit: LimitPermit, deadline: float) -> None:
         """Return when the request is admitted, or raise ``OverLimit``. After that error, ``finish`` is not needed."""
         if permit.wait is None:
             return
@@ -209,6 +149,11 @@ class ApplicationLimits:
         else:
             del self._unlimited[application]
 
+    def limit_calls(self, application: str, caller: LimitPermit | None) -> CallLimits | None:
+        """Return what holds the calls of a run to the application's token limits, if it has any."""
+        allowance = self.find_token_allowance(application)
+        return None if allowance is None else CallLimits(self, allowance, caller)
+
     def find_token_allowance(self, application: str) -> Allowance | None:
         """Return the application's allowance if it has a limit of tokens."""
         if application not in self.entries:
@@ -216,14 +161,14 @@ class ApplicationLimits:
         allowance = self._open(application)
         return allowance if any(meter.counts_tokens for meter in allowance.meters.values()) else None
 
-    def admit_call(self, allowance: Allowance, model: KnownModel, spent: int) -> Permit:
+    def admit_call(self, allowance: Allowance, model: KnownModel, spent: int) -> LimitPermit:
         """Begin a call of a model's code, or raise ``OverLimit``; see ``call_limits``."""
         now = monotonic_s()
         if (refusal := allowance.check_call(spent, now)) is not None:
             raise make_error(allowance, refusal, now)
         tokens = ANSWER_TOKENS_MIN if model.kind.takes_text else 0
         self.hold_for_calls(allowance, tokens)
-        return Permit(allowance, model, tokens, is_call=True)
+        return LimitPermit(allowance, model, tokens, is_call=True)
 
     def hold_for_calls(self, allowance: Allowance, tokens: int) -> None:
         """As ``Allowance.hold_for_calls``."""
@@ -231,7 +176,7 @@ class ApplicationLimits:
         if self._allowances.get(allowance.application) is allowance:
             self._schedule(allowance)
 
-    def finish(self, permit: Permit, prompt_tokens: int, answer_tokens: int, *, is_billed: bool) -> None:
+    def finish(self, permit: LimitPermit, prompt_tokens: int, answer_tokens: int, *, is_billed: bool) -> None:
         """Free what a request has held, and count it if the usage report bills it."""
         allowance = permit.allowance
         if permit.wait is not None:  # its client has left

@@ -5,38 +5,42 @@ by the site that the application has asked.
 """
 
 import asyncio
-from typing import NamedTuple
+from typing import Protocol
 
-from agent.features.applications.gateway.application_limits import ApplicationLimits, Permit
+from agent.features.applications.gateway.permit import LimitPermit
 from agent.features.applications.logic.limits.allowance import Allowance
+from agent.gateway.core.limit_stage import CallRefusal
 from agent.logic.serving.error_responses import OverLimit, error_body
 from agent.wire.gateway_control_messages import KnownModel
 
 
-class CallRefusal(NamedTuple):
-    """The response to a call that is beyond a limit."""
+class CallAdmission(Protocol):
+    """The part of ``ApplicationLimits`` that calls use."""
 
-    body: bytes
-    retry_after: str | None
+    def admit_call(self, allowance: Allowance, model: KnownModel, spent: int) -> LimitPermit:
+        """Begin a call, or raise ``OverLimit``."""
+
+    def hold_for_calls(self, allowance: Allowance, tokens: int) -> None:
+        """As ``Allowance.hold_for_calls``."""
 
 
 class CallLimits:
     """The calls of one run."""
 
-    def __init__(self, limits: ApplicationLimits, allowance: Allowance, caller: Permit | None) -> None:
+    def __init__(self, limits: CallAdmission, allowance: Allowance, caller: LimitPermit | None) -> None:
         """``caller``: what the run's own request holds, if it was admitted at this site."""
         self._limits = limits
         self._allowance = allowance
         self._caller = caller
         self._spent = 0
         self._is_closed = False
-        self._awaited: set[Permit] = set()
+        self._awaited: set[LimitPermit] = set()
         """The running calls that end by themselves. A stream may wait for the code that reads it."""
         self._has_ended = asyncio.Event()
         self.refusal: CallRefusal | None = None
         """Set if a limit has refused the latest call, or one that the called model's code has made."""
 
-    async def admit(self, model: KnownModel, *, is_stream: bool = False) -> Permit:
+    async def admit(self, model: KnownModel, *, is_stream: bool = False) -> LimitPermit:
         """Begin a call, or raise ``OverLimit``. ``finish`` must follow.
 
         Calls hold more than they take. So one that finds no room waits for those that the code makes beside it.
@@ -56,7 +60,7 @@ class CallLimits:
             self._has_ended.clear()
             await self._has_ended.wait()
 
-    def finish(self, permit: Permit, tokens: int) -> None:
+    def finish(self, permit: LimitPermit, tokens: int) -> None:
         """Hold a call's tokens in place of their estimate."""
         if self._is_closed:
             tokens = 0

@@ -25,6 +25,7 @@ from agent.gateway.core.stopped_work import (
     add_up,
     wait_for_run,
 )
+from agent.gateway.core.stopped_work_observer import StoppedWorkObserver
 from agent.logic.serving.called_models import subtract_calls
 from agent.logic.serving.fair_queue import QueueTurn
 from agent.wire.gateway_control_messages import RemoteSite
@@ -43,12 +44,11 @@ _Key = tuple[SiteId, str, str]
 """The site that has forwarded a request, the tenant, and the request's id."""
 
 
-class LateUsage:
+class LateUsage(StoppedWorkObserver):
     """The requests that have just ended before their models did: the client has left, or the deadline has passed."""
 
     def __init__(self, state: SiteState, peers: PeerClient) -> None:
-        self._state = state
-        self._peers = peers
+        super().__init__(state, peers)
         self._billing: set[asyncio.Task[Spent]] = set()
         self._kept: dict[_Key, deque[list[StoppedAttempt]]] = {}
 

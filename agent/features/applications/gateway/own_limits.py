@@ -3,6 +3,7 @@
 from aiohttp import web
 from aiohttp.hdrs import AUTHORIZATION
 
+from agent.features.applications.gateway.application_limits import ApplicationLimits
 from agent.gateway.requests.authorization import Scope
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import json_response
@@ -14,12 +15,14 @@ from agent.logic.serving.token_authentication import MAKE_ONE
 
 def limit_routes(gateway: Gateway) -> list[Route]:
     """Return the route. Every valid token may use it, also beyond its limits."""
+    stage = gateway.state.application_limits
+    assert isinstance(stage, ApplicationLimits)
 
     async def limits(request: web.Request) -> web.Response:
         application = gateway.authorizer.authenticate(request.headers.getall(AUTHORIZATION, []), request.remote)
         if application.scopes is None:
             raise Unauthenticated("only an application's token can read its limits", mend=MAKE_ONE, reason="missing")
-        return json_response(await gateway.state.application_limits.describe(application.name))
+        return json_response(await stage.describe(application.name))
 
     keys = ["application", "is_current", "is_complete", "limits"]
     schema = Component("Limits", {"type": "object", "required": keys})

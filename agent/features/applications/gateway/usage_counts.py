@@ -6,6 +6,7 @@ from typing import Final
 
 from agent.features.applications.logic.usage.sums import add_figures
 from agent.gateway.core.request_outcomes import RequestOutcome, Usage
+from agent.gateway.core.usage_observer import UsageObserver
 from agent.logic.serving.error_responses import CALL_LIMITED, FORBIDDEN
 from agent.logic.serving.request_endings import Ending, ending_of
 from agent.logic.serving.token_authentication import LOCAL
@@ -26,25 +27,14 @@ def _name_error(ending: Ending, status: int) -> str:
     return "refused" if ending is Ending.INVALID and status == FORBIDDEN else OUTCOMES[ending]
 
 
-class UsageCounts:
+class UsageCounts(UsageObserver):
     """The requests that have ended since the last message."""
 
     def __init__(self) -> None:
+        super().__init__()
         self._rows: dict[tuple[Labels | None, RowKey], Figures] = {}
         self._labels: dict[str, set[Labels]] = {}
         """By application. Each label makes a ledger, and applications choose them freely."""
-        self.is_closed = False
-        """The site is about to be retired, so it refuses the requests whose usage nobody would get."""
-        self.is_revoked = False
-        self.is_shut_out = False
-        """The site was revoked while it was away, and knows that only from the refusals of the others."""
-        self.under_way = 0
-        """The requests that began before the site was closed, and whose figures are still to come."""
-
-    @property
-    def is_retired(self) -> bool:
-        """Whether no report will have the requests that begin now."""
-        return self.is_closed or self.is_revoked or self.is_shut_out
 
     def note(
         self,
@@ -57,12 +47,7 @@ class UsageCounts:
         requests: int = 1,
         is_unmeasured: bool = False,
     ) -> None:
-        """Count a request that has entered the fleet here, and has ended at the Unix time ``now``.
-
-        ``residency``: that of the application, for a request that was refused before it had labels.
-        ``is_refused_outside``: it got 403, or 429 for a limit, at a site that this residency excludes.
-        ``requests``: 0 to add figures to a request that is counted already; ``is_unmeasured``: some are still missing.
-        """
+        """Count a request that has entered the fleet here, and has ended at the Unix time ``now``."""
         if not outcome.account and outcome.application != LOCAL:  # a stream, or another process of this site
             return
         application = outcome.account or LOCAL

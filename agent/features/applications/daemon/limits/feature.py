@@ -5,22 +5,23 @@ from aiohttp import web
 from agent.daemon.api.derived import itemized, open_to_members
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.daemon.models.feature import ModelsFeature
 from agent.features.applications.daemon.limits.directory import Directory
 from agent.features.applications.daemon.limits.exchange import Exchange
 from agent.features.applications.daemon.limits.overview import Overview
 from agent.features.applications.daemon.limits.recount import Recount
-from agent.features.applications.daemon.usage.fleet_report import FleetUsage
+from agent.features.applications.daemon.usage.feature import UsageFeature
 from agent.features.applications.logic.limits.coordinator import Coordinator
 from agent.wire.documents.application import ApplicationEntry
 
 
-async def wire_limits(core: Core, inference: GatewayProcess, usage: FleetUsage) -> Feature:
+async def wire_limits(core: Core) -> Feature:
     """Connect the gateway to the coordinators, and be one. Nothing runs while no application has limits."""
+    inference = core.get_feature(ModelsFeature).inference
     coordinator = Coordinator()
     directory = Directory(core.site, coordinator)
     exchange = Exchange(core, coordinator, directory, inference.post)
-    recount = Recount(core.site, coordinator, exchange, usage)
+    recount = Recount(core.site, coordinator, exchange, core.get_feature(UsageFeature).fleet)
     exchange.is_recounted = recount.is_complete
     overview = Overview(core, coordinator, directory, exchange, recount)
 

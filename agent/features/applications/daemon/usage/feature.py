@@ -16,7 +16,7 @@ from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.holdings import Change, Found
 from agent.daemon.core.site_names import name_of
-from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.daemon.models.feature import ModelsFeature
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.features.applications.daemon.usage.copies import UsageCopies
@@ -48,8 +48,9 @@ class UsageFeature(Feature):
     fleet: FleetUsage
 
 
-async def wire_usage(core: Core, inference: GatewayProcess) -> UsageFeature:
+async def wire_usage(core: Core) -> UsageFeature:
     """Store the gateway's counts, copy them to other sites, and report them."""
+    inference = core.get_feature(ModelsFeature).inference
     usage = SiteUsage(core.settings.usage_path, lambda: core.site.identities.groups)
     copies = UsageCopies(core.site, core.mesh, usage, core.settings.state_dir)
     fleet = FleetUsage(
