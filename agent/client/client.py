@@ -12,7 +12,6 @@ from urllib.parse import quote
 
 from agent.cli.models.catalog_changes import ApplyOptions, CatalogChanges
 from agent.cli.models.encoder_requests import RERANK_PATH, embed_in_batches, vectors_in
-from agent.cli.models.table_push import describe_library, describe_unchecked
 from agent.cli.shared.context_choice import chosen_context
 from agent.cli.streams.counts import count_rows
 from agent.cli.streams.watch import newest_id, read_events
@@ -347,6 +346,8 @@ class Client:
     def _push_fitted(self, model: object, scratch: str, options: dict[str, Any]) -> str:
         given = [name for name, value in options.items() if value is not None]
         path, decision = _import_fitted_models().save_fitted(model, Path(scratch), options)
+        from agent.features.tables.cli.table_push import describe_library, describe_unchecked  # noqa: PLC0415
+
         self._say(*decision.report)
         if decision.unchecked:
             warn(describe_unchecked(decision.unchecked))

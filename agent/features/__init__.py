@@ -6,8 +6,10 @@ The core imports none of them: ``agent.drivers.system.feature_registry`` finds t
 # fmt: off
 NAMES = (
     "demo",
+    "tables",
     "demand",
     "launcher",
+    "trees",
     "fleet_settings",
     "applications",
     "alerts",

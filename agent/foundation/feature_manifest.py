@@ -37,6 +37,15 @@ class Commands(NamedTuple):
     """The functions that set up, run or examine a site on this machine."""
 
 
+class ModelWorker(NamedTuple):
+    """The process that runs the models of one kind. A site without it refuses to load them."""
+
+    kind: str
+    """A name in ``KINDS`` of ``agent.wire.model_kinds``."""
+    module: str
+    """Below the feature's folder."""
+
+
 class Section(NamedTuple):
     """A section of ``atoll.toml``. The feature reads it with ``SiteSettings.get_section``."""
 
@@ -47,6 +56,21 @@ class Section(NamedTuple):
     """Takes the section, and yields a ``Problem`` for keys that do not fit together."""
     before: str = ""
     """The core's section that follows it in the example file and the manual; empty: it comes last."""
+
+
+class Recipe(NamedTuple):
+    """A way to train that is no PyTorch model. Its settings in a job's document belong to ``wire``."""
+
+    name: str
+    """As in ``Job.optional_recipe``. It is also the value of ``recipe`` in a job file, and the name of its table."""
+    keys: Reference
+    """A ``RecipeKeys``, for those who read job files."""
+    permission: Reference
+    """Takes the ``SiteSettings``, and returns a ``RecipePermission`` for the control process."""
+    trainer: Reference
+    """A ``RecipeTraining``, for the trainer."""
+    finish_round: Reference
+    """A ``FinishRound``, for the aggregation process."""
 
 
 class Part(NamedTuple):
@@ -76,6 +100,7 @@ class Training(NamedTuple):
     What a job or a site's settings ask for, and no feature has registered, is refused.
     """
 
+    recipes: tuple[Recipe, ...] = ()
     launchers: tuple[Launcher, ...] = ()
 
 
@@ -87,6 +112,9 @@ class Manifest(NamedTuple):
     commands: Commands = Commands()
     catalog_hooks: tuple[Reference, ...] = ()
     """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
+    model_formats: tuple[Reference, ...] = ()
+    """Each is a ``ModelFormat`` for ``atoll model push``. They are asked before the core's formats of files."""
+    model_workers: tuple[ModelWorker, ...] = ()
     settings: tuple[Section, ...] = ()
     state: tuple[Reference, ...] = ()
     """Each is a tuple of ``StateStore``: how its files are checked, backed up, restored, moved and erased."""
