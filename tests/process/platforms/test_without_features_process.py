@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 
+import httpx
 import pytest
 from daemon_cluster import (
     CLI_S_MAX,
@@ -96,3 +97,33 @@ def test_a_site_without_the_feature_joins_serves_and_trains(name):
             # The job's round needs both sites.
             wait_for(lambda: has_finished(shop.listed_job(job)), 120, "the job ends", [hub, shop])
             assert "Traceback" not in shop.log()
+
+
+def test_a_site_that_cannot_enforce_limits_refuses_only_the_applications_that_have_some():
+    with scratch() as folder:
+        hub, shop = found(folder, "hub"), ReducedSite(folder, "shop")
+        shop.program = copy_without(folder / "program", with_dependents("applications"))
+        with running(hub, shop):
+            join(hub.start().wait_ready(), shop)
+            shop.start().wait_ready()
+            wait_for(lambda: "shop" in hub.alive() and "hub" in shop.alive(), what="they meet", of=[hub, shop])
+            entries = folder / "applications.toml"
+            entries.write_text("[application.limited]\nrequests_per_day = 1000\n[application.free]\nshare = 2\n")
+            admin_key = str(hub.identity_dir / "admin.key")
+            assert "lacks the feature" in shop.cli("apply", str(entries), "--admin-key", admin_key, ok=False).stderr
+            hub.cli("apply", str(entries), "--yes")
+            options = ("--fleet", "--scope", "infer:*")
+            tokens = {name: hub.json("app", "token", "create", name, *options)["token"] for name in ("limited", "free")}
+            hub.cli("model", "push", str(ROOT / "examples/double.onnx"), "--name", "double", "--replicas", "2")
+
+            def ask(site, application):
+                body = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]}
+                headers = {"Authorization": f"Bearer {tokens[application]}"}
+                return httpx.post(f"http://{site.http}/v2/models/double/infer", json=body, headers=headers)
+
+            wait_for(lambda: ask(shop, "free").is_success, of=[shop])
+            refused = ask(shop, "limited")
+            assert refused.status_code == 503
+            assert "cannot enforce the limits of application limited" in refused.text
+            assert "cannot enforce limits" in shop.cli("doctor", ok=False).stdout
+            assert ask(hub, "limited").is_success
