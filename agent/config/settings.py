@@ -11,7 +11,6 @@ from typing import Annotated, TypeVar
 
 from agent.config.feature_sections import load_sections, with_feature_sections
 from agent.config.field_validators import IS_NAME, split_host_port
-from agent.config.sections.backups import BackupsPart
 from agent.config.sections.datasets import DATASETS_MAX, NO_PATH, DatasetPart
 from agent.config.sections.erasure import ErasurePart
 from agent.config.sections.maintenance import MaintenancePart
@@ -62,7 +61,6 @@ class SiteSettings:
     membership: MembershipPart = section(MembershipPart)
     serving: ServingPart = section(ServingPart)
     storage: StoragePart = section(StoragePart)
-    backups: BackupsPart = section(BackupsPart)
     training: TrainingPart = section(TrainingPart)
     datasets: Annotated[Mapping[str, DatasetPart], LengthLimit(DATASETS_MAX), Keys(IS_NAME)] = named_tables(
         example="mnist", is_live=True, stricter=is_withdrawn

@@ -10,7 +10,6 @@ from pathlib import Path
 from agent.config.stored_documents import StoredDocuments
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.audit.feature import wire_audit
-from agent.daemon.backups.feature import wire_backups
 from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.feature import wire_core
 from agent.daemon.core.feature_interface import Core, Feature
@@ -128,7 +127,6 @@ async def _start(
     learning = core.add(await wire_learning(core, audit.log))
     core.add(wire_erasures(core, audit.log, learning.supervisor, lambda: trust.renewing.keys))
     core.add(wire_moves(core, trust, audit.log))
-    core.add(await wire_backups(core, audit.log, lambda: trust.renewing.keys))
     core.add(wire_stored_settings(core, stored))
     for wire in _WIRINGS:
         core.add(await wire(core))

@@ -10,6 +10,7 @@ NAMES = (
     "demand",
     "launcher",
     "trees",
+    "backups",
     "fleet_settings",
     "applications",
     "alerts",

@@ -6,7 +6,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
-from agent.daemon.state import backup_stores, erasure_stores, sample_stores, stream_stores
+from agent.daemon.state import erasure_stores, sample_stores, stream_stores
 from agent.daemon.state.store_interface import BackedUpStore, StateStore
 from agent.drivers.system.feature_registry import load_all
 from agent.foundation.errors import Refused
@@ -17,7 +17,7 @@ BACKED_UP: Final = (StateFile.TOTALS, StateFile.USAGE)
 RESTRICTED: Final = (*BACKED_UP, StateFolder.STREAMS, StateFolder.SAMPLES, StateFolder.BACKUPS)
 """The entries that may have data with a residency."""
 
-_BUILT_IN: Final = (backup_stores.STORES, erasure_stores.STORES, sample_stores.STORES, stream_stores.STORES)
+_BUILT_IN: Final = (erasure_stores.STORES, sample_stores.STORES, stream_stores.STORES)
 
 
 @cache
