@@ -22,7 +22,6 @@ from agent.daemon.health.feature import wire_health
 from agent.daemon.health.log_origins import wire_log_origins
 from agent.daemon.health.reload_and_restart import is_needed_by_others
 from agent.daemon.jobs.feature import wire_jobs
-from agent.daemon.limits.feature import wire_limits
 from agent.daemon.logins.feature import wire_logins
 from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
@@ -32,7 +31,6 @@ from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
 from agent.daemon.trust.feature import wire_trust
 from agent.daemon.upgrades.feature import wire_upgrades
-from agent.daemon.usage.feature import wire_usage
 from agent.daemon.witnesses.feature import wait_for_witnesses, wire_witnesses
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
@@ -129,8 +127,6 @@ async def _start(
     core.add(wire_stored_settings(core, stored))
     for wire in _WIRINGS:
         core.add(await wire(core))
-    usage = core.add(await wire_usage(core, models.inference))
-    core.add(await wire_limits(core, models.inference, usage.fleet))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.
     core.driver.start()

@@ -15,6 +15,7 @@ NAMES = (
     "erasure",
     "backups",
     "fleet_settings",
+    "applications",
     "alerts",
     "web_ui",  # last, because it serves the routes and views of those before it
 )

@@ -7,8 +7,6 @@ from agent.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_routes import open_inference_routes
-from agent.gateway.rest.own_limits import limit_routes
-from agent.gateway.rest.own_usage import usage_routes
 from agent.gateway.rest.site_choice import site_choice_routes
 from agent.gateway.rest.site_requests import multiplexing_routes
 from agent.gateway.rest.stopped_requests import stopped_request_routes
@@ -17,8 +15,6 @@ CORE_ROUTES: Final = (
     open_inference_routes,  # first, because aiohttp tries routes with a common prefix in order
     openai_routes,
     blob_routes,
-    usage_routes,
-    limit_routes,
     site_choice_routes,
     stopped_request_routes,
     multiplexing_routes,

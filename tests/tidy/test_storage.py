@@ -73,7 +73,7 @@ TABLES = {
     "features/streams/drivers/outbox.py": "events",
     "features/learning/drivers/sample_store.py": "samples|disputes|facts|periods|origins|requests|provenance",
     "features/streams/drivers/totals_store.py": "series|labels|quarters|seen|recordings",
-    "drivers/database/usage_store.py": "usage_ledgers|usage_rows",
+    "features/applications/drivers/usage_store.py": "usage_ledgers|usage_rows",
     "features/streams/workers/sources/folder.py": "finished|progress|failed_files",
 }
 """``atoll.db`` is not listed: features read their own rows of it through ``Store``."""

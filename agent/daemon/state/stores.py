@@ -6,7 +6,6 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
-from agent.daemon.state import usage_stores
 from agent.daemon.state.store_interface import BackedUpStore, StateStore
 from agent.drivers.system.feature_registry import load_all
 from agent.foundation.errors import Refused
@@ -17,13 +16,11 @@ BACKED_UP: Final = (StateFile.TOTALS, StateFile.USAGE)
 RESTRICTED: Final = (*BACKED_UP, StateFolder.STREAMS, StateFolder.SAMPLES, StateFolder.BACKUPS)
 """The entries that may have data with a residency."""
 
-_BUILT_IN: Final = (usage_stores.STORES,)
-
 
 @cache
 def list_stores() -> tuple[StateStore, ...]:
     """Return all stores, by position."""
-    declared = (*_BUILT_IN, *load_all(attrgetter("state")))
+    declared = load_all(attrgetter("state"))
     return tuple(sorted((store for stores in declared for store in stores), key=attrgetter("position")))
 
 

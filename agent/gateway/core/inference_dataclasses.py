@@ -9,8 +9,8 @@ import orjson
 
 from agent.foundation.errors import AtollError
 from agent.foundation.read_only_dataclass import read_only
-from agent.gateway.core.application_limits import Permit
 from agent.gateway.core.called_tokens import CalledTokens
+from agent.gateway.core.limit_stage import Permit
 from agent.gateway.core.stopped_work import StoppedAttempt
 from agent.logic.routing.decisions.attempt_log import Attempt
 from agent.logic.routing.site_eligibility import RoutingRequest

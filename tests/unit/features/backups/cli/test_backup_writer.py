@@ -5,8 +5,8 @@ from contextlib import closing
 
 from agent.config.delegation import needs_delegation, settings_in, why_never
 from agent.config.read import load
-from agent.drivers.database.usage_store import UsageStore
 from agent.drivers.system.age_keys import BackupKey
+from agent.features.applications.drivers.usage_store import UsageStore
 from agent.features.backups.cli.backup_file import read_backup
 from agent.features.backups.cli.backup_writer import write_ordered
 from agent.features.backups.logic.backup_order import BackupOrder
