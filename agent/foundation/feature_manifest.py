@@ -130,7 +130,7 @@ class Manifest(NamedTuple):
     The simulator lists them too (``agent.simulation.fleet.world``)."""
     parts: tuple[Part, ...] = ()
     gateway_routes: tuple[Reference, ...] = ()
-    """Each takes the ``Gateway`` and returns a list of ``Route``. They come after the core's routes."""
+    """Each takes the ``Gateway`` and returns a list of ``Route``. They follow the core's routes for models."""
     request_counters: tuple[Reference, ...] = ()
     """Each makes a ``RequestCounter`` in the gateway."""
     daemon: tuple[Reference, ...] = ()

@@ -1,4 +1,4 @@
-"""The gateway's HTTP routes: those of the core, then those that the features declare."""
+"""The gateway's HTTP routes: those of the core, and those that the features declare."""
 
 from typing import Final
 
@@ -19,13 +19,12 @@ CORE_ROUTES: Final = (
     blob_routes,
     stream_routes,
     feedback_routes,
-    site_choice_routes,
-    stopped_request_routes,
-    multiplexing_routes,
 )
+SITE_ROUTES: Final = (site_choice_routes, stopped_request_routes, multiplexing_routes)
+"""About the sites, or for them. They come last, also in the description of the API."""
 
 
 def add_routes(gateway: Gateway) -> None:
     """Fill ``gateway.routes``."""
-    for routes_of in (*CORE_ROUTES, *load_all(lambda manifest: manifest.gateway_routes)):
+    for routes_of in (*CORE_ROUTES, *load_all(lambda manifest: manifest.gateway_routes), *SITE_ROUTES):
         gateway.routes.extend(routes_of(gateway))
