@@ -141,7 +141,7 @@ class Manifest(NamedTuple):
     The simulator lists them too (``agent.simulation.fleet.world``)."""
     parts: tuple[Part, ...] = ()
     gateway_routes: tuple[Reference, ...] = ()
-    """Each takes the ``Gateway`` and returns a list of ``Route``. They come after the core's routes."""
+    """Each takes the ``Gateway`` and returns a list of ``Route``. They follow the core's routes for models."""
     tap: Reference = ""
     """Takes the ``GatewaySettings`` and returns the ``RequestTap``. One feature at most has it, and without it no data
     set may collect."""
