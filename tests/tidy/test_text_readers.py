@@ -101,7 +101,7 @@ MACHINES = {
     "cli/site/prepared_token.py": {"prepared_token"},
     "drivers/database/audit_write_ahead_journal.py": {"read_journal"},
     "features/launcher/drivers/attempt_folder.py": {"AttemptFolder.put", "_regular_file"},
-    "drivers/launcher_rank.py": {"HostRank.run", "HostRank._follow_agent", "main"},
+    "features/launcher/drivers/rank.py": {"HostRank.run", "HostRank._follow_agent", "main"},
     "drivers/processes/job_logs.py": {"end_of"},
     "drivers/telemetry/recent_log.py": {"forget_quotes", "_append", "read_recent", "keep_origins"},
     "drivers/training/secure_sums.py": {"_small_file", "SecureSums.join.copy"},
