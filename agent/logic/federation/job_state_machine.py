@@ -14,7 +14,7 @@ its committee and its aggregator follow it then.
 from collections import Counter
 from dataclasses import dataclass, replace
 from random import Random
-from typing import assert_never
+from typing import TYPE_CHECKING, assert_never
 
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Put, Scalar
@@ -28,7 +28,6 @@ from agent.logic.federation.committee_upkeep import CommitteeUpkeep
 from agent.logic.federation.end_announcement import EndAnnouncement, end_in
 from agent.logic.federation.job_following import Following, Role
 from agent.logic.federation.read_schedule import QUIET_S, ReadSchedule
-from agent.logic.federation.rounds.aggregator import Aggregator, SharedParts
 from agent.logic.federation.rounds.aggregator_takeover import NOT_KNOWN, NOT_REACHED, AggregatorClaim
 from agent.logic.federation.rounds.aggregator_watch import (
     ENDED_HERE,
@@ -44,6 +43,7 @@ from agent.logic.federation.rounds.metered_aggregation import HandOver
 from agent.logic.federation.rounds.participant import Participant, Update
 from agent.logic.federation.rounds.region_job_bridge import RegionDelegate, WholeJobLink
 from agent.logic.federation.rounds.sharded_averaging import RangeWorker
+from agent.logic.federation.rounds.shared_parts import SharedParts
 from agent.logic.federation.rounds.sum_contribution import StoredSums, SumContribution
 from agent.logic.federation.rounds.update_submission import OfferListener
 from agent.logic.federation.rounds.volunteering import Volunteering
@@ -109,6 +109,9 @@ from agent.wire import mesh_calls
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import MaskWanted, SharesWanted, SignatureWanted
+
+if TYPE_CHECKING:
+    from agent.logic.federation.rounds.aggregator import Aggregator
 
 PAUSED = "the job is paused"
 LOOK_AGAIN_S = 0.5
@@ -868,6 +871,8 @@ class JobMachine:
         if self.job.is_paused:
             return
         if outcome.is_ours and value.aggregator == self._me:
+            from agent.logic.federation.rounds.aggregator import Aggregator  # noqa: PLC0415 - few sites ever aggregate
+
             self._drop_aggregation()
             env = JobEnv(self.job, self._me, self._outbox, self._context)
             self.aggregation = Aggregator(env, self._shared_parts, newest, self._adopt)

@@ -34,7 +34,7 @@ arrive, withdraw or fail after that do not change it.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Literal
 
@@ -51,7 +51,6 @@ from agent.logic.federation.rounds.deadline import ASK_BEFORE_S, ASK_EVERY_S
 from agent.logic.federation.rounds.early_stopping import has_stalled, result_of
 from agent.logic.federation.rounds.evaluation import (
     EvaluationRequests,
-    Evaluator,
     SiteEvaluation,
     SiteEvaluations,
     fallback_of,
@@ -71,11 +70,12 @@ from agent.logic.federation.rounds.publication_gate import (
     is_only_noise,
     measure_base,
 )
-from agent.logic.federation.rounds.region_job_bridge import Plan, WholeJobLink
+from agent.logic.federation.rounds.region_job_bridge import Plan
 from agent.logic.federation.rounds.sampling import sum_order
-from agent.logic.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
+from agent.logic.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded
+from agent.logic.federation.rounds.shared_parts import SharedParts
 from agent.logic.federation.rounds.sum_collection import SumCollection
-from agent.logic.federation.rounds.sum_contribution import SumContribution, terms_of
+from agent.logic.federation.rounds.sum_contribution import terms_of
 from agent.logic.federation.rounds.sum_outcome import Stall, SumOutcome
 from agent.logic.federation.rounds.update_collection import (
     FETCH_TIMEOUT_S,
@@ -87,7 +87,7 @@ from agent.logic.federation.rounds.update_collection import (
     CohortStatus,
 )
 from agent.logic.federation.rounds.update_weighting import CountedUpdate
-from agent.logic.federation.state.blob_pins import BlobPins, Replication
+from agent.logic.federation.state.blob_pins import Replication
 from agent.logic.federation.state.effect_queue import JobEnv, sources
 from agent.logic.federation.state.events import (
     Advanced,
@@ -100,8 +100,7 @@ from agent.logic.federation.state.events import (
     Progressed,
     StoreBytes,
 )
-from agent.logic.federation.state.history import RoundHistory
-from agent.logic.federation.state.job_register import Committed, Outcome, Register
+from agent.logic.federation.state.job_register import Committed, Outcome
 from agent.logic.federation.state.job_register_transitions import (
     NO_FINDINGS,
     UNPUBLISHED,
@@ -178,22 +177,6 @@ EMPTY_SAMPLED_ROUNDS_MAX = 3
 Timer = Literal["invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date", "view", "finish"]
 _WORST_FIRST = ("withdrawn", "training", "offered", "invited", "fetched", "out")
 """States of participants; those that a person has to look at come first."""
-
-
-@dataclass(frozen=True, slots=True)
-class SharedParts:
-    """The parts of a job's machine that outlive an aggregator, and that it uses."""
-
-    register: Register
-    blob_pins: BlobPins
-    history: RoundHistory
-    range_worker: RangeWorker
-    evaluator: Evaluator
-    sums: SumContribution
-    whole_job: WholeJobLink | None = None
-    """None if this is not a region's part of a job."""
-    sampled: Callable[[int, float], None] = lambda _round, _now: None
-    """Tells this site's participant that it has a seat in that round."""
 
 
 class Aggregator:

@@ -6,17 +6,11 @@ from typing import Any
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.election.lease import LEASE_S
-from agent.logic.federation.rounds.aggregator import (
-    FAILURES_MAX,
-    RESIGNED_S,
-    STUCK_S,
-    Aggregator,
-    SharedParts,
-    not_published,
-)
+from agent.logic.federation.rounds.aggregator import FAILURES_MAX, RESIGNED_S, STUCK_S, Aggregator, not_published
 from agent.logic.federation.rounds.deadline import SLACK_S
 from agent.logic.federation.rounds.evaluation import Evaluator
 from agent.logic.federation.rounds.sharded_averaging import RangeWorker
+from agent.logic.federation.rounds.shared_parts import SharedParts
 from agent.logic.federation.rounds.sum_contribution import SumContribution
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.effect_queue import JobEnv

@@ -1,0 +1,28 @@
+"""What a job's machine gives to each of its aggregators."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from agent.logic.federation.rounds.evaluation import Evaluator
+from agent.logic.federation.rounds.region_job_bridge import WholeJobLink
+from agent.logic.federation.rounds.sharded_averaging import RangeWorker
+from agent.logic.federation.rounds.sum_contribution import SumContribution
+from agent.logic.federation.state.blob_pins import BlobPins
+from agent.logic.federation.state.history import RoundHistory
+from agent.logic.federation.state.job_register import Register
+
+
+@dataclass(frozen=True, slots=True)
+class SharedParts:
+    """The parts of a job's machine that outlive an aggregator, and that it uses."""
+
+    register: Register
+    blob_pins: BlobPins
+    history: RoundHistory
+    range_worker: RangeWorker
+    evaluator: Evaluator
+    sums: SumContribution
+    whole_job: WholeJobLink | None = None
+    """None if this is not a region's part of a job."""
+    sampled: Callable[[int, float], None] = lambda _round, _now: None
+    """Tells this site's participant that it has a seat in that round."""
