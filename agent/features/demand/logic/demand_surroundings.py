@@ -61,7 +61,7 @@ class SiteSurroundings(DemandFleet):
             version = offered.version
             reason = self.why_not_here(model)
             if self._overrides.is_unloaded(model, version.version):
-                reason = f"it was {self._overrides.get(model, version.version)}"
+                reason = "it was unloaded"  # not by whom, because other applications get this as their error
             self._excluded[model] = reason
         streamed = self._versions.needed_by_streams(with_callees=False) if self.offered else ()
         required = dict.fromkeys(sorted(streamed), "a stream of this site needs it")

@@ -117,6 +117,17 @@ def test_a_load_pins_a_copy_and_a_load_after_an_unload_does_not(world):
     assert not serving(world)
 
 
+def test_a_refusal_does_not_say_who_has_unloaded_the_model(world):
+    for number, node in enumerate(world.nodes):
+        world.feed(node, ModelOverridden(number, "m", "", False, "application bolt"))
+    world.run(8)
+    wait_at(world, world.nodes[1])
+    world.run(5)
+    reasons = " ".join(effect.reason for effect in world.nodes[1].others if isinstance(effect, NoHostFound))
+    assert "it was unloaded" in reasons
+    assert "bolt" not in reasons
+
+
 def test_a_check_loads_nothing_and_fails_at_a_site_without_peers_and_files(world):
     world.run(8)
     node = next((node for node in world.nodes if not node.site.held), world.nodes[0])
