@@ -560,6 +560,13 @@ class AuditRecords:
 
 
 @dataclass(frozen=True, slots=True)
+class AuditRecordsWanted:
+    """Somebody reads the audit log. The gateway sends its ``AuditRecords`` at once, and then returns this message."""
+
+    call: Counter
+
+
+@dataclass(frozen=True, slots=True)
 class WorkerStuck:
     """A worker that runs the code of a model has not answered after the request's deadline: end it."""
 
@@ -762,6 +769,7 @@ TO_GATEWAY = Tagged(
         18: GatewaySettings,
         19: MovableModels,
         20: CloseRelayed,
+        21: AuditRecordsWanted,
         40: UsageWanted,
         41: UsageReportMade,
         42: UsageShutOut,
@@ -796,6 +804,7 @@ FROM_GATEWAY = Tagged(
         19: RelayDoubted,
         20: RequestsEnded,
         21: AuditRecords,
+        22: AuditRecordsWanted,
         40: UsageCounted,
         41: UsageReportAsked,
         50: LimitReports,

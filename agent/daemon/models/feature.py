@@ -88,6 +88,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     core.lifecycle.close_later(inference.stop)
     core.effect_runner.inference = inference
     audit.on_chained = inference.chained
+    audit.before_reading = inference.collect_audit_records
     inference.control_metrics = core.metrics
     tokens.tell = inference.tell_applications
     accuracy = AccuracySurvey(site, core.questions, plan)

@@ -43,8 +43,8 @@ from agent.wire.usage_records import UsageCounted, UsageReportAsked
 
 GATEWAY_END_S = 3.0
 """Time for the gateway to end after its last response: clients read it, and ports close."""
-APPLICATIONS_TIMEOUT_S = 2.0
-"""A gateway that has not taken new tokens by then hangs or is very busy, and the operator is told."""
+CONFIRMATION_TIMEOUT_S = 2.0
+"""A gateway that has not taken new tokens or sent its audit records by then hangs or is very busy."""
 
 _log = logging.getLogger("atoll.processes")
 
@@ -113,9 +113,9 @@ class GatewayProcess:
         self._applications = applications
         self._applications_sent: Admitted | None = None
         """The tokens that the gateway has; None until the first gateway starts."""
-        self._applications_number = 0
-        self._taken: dict[int, asyncio.Future[bool]] = {}
-        """Futures that are done when the gateway uses the tokens sent with that number."""
+        self._last_call = 0
+        self._confirmations: dict[int, asyncio.Future[bool]] = {}
+        """Futures that are done when the gateway has carried out the call with that number."""
         self.control: ModelControl = _not_yet
         """Loads and unloads models for applications."""
         self.control_metrics: Callable[[], str] = str
@@ -169,8 +169,8 @@ class GatewayProcess:
     def _gateway_gone(self, _: str) -> None:
         self.gateway_ready.clear()
         self._connections.gateway_gone()
-        for number in tuple(self._taken):
-            self._applications_taken(number)  # the next gateway starts with the current tokens
+        for call in tuple(self._confirmations):
+            self._confirm(call)  # the next gateway starts with the current tokens
 
     async def _recover_audit(self) -> None:
         """Take the entries whose messages were lost with the gateway, before the next one erases them."""
@@ -192,8 +192,8 @@ class GatewayProcess:
                 self._feed(Doubted(message.site))
             case gateway_control_messages.WorkerStuck():
                 self.workers.stuck(message.index)
-            case gateway_control_messages.ApplicationsTaken():
-                self._applications_taken(message.call)
+            case gateway_control_messages.ApplicationsTaken() | gateway_control_messages.AuditRecordsWanted():
+                self._confirm(message.call)
             case worker_messages.Pong():
                 pass  # ``ChildProcess`` has noted it
             case gateway_control_messages.AuditForward() | gateway_control_messages.AuditBlob():
@@ -318,19 +318,26 @@ class GatewayProcess:
         if not self._post_applications():
             # Without a gateway no request is admitted, and the next one starts with these tokens.
             return self.gateway.pid is None
-        taken: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        number = self._applications_number
-        self._taken[number] = taken
+        return await self._await_confirmation(self._last_call)
+
+    async def collect_audit_records(self) -> None:
+        """Return when the audit log has the entries that the gateway was keeping back to send them together."""
+        self._last_call += 1
+        if self._post(gateway_control_messages.AuditRecordsWanted(self._last_call)):
+            await self._await_confirmation(self._last_call)
+
+    async def _await_confirmation(self, call: int) -> bool:
+        confirmed = self._confirmations[call] = asyncio.get_running_loop().create_future()
         try:
-            async with asyncio.timeout(APPLICATIONS_TIMEOUT_S):
-                return await taken
+            async with asyncio.timeout(CONFIRMATION_TIMEOUT_S):
+                return await confirmed
         except TimeoutError:
             return False
         finally:
-            self._taken.pop(number, None)
+            del self._confirmations[call]
 
     def _post_applications(self) -> bool:
-        self._applications_number += 1
+        self._last_call += 1
         self._applications_sent = self._applications()
         tokens, entries, awaits_witnesses, elsewhere = self._applications_sent
         count = max(len(tokens), len(entries), len(elsewhere), 1)
@@ -338,7 +345,7 @@ class GatewayProcess:
         return all(
             self._post(
                 gateway_control_messages.Applications(
-                    self._applications_number,
+                    self._last_call,
                     tokens[at : at + size],
                     at + size < count,
                     entries[at : at + size],
@@ -349,8 +356,8 @@ class GatewayProcess:
             for at in range(0, count, size)
         )
 
-    def _applications_taken(self, number: int) -> None:
-        if (waiter := self._taken.get(number)) is not None and not waiter.done():
+    def _confirm(self, call: int) -> None:
+        if (waiter := self._confirmations.get(call)) is not None and not waiter.done():
             waiter.set_result(True)
 
     def _post_changed_applications(self) -> None:

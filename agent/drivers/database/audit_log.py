@@ -18,7 +18,7 @@ up to ``JOURNALED_DELAY_S``. If their commit fails, it is repeated until it succ
 import asyncio
 import logging
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -95,6 +95,8 @@ class AuditLog:
         """Entries for which nobody waits."""
         self.on_chained: Callable[[int, str], None] = lambda _number, _error: None
         """Called with the number of the last journal record that a commit had, and with its error."""
+        self.before_reading: Callable[[], Awaitable[None]] | None = None
+        """Fetches the entries that another process has written to the journal, but has not reported yet."""
         self._batch = _Batch()
         """The next commit, as far as it is chained; empty while another one is under way."""
         self._note_timer: asyncio.TimerHandle | None = None
@@ -217,7 +219,7 @@ class AuditLog:
 
     async def pages(self, after: int = -1) -> AsyncIterator[list[Mapping[str, Scalar]]]:
         """Yield the rows after entry ``after``, ``PAGE_ROWS`` at a time, so that commits can run in between."""
-        await self.flush()
+        await self._catch_up()
         while rows := await self._store.read(partial(_page, after=after)):
             yield [dict(zip(("sequence", "entry", "hash"), row, strict=True)) for row in rows]
             after = rows[-1][0]
@@ -227,8 +229,13 @@ class AuditLog:
 
         A clock that was set back may hide entries of the time in between.
         """
-        await self.flush()
+        await self._catch_up()
         return await self._store.read(partial(_last_before, at_ms=at_ms))
+
+    async def _catch_up(self) -> None:
+        if self.before_reading is not None:
+            await self.before_reading()
+        await self.flush()
 
     async def close(self) -> None:
         """Write everything; what the disk refuses and the journal has is added at the next start."""

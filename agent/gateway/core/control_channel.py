@@ -48,6 +48,7 @@ from agent.wire.gateway_control_messages import (
     AuditForward,
     AuditOutcome,
     AuditRecords,
+    AuditRecordsWanted,
     AuditRefusal,
     BlobLabel,
     BlobUnreadable,
@@ -244,6 +245,10 @@ class ControlChannel:
                         self._is_journal_used = False
                     elif self._journal is not None:
                         self._journal.chained(message.journaled)
+                case AuditRecordsWanted():
+                    with contextlib.suppress(Busy):  # the reader then goes on after its timeout
+                        self._report_records()
+                        self._channel.post(FROM_GATEWAY.pack(message))
                 case Audited():
                     self._is_journal_used = not message.error
                     self._finish_entry(message.call, message.error)

@@ -1,6 +1,7 @@
 """A policy at two real sites: signed once, applied at both, and withdrawn."""
 
 import json
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -9,6 +10,8 @@ from daemon_cluster import Daemon, that_met, wait_for
 from inference_client import served_by
 from serving_site import MAGIKA
 from tritonclient.utils import InferenceServerException
+
+from agent.gateway.core.control_channel import RECORDS_EVERY_S
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 
@@ -73,6 +76,19 @@ def test_what_a_policy_leaves_of_a_label_travels_on_and_is_audited(sites: list[D
     rows = berlin.json("audit", "report", "--jurisdiction", "FR")["rows"]
     assert ["FR"] in [row["label"] for row in rows]
     assert all(row["is_within"] for row in rows)
+
+
+def test_a_report_has_the_request_that_was_answered_just_before(sites: list[Daemon]) -> None:
+    berlin, _ = sites
+    apply(berlin, POLICIES.replace('answer_in = ["DE"]', 'answer_in = ["FR", "US"]'))
+    wait_for(lambda: ask(berlin, "FR") == "paris", 20, "berlin passes on", sites)
+    counts = []
+    for _ in range(4):
+        assert ask(berlin, "FR") == "paris"
+        counts.append(sum(row["entries"] for row in berlin.get("/1/audit/report?jurisdiction=FR")["rows"]))
+    assert counts == list(range(counts[0], counts[0] + 4))
+    time.sleep(2 * RECORDS_EVERY_S)
+    assert sum(row["entries"] for row in berlin.get("/1/audit/report?jurisdiction=FR")["rows"]) == counts[-1]
 
 
 def test_a_label_can_be_made_a_duty_for_data_but_not_for_questions_about_a_model(sites: list[Daemon]) -> None:
