@@ -54,7 +54,7 @@ from threadpoolctl import threadpool_limits
 from agent.features.learning.logic.drift import REFERENCE_WINDOWS, WINDOW_S, Drift
 from agent.features.learning.logic.evidence import case_of
 from agent.features.learning.logic.sampling import DAY_S, Sampler
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from tests.cameras import cached
 
 KINDS = ("turned", "dark", "unchanged")

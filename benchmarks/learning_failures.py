@@ -15,7 +15,7 @@ from agent.features.learning.logic.failure_decision import add_counts, compare_o
 from agent.features.learning.logic.failures import Reading
 from agent.features.learning.logic.learning_messages import Candidate
 from agent.features.learning.workers.kept_alarms import KeptAlarms
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.wire.internal.collected_data import CollectionTerms
 from agent.wire.membership_records import Comparison
 

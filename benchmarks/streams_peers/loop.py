@@ -23,7 +23,7 @@ import onnxruntime
 from paho.mqtt.client import CallbackAPIVersion, Client
 
 from agent.features.streams.logic.events import event_machine
-from agent.logic.serving.answer_reading import SCORE_FLOOR, Detection, Result
+from agent.logic.serving.model_answers import SCORE_FLOOR, Detection, Result
 
 CAMERA_FPS, FPS = 15, 5
 way, model, events, sleep_s, port, topic, *urls = sys.argv[1:]

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.cell_values import OTHERS, ClassNumbers
-from agent.logic.serving.answer_reading import NAME_THE_FIELD, Result, field_of, read_answer
+from agent.logic.serving.model_answers import NAME_THE_FIELD, Result, field_of, read_answer
 
 DEPTH_MAX: Final = 16
 """Lists and objects around a prediction. Real answers have two or three."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import NAME_THE_FIELD, field_of
+from agent.logic.serving.model_answers import NAME_THE_FIELD, field_of
 from agent.logic.serving.predictions import find_prediction
 from agent.workers.accuracy.errors import Unmeasurable
 

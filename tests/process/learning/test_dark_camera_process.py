@@ -21,7 +21,7 @@ from PIL import Image
 from streams.stream_sites import PEOPLE, apply_stream, table, wait_for_row
 from wire_cluster import COUNTRIES, captured
 
-from agent.logic.serving.answer_reading import overlap, read_answer
+from agent.logic.serving.model_answers import overlap, read_answer
 from tests.cameras import cached, vtest
 
 pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.timeout(2400), *NEEDS_NAMESPACES]

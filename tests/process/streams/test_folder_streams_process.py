@@ -25,8 +25,8 @@ from agent.features.streams.workers.sources import folder
 from agent.features.streams.workers.stream_model import InputRejected
 from agent.features.streams.workers.stream_worker import _site_settings
 from agent.features.streams.workers.totals_writer import TotalsWriter
-from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_answers import Detection, Result
 from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
 from agent.wire.documents.stream import Stream
 from tests.unit.virtual_time import until

@@ -18,7 +18,7 @@ from PIL import Image
 from sklearn.datasets import load_sample_image
 from stream_sites import PEOPLE, apply_stream, push_code, row_of, stop_stream, table
 
-from agent.logic.serving.answer_reading import overlap, scaled
+from agent.logic.serving.model_answers import overlap, scaled
 from tests.cameras import clip, vtest
 from tests.mosquitto import Mosquitto
 from tests.ultralytics_files import people_as_yolo

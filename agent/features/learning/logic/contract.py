@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from agent.features.learning.logic.labels import label_of, task_of
-from agent.logic.serving.answer_reading import Form, Result
+from agent.logic.serving.model_answers import Form, Result
 from agent.logic.serving.predictions import DEPTH_MAX
 
 ITEMS_MAX: Final = 32

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from statistics import fmean
 
 from agent.features.learning.logic.labels import Label, LabelledBox
-from agent.logic.serving.answer_reading import overlap
+from agent.logic.serving.model_answers import overlap
 
 OVERLAP_MIN = 0.5
 """Intersection over union from which two boxes show the same object, as in PASCAL VOC."""

@@ -7,7 +7,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypedDict
 
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.cell_values import OTHERS, ClassNumbers
-from agent.logic.serving.answer_reading import CORNERS, DETECTIONS_MAX, SCORE_MIN, Result
+from agent.logic.serving.model_answers import CORNERS, DETECTIONS_MAX, SCORE_MIN, Result
 from agent.wire.internal.collected_data import CollectionTerms
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-from agent.logic.serving.answer_reading import SCORE_MIN, Result
+from agent.logic.serving.model_answers import SCORE_MIN, Result
 
 Reason: TypeAlias = Literal["random", "doubt", "missed", "disputed", "feedback"]
 """Why a sample was kept; ``missed``: the frame moved, and the model found nothing."""

@@ -18,7 +18,7 @@ from agent.features.learning.workers.pictures import Picture
 from agent.features.streams.logic.model_requests import ModelRequest, frame_request
 from agent.features.streams.logic.window_requests import window_request
 from agent.foundation.errors import AtollError
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.logic.serving.model_signature import FREE, PYTHON, Signature, signature_of_metadata
 from agent.logic.serving.named.model_names import TEXT, names_of
 from agent.logic.serving.plain_input_conversion import infer_request

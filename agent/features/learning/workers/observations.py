@@ -17,8 +17,8 @@ from agent.features.learning.workers.pictures import Picture
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.bundles.persons import written_key
-from agent.logic.serving.answer_reading import READABLE, Form, Result, answer_in, class_names, read_outputs
 from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.model_answers import READABLE, Form, Result, answer_in, class_names, read_outputs
 from agent.logic.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature
 from agent.logic.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, Column, names_of
 from agent.logic.serving.named.questions import Question, read_question

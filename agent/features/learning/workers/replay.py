@@ -12,8 +12,8 @@ from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.local_models import LocalModels
 from agent.features.learning.workers.observations import Input
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
-from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.error_responses import DeadlineExceeded
+from agent.logic.serving.model_answers import Result
 
 NOT_NOW: Final = (Busy, NotFound, Refused, Unreachable, DeadlineExceeded)
 Answers: TypeAlias = tuple[Label, Label]

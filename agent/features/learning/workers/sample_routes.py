@@ -23,7 +23,7 @@ from agent.features.learning.workers.waiting import SETTLED_BYTES_MAX, RecentReq
 from agent.features.streams.logic.previews import LARGE, SMALL, preview
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.logic.bundles.column_kinds import column_name
-from agent.logic.serving.answer_reading import scaled
+from agent.logic.serving.model_answers import scaled
 
 LISTED_MAX: Final = 100
 """More than a person labels before disputed samples, which come first, are likely to arrive."""

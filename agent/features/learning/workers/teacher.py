@@ -6,7 +6,7 @@ from agent.features.learning.logic.labels import clipped, label_of, task_of
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.local_models import LocalModels
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, UsageError
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 
 TRIES_MAX = 3
 """After so many failures on one sample, the teacher goes on with the next."""

@@ -9,7 +9,7 @@ from statistics import median
 from typing import Final
 
 from agent.features.streams.logic.tracker import REACH, Track, size_of
-from agent.logic.serving.answer_reading import Box
+from agent.logic.serving.model_answers import Box
 
 STEP_FAST: Final = 0.3
 JUMP_MAX: Final = 3.0

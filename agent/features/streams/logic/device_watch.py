@@ -15,7 +15,7 @@ from agent.features.streams.logic.liveness import NAME_CHARS_MAX
 from agent.features.streams.logic.sensor_values import number_of
 from agent.features.streams.logic.window_requests import only_fields
 from agent.features.streams.logic.windows import BYTES_MAX, DeviceTable
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.wire.documents.stream import Stream
 
 READINGS_MAX: Final = 500

@@ -19,7 +19,7 @@ from agent.features.streams.logic.source_spec import LOOK_EVERY_S
 from agent.features.streams.logic.tracker import FRAMES_MIN, Track, Tracker, size_of
 from agent.features.streams.logic.windows import SENSORS_MAX
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import SCORE_MIN, Box, Detection, Result, scaled
+from agent.logic.serving.model_answers import SCORE_MIN, Box, Detection, Result, scaled
 
 Event: TypeAlias = dict[str, Any]
 Shapes: TypeAlias = dict[str, list[list[float]]]

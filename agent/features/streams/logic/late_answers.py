@@ -12,7 +12,7 @@ import orjson
 
 from agent.features.streams.logic.events import Event, may_be_overtaken
 from agent.features.streams.logic.windows import DeviceTable
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 
 ANSWER_BYTES: Final = 1024
 """What an answer counts towards the limit of the table."""

@@ -5,7 +5,7 @@ from difflib import get_close_matches
 from typing import Final
 
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import Result, class_names
+from agent.logic.serving.model_answers import Result, class_names
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.model_names import ModelNames, names_of
 from agent.logic.serving.onnx.ultralytics_signature import picture_signature

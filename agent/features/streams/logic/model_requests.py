@@ -15,7 +15,8 @@ from numpy.typing import NDArray
 
 from agent.features.streams.logic.picture_size import FRAME_BYTES_MAX, PIXELS_MAX, Fit
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import (
+from agent.logic.serving.json_with_nan import read_json
+from agent.logic.serving.model_answers import (
     SCORE_FLOOR,
     Result,
     answer_in,
@@ -24,7 +25,6 @@ from agent.logic.serving.answer_reading import (
     read_outputs,
     scaled,
 )
-from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
 from agent.logic.serving.named.model_names import IMAGE, names_of
 from agent.logic.serving.named.rows import RowReader

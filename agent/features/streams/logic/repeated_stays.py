@@ -13,7 +13,7 @@ from agent.features.streams.logic.events import Event
 from agent.features.streams.logic.file_times import SEAM_S
 from agent.features.streams.logic.totals import Recording
 from agent.features.streams.logic.tracker import SAME_PLACE, Track
-from agent.logic.serving.answer_reading import Box, overlap
+from agent.logic.serving.model_answers import Box, overlap
 
 STAYS_MAX: Final = 640
 """Ten people in each of the gaps whose seams are kept."""

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from agent.features.streams.logic.events import Event, Tracks
 from agent.features.streams.logic.file_times import SEAM_S, pause_s
 from agent.features.streams.logic.totals import FIRST_FRAMES, Recording
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 
 EDGE_FRAMES: Final = 50
 """Kept on each side of a seam: ten seconds of motion at the usual rate."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from agent.features.streams.logic.geometry import LineState, ZoneState
-from agent.logic.serving.answer_reading import DETECTIONS_MAX, Box, Detection, overlap
+from agent.logic.serving.model_answers import DETECTIONS_MAX, Box, Detection, overlap
 
 FRAMES_MIN: Final = 3
 """Frames with the object that confirm a track, and frames without it that can end one."""

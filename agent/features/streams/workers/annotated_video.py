@@ -12,7 +12,7 @@ from PIL import Image, ImageDraw, ImageFont
 from agent.features.streams.logic.events import EventMachine, Tracks
 from agent.features.streams.workers.sources.source import Frame
 from agent.features.streams.workers.sources.trial import with_shapes
-from agent.logic.serving.answer_reading import SCORE_MIN, Result, scaled
+from agent.logic.serving.model_answers import SCORE_MIN, Result, scaled
 
 TICK_S: Final = Fraction(1, 1000)
 TEXT_CHARS_MAX: Final = 80

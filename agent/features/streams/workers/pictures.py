@@ -20,7 +20,7 @@ from agent.features.streams.logic.previews import SMALL, PreviewSize, preview
 from agent.features.streams.settings.sections import SourcePart
 from agent.features.streams.workers.sinks.delivery import Delivery
 from agent.features.streams.workers.sources.source import Frame
-from agent.logic.serving.answer_reading import SCORE_MIN, Result, scaled
+from agent.logic.serving.model_answers import SCORE_MIN, Result, scaled
 from agent.wire.documents.stream import Stream
 
 EVENTS_SHOWN: Final = 12

@@ -17,7 +17,7 @@ from agent.features.streams.logic.model_fit import CLASSES_SHOWN, SeenClasses, c
 from agent.features.streams.logic.source_spec import LOOK_EVERY_S
 from agent.features.streams.logic.stream_messages import RunStatus, StreamProblem
 from agent.features.streams.workers.sources.source import Frame, Reading, Source
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.logic.serving.model_signature import Signature
 from agent.wire.documents.stream import Stream
 

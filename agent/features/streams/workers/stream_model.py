@@ -12,7 +12,7 @@ from agent.features.streams.logic.model_requests import ModelRequest, frame_fit
 from agent.features.streams.logic.picture_size import Fit
 from agent.features.streams.logic.zone_pictures import zone_request
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused
-from agent.logic.serving.answer_reading import Result, read_answer
+from agent.logic.serving.model_answers import Result, read_answer
 from agent.logic.serving.model_signature import Signature, signature_of_metadata
 from agent.wire.internal.calls import Caller
 

@@ -43,8 +43,8 @@ from agent.features.streams.workers.totals_writer import TotalsWriter
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.bundles.persons import written_key
-from agent.logic.serving.answer_reading import Result
 from agent.logic.serving.fair_queue import APPLICATION_CHARS_MAX
+from agent.logic.serving.model_answers import Result
 from agent.logic.serving.model_signature import Signature
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller

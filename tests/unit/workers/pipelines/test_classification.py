@@ -8,7 +8,7 @@ import pytest
 import transformers
 
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import class_names
+from agent.logic.serving.model_answers import class_names
 from agent.workers.pipelines.classification import best_labels
 from agent.workers.pipelines.export.original import label_settings
 from agent.workers.pipelines.request_loop import PipelineRequests

@@ -4,7 +4,7 @@ import pytest
 
 from agent.features.learning.logic.labels import checked_label, label_of
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import Detection, Result
+from agent.logic.serving.model_answers import Detection, Result
 
 
 @pytest.mark.parametrize(

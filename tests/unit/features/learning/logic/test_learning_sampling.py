@@ -4,7 +4,7 @@ from random import Random
 import pytest
 
 from agent.features.learning.logic.sampling import DAY_S, Sampler
-from agent.logic.serving.answer_reading import Detection, Result
+from agent.logic.serving.model_answers import Detection, Result
 
 PERSON = Result((Detection("person", 0.9, (0, 0, 9, 9)),), confidence=0.9)
 NOBODY = Result((), confidence=0.0)

@@ -19,8 +19,8 @@ from agent.features.learning.workers.observations import Observation, read_obser
 from agent.features.learning.workers.pictures import Picture
 from agent.features.learning.workers.teacher import Teacher
 from agent.foundation.errors import Busy, ConfigError, UsageError
-from agent.logic.serving.answer_reading import Detection, Result
 from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_answers import Detection, Result
 from agent.logic.serving.model_signature import Signature, TensorSpec
 from agent.logic.serving.named.model_names import NOTE, Column, ModelNames, Prediction
 from agent.wire.internal.collected_data import CollectionTerms

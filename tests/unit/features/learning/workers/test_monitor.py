@@ -14,7 +14,7 @@ from agent.features.learning.workers.observations import Observation
 from agent.features.learning.workers.pictures import Picture
 from agent.features.learning.workers.shadow import QUIET_S, UNLABELLED_MAX
 from agent.foundation.errors import AtollError, Busy, UsageError
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.wire.internal.collected_data import CollectionTerms
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin

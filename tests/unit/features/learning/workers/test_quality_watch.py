@@ -11,7 +11,7 @@ from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.observations import Observation
 from agent.features.learning.workers.quality_watch import QualityWatch
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.wire.internal.collected_data import CollectionTerms
 
 NUMBERS = count()

@@ -18,7 +18,7 @@ from agent.features.streams.settings.sections import SourcePart
 from agent.features.streams.workers.sources.source import Frame
 from agent.features.streams.workers.totals_writer import TotalsWriter
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import Detection, Result
+from agent.logic.serving.model_answers import Detection, Result
 from agent.logic.training.origin_policy import ANYONE, OPERATOR
 
 LINE = [[0.5, 0], [0.5, 1]]

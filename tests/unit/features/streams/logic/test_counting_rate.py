@@ -6,7 +6,7 @@ import pytest
 
 from agent.features.streams.logic.counting_rate import CountingRate
 from agent.features.streams.logic.events import event_machine
-from agent.logic.serving.answer_reading import Detection, Result
+from agent.logic.serving.model_answers import Detection, Result
 
 
 def count(rate, fps, width=320, speed=140, begin_s=0, walkers=12):

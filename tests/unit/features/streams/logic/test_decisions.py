@@ -3,7 +3,7 @@
 import pytest
 
 from agent.features.streams.logic.events import event_machine
-from agent.logic.serving.answer_reading import Result, read_answer
+from agent.logic.serving.model_answers import Result, read_answer
 
 
 def changes(answers, **options):

@@ -5,7 +5,7 @@ import pytest
 from agent.features.streams.logic.device_alarms import OTHER_CLASS, AlarmRule
 from agent.features.streams.logic.device_watch import READINGS_MAX, DeviceWatch
 from agent.features.streams.logic.events import event_machine
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.wire.documents.stream import Stream
 
 

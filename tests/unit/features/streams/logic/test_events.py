@@ -7,7 +7,7 @@ import pytest
 
 from agent.features.streams.logic.events import event_machine
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import Detection, Result, read_answer, scaled
+from agent.logic.serving.model_answers import Detection, Result, read_answer, scaled
 
 SIZE = 1000, 500
 LINES = {"door": [[0.5, 0.2], [0.5, 0.7]]}

@@ -8,7 +8,7 @@ from agent.features.streams.logic.events import Tracks
 from agent.features.streams.logic.line_sides import shape_warnings
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
 from agent.features.streams.settings.sections import SourcePart
-from agent.logic.serving.answer_reading import Detection, Result
+from agent.logic.serving.model_answers import Detection, Result
 
 UPRIGHT, SLANTED = [[0.5, 0], [0.5, 1]], [[0.2, 0], [0.8, 1]]
 ZONES = {"till": [[0.4, 0], [0.6, 0], [0.6, 1], [0.4, 1]]}

@@ -3,7 +3,7 @@
 import pytest
 
 from agent.features.streams.logic.model_fit import ANSWERS_MIN, Misfit, SeenClasses, check_fit
-from agent.logic.serving.answer_reading import Detection, Result
+from agent.logic.serving.model_answers import Detection, Result
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.model_names import NOTE, ModelNames, Prediction
 from agent.wire.documents.stream import Stream

@@ -4,7 +4,7 @@ from agent.features.streams.logic.events import event_machine
 from agent.features.streams.logic.file_times import pause_s
 from agent.features.streams.logic.repeated_stays import RepeatedStays
 from agent.features.streams.logic.totals import Recording
-from agent.logic.serving.answer_reading import Detection, Result
+from agent.logic.serving.model_answers import Detection, Result
 
 STAY = ["entered", "overstayed", "left"]
 

@@ -8,7 +8,7 @@ from agent.features.streams.logic.events import event_machine
 from agent.features.streams.logic.file_times import pause_s
 from agent.features.streams.logic.seams import Look, Seams
 from agent.features.streams.logic.totals import Recording, Tally
-from agent.logic.serving.answer_reading import Detection, Result
+from agent.logic.serving.model_answers import Detection, Result
 
 SIZE = 160, 96
 MIDDLE = [[0.2, 0], [0.8, 0], [0.8, 1], [0.2, 1]]

@@ -11,8 +11,8 @@ from agent.features.streams.logic.model_requests import frame_fit, frame_request
 from agent.features.streams.logic.picture_size import Fit
 from agent.features.streams.logic.window_requests import window_request
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import Detection
 from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.model_answers import Detection
 from agent.logic.serving.model_signature import PYTHON, Signature, TensorSpec, signature_of_metadata
 from agent.logic.serving.python_function_signature import read_signature
 from agent.logic.serving.request import parse_request

@@ -9,7 +9,7 @@ import pytest
 
 from agent.features.streams.logic.events import event_machine
 from agent.features.streams.logic.model_requests import frame_request
-from agent.logic.serving.answer_reading import overlap
+from agent.logic.serving.model_answers import overlap
 from agent.logic.serving.request import parse_request
 from agent.workers.runtime.session import ModelSession, run_options
 from agent.workers.runtime.tensors import array_of, write_answer

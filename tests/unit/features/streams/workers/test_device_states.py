@@ -11,7 +11,7 @@ from agent.features.streams.workers.device_states import DEVICES_SHOWN, DeviceSt
 from agent.features.streams.workers.sources.source import Reading, Source
 from agent.features.streams.workers.stream_run import StreamRun
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.logic.serving.python_function_signature import read_signature
 from agent.wire.documents.stream import Stream
 

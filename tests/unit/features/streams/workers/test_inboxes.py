@@ -24,7 +24,7 @@ from agent.features.streams.workers.sources import inbox_reader, subscription
 from agent.features.streams.workers.stream_model import InputRejected
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import NotFound, StoreFault
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.logic.serving.python_function_signature import read_signature
 from agent.wire.documents.stream import Stream
 from tests.mosquitto import Mosquitto

@@ -6,7 +6,7 @@ import pytest
 from agent.features.streams.logic.events import event_machine
 from agent.features.streams.workers.run_checks import RunChecks
 from agent.features.streams.workers.sources.source import Frame
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.wire.documents.stream import Stream
 
 

@@ -12,7 +12,7 @@ from agent.features.streams.settings.sections import SourcePart
 from agent.features.streams.workers import stream_run
 from agent.features.streams.workers.sinks.delivery import Delivery
 from agent.features.streams.workers.sources.source import Reading, Source
-from agent.logic.serving.answer_reading import Result
+from agent.logic.serving.model_answers import Result
 from agent.logic.serving.python_function_signature import read_signature
 from agent.wire.documents.stream import Stream
 

@@ -22,7 +22,7 @@ from agent.client import frames
 from agent.client.fitted_models import save_fitted
 from agent.features.tables.workers.saved_models import load
 from agent.foundation.errors import UsageError
-from agent.logic.serving.answer_reading import class_names
+from agent.logic.serving.model_answers import class_names
 from agent.logic.serving.named.answers import inherited_answer
 from agent.logic.serving.named.model_names import NOTE, ModelNames, names_of
 from agent.logic.serving.predictions import read_prediction

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.features.streams.logic.events import event_machine
-from agent.logic.serving.answer_reading import CORNERS, Detection, Result, read_answer
+from agent.logic.serving.model_answers import CORNERS, Detection, Result, read_answer
 
 BOX, LABELS = [1, 2, 30, 40], {0: "dog", 1: "cat"}
 
