@@ -327,7 +327,8 @@ class GatewayProcess:
             await self._await_confirmation(self._last_call)
 
     async def _await_confirmation(self, call: int) -> bool:
-        confirmed = self._confirmations[call] = asyncio.get_running_loop().create_future()
+        confirmed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._confirmations[call] = confirmed
         try:
             async with asyncio.timeout(CONFIRMATION_TIMEOUT_S):
                 return await confirmed
