@@ -355,7 +355,7 @@ async def test_a_gateway_that_ends_lets_nobody_in_with_old_tokens(rig: Rig) -> N
 async def test_a_gateway_that_hangs_is_told_to_the_operator(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inference_module, "CONFIRMATION_TIMEOUT_S", 0.01)
     assert not await rig.inference.tell_applications()
-    assert rig.inference._taken == {}
+    assert rig.inference._confirmations == {}
 
 
 async def test_a_change_that_somebody_is_told_of_is_sent_at_once(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
