@@ -126,7 +126,7 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True)
 class LossBudget:
-    """What the served versions of a model may lose against its first one (``learning/loss_account.py``)."""
+    """What the served versions of a model may lose against its first one (``loss_account.py``)."""
 
     model: str
     first: str
