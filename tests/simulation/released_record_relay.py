@@ -7,7 +7,7 @@ first site makes once it runs this release.
 
 import sys
 
-from tests.unit.logic.site.sites_of_one_cluster import CallReceived, Introduction, World, remembered
+from tests.unit.site.sites_of_one_cluster import CallReceived, Introduction, World, remembered
 
 
 def main():

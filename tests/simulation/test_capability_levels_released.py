@@ -20,7 +20,7 @@ HERE = Path(__file__).parent
 
 
 def run_release(commit, folder, push):
-    words = ["git", "archive", commit, "agent", "tests/unit/logic/site", "tests/unit/logic/identity"]
+    words = ["git", "archive", commit, "agent", "tests/unit/site", "tests/unit/identity"]
     done = subprocess.run(words, cwd=HERE.parents[1], capture_output=True, check=False)
     assert done.returncode == 0, f"this test needs the git history: {done.stderr.decode()}"
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:

@@ -43,10 +43,10 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 @cache
 def counterpart(package: str, name: str) -> ModuleType:
-    """The package's module for the other's ``name``; the release has no folders inside its packages."""
-    top, *_, last = name.split(".")
+    """The package's module for the other's ``name``; the release has no ``logic``, and no folders in packages."""
+    top, *_, last = name.removeprefix("logic.").split(".")
     root = Path(import_module(package).__file__).parent
-    (path,) = (root / top).rglob(f"{last}.py")
+    (path,) = [*(root / top).rglob(f"{last}.py"), *(root / "logic" / top).rglob(f"{last}.py")]
     return import_module(".".join((package, *path.relative_to(root).with_suffix("").parts)))
 
 
