@@ -4,9 +4,13 @@ import json
 import sys
 from itertools import permutations
 
-from agent.logic.membership.settings import Settings
 from agent.simulation.membership_world import MembershipWorld, site_id
 from agent.simulation.network import Faults
+
+try:
+    from agent.logic.membership.settings import Settings
+except ModuleNotFoundError:  # up to 0.5
+    from agent.membership.settings import Settings
 
 SEEDS = 10
 SHOP_ONE_WAY_S = 0.03

@@ -1,7 +1,7 @@
 """Real gateways in virtual time, with simulated workers, network and gossip; for ``bench_routing_recovery``.
 
-As a program, it prints the results of the seeds in its arguments as JSON. It uses nothing that release 0.3.0 lacks, so
-that ``PYTHONPATH`` can select the gateways of another checkout.
+As a program, it prints the results of the seeds in its arguments as JSON. ``PYTHONPATH`` can select the gateways of
+another checkout that has the same modules.
 """
 
 import asyncio
