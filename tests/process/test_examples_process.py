@@ -27,7 +27,7 @@ from preloaded import preloaded
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.logic.federation.job_spec import parse_job_spec
 from agent.logic.federation.state.job_register_transitions import blob_digest
-from tests.tidy.examples import BETWEEN_SITES, PLACEHOLDERS, Example, commands, examples, filled
+from tests.tidy.examples import PLACEHOLDERS, Example, commands, examples, filled
 from tests.unit.workers.small_decoder import language_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -117,6 +117,8 @@ NOT_IN_SENTENCES = {"demo", "init", "join", "leave", "run", "serve", "stop", "--
 """The blocks type these; the demo has a test of its own."""
 FILES = {"apply": "catalog.toml", "diff": "catalog.toml", "model": "m.onnx"}
 """The file for FILE by verb; any other verb gets a new one."""
+ON_DATA_PORT_ONLY = {"/v2/multiplex"}
+"""Only other sites can call these."""
 WITH_A_TOKEN = ("/v2/limits",)
 """These routes tell an application about itself, so they need its token even on the site's own machine."""
 RUN_ALL = """
@@ -309,7 +311,7 @@ def test_requests_are_answered(session: Session) -> None:
     wrong = []
     for example in EXAMPLES:
         method, _, path = re.sub(r"/M\b", f"/{PLACEHOLDERS['M']}", example.text).partition(" ")
-        if example.language == "http" and path.startswith("/v2") and example.page != BETWEEN_SITES:
+        if example.language == "http" and path.startswith("/v2") and path not in ON_DATA_PORT_ONLY:
             headers = {"Authorization": f"Bearer {token}"} if path in WITH_A_TOKEN else {}
             with contextlib.closing(HTTPConnection(f"{session.host}1", 8000, timeout=60)) as connection:
                 connection.request(method, path, b"{}" if method == "POST" else None, headers)
