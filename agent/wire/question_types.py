@@ -6,9 +6,10 @@ withheld has the type ``Any``.
 
 from collections.abc import Mapping, Sequence
 from types import UnionType
-from typing import Any, NotRequired, TypeAlias, TypedDict, get_args, get_origin, is_typeddict
+from typing import Any, NotRequired, TypeAlias, TypedDict, Union, get_args, get_origin, is_typeddict
 
 from agent.foundation.fleet_answers import Unanswered
+from agent.foundation.json_object import is_declared
 
 Json: TypeAlias = dict[str, Any]
 """An object whose keys vary, or that is passed on unread. The function that makes it documents them."""
@@ -496,11 +497,11 @@ class UsageClosed(TypedDict):
 
 def has_type(value: object, kind: Any) -> bool:
     """Whether decoded JSON has one of these types. It may have further keys, which a later release has added."""
-    if is_typeddict(kind):
+    if is_declared(kind) or is_typeddict(kind):
         return _has_keys(value, kind)
     container = get_origin(kind)
     parts = get_args(kind)
-    if container in (UnionType, NotRequired):
+    if container in (Union, UnionType, NotRequired):
         return any(has_type(value, part) for part in parts)
     if container in (list, Sequence):
         return isinstance(value, list) and all(has_type(item, parts[0]) for item in value)
@@ -512,6 +513,10 @@ def has_type(value: object, kind: Any) -> bool:
 
 
 def _has_keys(value: object, kind: Any) -> bool:
-    if not isinstance(value, dict) or not value.keys() >= kind.__required_keys__:
+    if is_declared(kind):
+        required, kinds = kind.list_required(), kind.list_types()
+    else:
+        required, kinds = kind.__required_keys__, kind.__annotations__
+    if not isinstance(value, dict) or not value.keys() >= required:
         return False
-    return all(has_type(value[key], part) for key, part in kind.__annotations__.items() if key in value)
+    return all(has_type(value[key], part) for key, part in kinds.items() if key in value)

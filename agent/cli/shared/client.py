@@ -29,6 +29,7 @@ from agent.foundation.errors import (
     UsageError,
     Withheld,
 )
+from agent.foundation.json_object import read_as
 
 if TYPE_CHECKING:
     from agent.foundation.fleet_answers import FleetAnswers
@@ -142,7 +143,8 @@ class AdminClient:
         with self._response("POST", f"/1/questions/{question.name}", STREAM_TIMEOUT_S, body, is_read=True) as response:
             while line := response.readline(LINE_BYTES_MAX):
                 row = _decoded(line)
-                found.add(row["site"], error_from(row["status"], row) if "error" in row else row["answer"])
+                outcome = error_from(row["status"], row) if "error" in row else read_as(question.answer, row["answer"])
+                found.add(row["site"], outcome)
             found = found.select(names)
             if found.not_asked:
                 raise http.client.HTTPException("it went away before all sites had responded")

@@ -10,6 +10,7 @@ from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.foundation.ids import SiteId
+from agent.foundation.json_object import read_as
 from agent.logic.identity.admin_challenges import sign_question
 from agent.wire.questions import CHALLENGE, Answer, Arguments, Question
 
@@ -47,4 +48,5 @@ class SiteAsker:
                 "challenge": proof.challenge.hex(),
                 "signature": proof.signature.hex(),
             }
-        return cast("Answer", self._client.post(f"{self._path}/{question.name}", body))
+        answer = self._client.post(f"{self._path}/{question.name}", body)
+        return cast("Answer", read_as(question.answer, answer))

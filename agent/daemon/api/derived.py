@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import orjson
 
@@ -17,6 +17,7 @@ RECIPIENT: ContextVar[Recipient] = ContextVar("recipient", default=ANYONE)
 
 
 T = TypeVar("T")
+Other = TypeVar("Other")
 Origins: TypeAlias = Callable[[], Sequence[Origin]]
 NO_DATA: Final[Origins] = tuple
 
@@ -117,6 +118,11 @@ class Derived:
     def told(self) -> object:
         """Return what the present recipient gets."""
         return self._value if RECIPIENT.get().may_get(self._origins, self._detail) else self._otherwise
+
+
+def derived(value: T, origins: Iterable[Origin], otherwise: Other, detail: Detail = "figures") -> T | Other:
+    """Return a ``Derived`` for a key of a declared answer, typed as its recipient reads it. Only encode the result."""
+    return cast("T | Other", Derived(value, origins, otherwise, detail))
 
 
 def encode(value: object) -> bytes:

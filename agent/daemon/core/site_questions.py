@@ -33,6 +33,7 @@ from agent.foundation.errors import (
     Withheld,
 )
 from agent.foundation.ids import SiteId, short
+from agent.foundation.json_object import read_as
 from agent.logic.identity.admin_challenges import CHALLENGE_BYTES, Challenges
 from agent.logic.identity.admin_names import admin_title
 from agent.logic.membership.member import Member
@@ -151,7 +152,7 @@ class SiteQuestions:
         answer = await self.relay(name, question.name, orjson.dumps(arguments), person=person)
         if not has_type(answer, question.answer):
             raise Malformed(f"{name} gives no valid response to {question.name}", why="its response cannot be read")
-        return cast("Answer", answer)
+        return cast("Answer", read_as(question.answer, answer))
 
     async def relay(
         self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None, person: str = ""
