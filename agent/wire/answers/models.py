@@ -1,0 +1,114 @@
+"""The models of the catalog, where each is served, and the GPUs that hold them."""
+
+from collections.abc import Sequence
+
+from agent.foundation.json_object import JsonObject
+
+
+class ModelAtSite(JsonObject):
+    """A version at a site that serves it, or is meant to."""
+
+    name: str
+    """That of the site."""
+    state: str
+    """``waiting``, ``fetching``, ``loading``, ``ready``, ``candidate``, ``failing``, ``refused`` or ``unloaded``."""
+    reason: str
+    service_us: int
+    device: str = ""
+    fallback: str = ""
+    """Why the answering site does not use its GPU for it."""
+
+
+class ListedVersion(JsonObject):
+    """A version of a model."""
+
+    name: str
+    version: str
+    digest: str
+    weights: str = ""
+    more_files: Sequence[str] = ()
+    bytes: int
+    residency: list[str]
+    source: str
+    deployed: bool
+    """It answers the requests that name no version."""
+    is_retired: bool
+    is_code: bool = False
+    kind: str = ""
+    published_ms: int = 0
+    follows_demand: bool = False
+    sites: list[ModelAtSite]
+
+
+class ModelList(JsonObject):
+    """``GET /1/models``."""
+
+    models: list[ListedVersion]
+
+
+class ModelState(JsonObject):
+    """A version at the answering site."""
+
+    name: str
+    version: str
+    state: str
+    """As in ``ModelAtSite``."""
+    reason: str = ""
+
+
+class LocalModel(ModelState):
+    """A version that the site is to serve, or has unloaded, in its status."""
+
+    digest: str
+    providers: list[str]
+    device: str = ""
+    fallback: str = ""
+    """Why the site does not use its GPU for it."""
+
+
+class ModelOnGpu(JsonObject):
+    """The memory that a model takes on one GPU."""
+
+    model: str
+    bytes: int
+
+
+class GpuUse(JsonObject):
+    """A GPU of the site. ``total_bytes`` is 0 while its memory is unknown."""
+
+    gpu: str
+    total_bytes: int
+    free_bytes: int
+    trains: bool
+    is_hot: bool
+    models: list[ModelOnGpu]
+
+
+class GpuList(JsonObject):
+    """``GET /1/gpus``."""
+
+    gpus: list[GpuUse]
+
+
+class ModelLog(JsonObject):
+    """``GET /1/models/{name}/log``: what the model's own process has printed."""
+
+    model: str
+    log: str
+
+
+class FileCopies(JsonObject):
+    """The running sites that have all files of a version."""
+
+    model: str
+    """``NAME:VERSION``."""
+    sites: list[str]
+    is_complete: bool
+    """All running sites have answered."""
+    lacks_copy: bool
+
+
+class ModelFileList(JsonObject):
+    """``GET /1/model-files``."""
+
+    files: Sequence[FileCopies] = ()
