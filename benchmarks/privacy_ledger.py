@@ -7,11 +7,11 @@ distributions (PLD) give a nearly exact epsilon, which the ledger's must not be 
 from dp_accounting import GaussianDpEvent, PoissonSampledDpEvent, pld
 from report import Row, row
 
+from agent.features.privacy.logic.budget.accountant import epsilon_of
+from agent.features.privacy.logic.budget.ledger import Ledger
+from agent.features.privacy.logic.budget.plan import metrics_noise, plan_for
 from agent.foundation.ids import JobId
 from agent.logic.federation.job_spec import parse_job_spec
-from agent.logic.training.budget.accountant import epsilon_of
-from agent.logic.training.budget.ledger import Ledger
-from agent.logic.training.budget.plan import metrics_noise, plan_for
 from agent.logic.training.privacy_floor import PrivacyFloor
 
 TITLE = "The ledger's epsilon beside dp-accounting's"

@@ -23,12 +23,12 @@ from secure_sum_task import SITES, SURVIVORS, change_of, error_of, samples_of
 from training_flower import OFFLINE, PACKAGE
 from training_processes import environment
 
-from agent.logic.training.secure_sums.cohort import Cohort, threshold_of
-from agent.logic.training.secure_sums.envelopes import Envelope, Tally, opening_masks, tally_of
-from agent.logic.training.secure_sums.site_secret import SECRET_BYTES, SiteSecret, public_key
+from agent.features.privacy.logic.secure_sums.cohort import Cohort, threshold_of
+from agent.features.privacy.logic.secure_sums.envelopes import Envelope, Tally, opening_masks, tally_of
+from agent.features.privacy.logic.secure_sums.site_secret import SECRET_BYTES, SiteSecret, public_key
+from agent.features.privacy.workers import masking
 from agent.wire.catalog_documents import NO_PRIVACY
 from agent.wire.messagepack_codec import pack, unpack
-from agent.workers.aggregation import masking
 from agent.workers.aggregation.parameter_files import Floats, Parameters, Stored, parse, write
 
 TITLE = "A secure sum of 16 sites x 5 million values with 5 dropouts, in one process"

@@ -21,7 +21,6 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.last_run import LastRunFile
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.note_state import load_note_key
-from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.restrictions_copy import RestrictionsCopy, apply_restrictions, mark_missing_database
 from agent.daemon.core.revoked_code import apply_revocations, copy_revocations
 from agent.daemon.core.sealed_notes import SealedNotes
@@ -42,6 +41,7 @@ from agent.drivers.network import tls
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.drivers.system.feature_registry import load_all
+from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.foundation.errors import ConfigError
 from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
 from agent.logic.membership.settings import Settings as SwimSettings

@@ -9,6 +9,7 @@ NAMES = (
     "tables",
     "demand",
     "launcher",
+    "privacy",
     "trees",
     "streams",
     "learning",

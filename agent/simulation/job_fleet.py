@@ -14,6 +14,7 @@ from hashlib import sha256
 from itertools import count
 from random import Random
 
+from agent.features.privacy.logic.rounds.sum_contribution import SUM_KEY, StoredSums
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -22,7 +23,6 @@ from agent.logic.election.committee_reconfiguration import CommitteeRoster
 from agent.logic.election.committee_selection import Seat, choose_committee
 from agent.logic.federation.job_state_machine import Restored
 from agent.logic.federation.rounds.participant import Update
-from agent.logic.federation.rounds.sum_contribution import SUM_KEY, StoredSums
 from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
 from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.events import JobEffect, JobEvent

@@ -410,7 +410,7 @@ class JobAccount(TypedDict, total=False):
 
 
 class SpendingNote(TypedDict):
-    """See ``agent.daemon.jobs.budget_witnesses``."""
+    """See ``agent.features.privacy.daemon.budget_witnesses``."""
 
     site: str
     about: str

@@ -1,4 +1,4 @@
-"""Calls of a secure sum (``agent.logic.federation.rounds.sum_collection``).
+"""Calls of a secure sum (``agent.features.privacy.logic.rounds.sum_collection``).
 
 Keys, masked vectors and shares are opaque here.
 """

@@ -1,7 +1,7 @@
 """What one site asks the others for the statistics of a data set, and what each contributes.
 
 Every number in ``DataSums`` is an integer that is added to those of other sites, in any order. They leave a site only
-as the rows of secure sums (``agent.logic.training.data_statistics.masked_sums``).
+as the rows of secure sums (``agent.features.privacy.logic.data_statistics.masked_sums``).
 """
 
 from dataclasses import dataclass
@@ -32,7 +32,7 @@ class StatisticsWanted:
     """Asks the receiver to read its data; answered by ``StatisticsOffer``, ``NoSumsYet`` or ``Declined``."""
 
     request: Annotated[str, AtMost(REQUEST_CHARS_MAX)]
-    """A JSON object (``agent.logic.training.data_statistics.request``), exactly as it was signed."""
+    """A JSON object (``agent.features.privacy.logic.data_statistics.request``), exactly as it was signed."""
     author: Identifier
     """Id of the key of an admin or a submitter."""
     signature: Annotated[bytes, Length(64)]
@@ -50,7 +50,7 @@ class ColumnSums:
     """Rows of each class that the request lists."""
     total: Annotated[bytes, AtMost(SUM_BYTES_MAX)] = b""
     squares: Annotated[bytes, AtMost(SUM_BYTES_MAX)] = b""
-    """Sums of the values and of their squares, in fixed point (``agent.logic.training.data_statistics.sums``)."""
+    """Sums of the values and of their squares, in fixed point (``data_statistics.sums``)."""
     buckets: Annotated[bytes, AtMost(6 * BUCKETS_MAX)] = b""
     """For each bucket that has rows, its number in two bytes and their count in four, little-endian."""
 

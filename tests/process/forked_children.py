@@ -32,7 +32,7 @@ MODULES = (
     "agent.workers.aggregation.aggregation",
     "agent.workers.data.dataset_summary",
     "agent.features.learning.workers.person_search",
-    "agent.workers.dataset_sums",
+    "agent.features.privacy.workers.dataset_sums",
     "agent.features.learning.workers.learning_worker",
     "agent.workers.sandbox.confined_converter",
     "agent.cli.command_for_client",

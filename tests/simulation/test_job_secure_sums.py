@@ -9,19 +9,19 @@ from random import Random
 import job_scenarios
 import pytest
 
+from agent.features.privacy.logic.rounds.participant_count import ParticipantCount
+from agent.features.privacy.logic.rounds.sum_collection import SumCollection
+from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
+from agent.features.privacy.logic.secure_sums import agreement
+from agent.features.privacy.logic.secure_sums.agreement import SumMember
 from agent.logic.federation.committee_repair import CommitteeChange
 from agent.logic.federation.inclusion_audit import _chain
 from agent.logic.federation.rounds.aggregator import EMPTY_SAMPLED_ROUNDS_MAX, Aggregator
 from agent.logic.federation.rounds.participant import Participant
-from agent.logic.federation.rounds.participant_count import ParticipantCount
 from agent.logic.federation.rounds.sampling import Seats
-from agent.logic.federation.rounds.sum_collection import SumCollection
-from agent.logic.federation.rounds.sum_contribution import SumContribution
 from agent.logic.federation.state import events
 from agent.logic.federation.state.events import JobEffect
 from agent.logic.federation.state.job_register_transitions import Contributions, JobValue
-from agent.logic.training.secure_sums import agreement
-from agent.logic.training.secure_sums.agreement import SumMember
 from agent.simulation.job_chaos import scenario_of
 from agent.simulation.job_checks import JobRecording, chain, secrecy
 from agent.simulation.job_fleet import JobsUnderTest

@@ -7,9 +7,9 @@ from random import Random
 import job_scenarios
 import pytest
 
+from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.foundation.ids import BOOT_EPOCH_JUMP
 from agent.logic.federation import committee_succession, committee_upkeep
-from agent.logic.federation.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.logic.federation.state.events import RecoverRegister
 from agent.simulation.job_checks import secrecy
 from agent.simulation.job_fleet import JobsUnderTest

@@ -11,8 +11,8 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client, settings
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, print_table, size, utc
-from agent.cli.shared.privacy_tables import print_ledgers
 from agent.cli.shared.text_files import create_private, open_text, unreadable, unwritable
+from agent.features.privacy.cli.privacy_tables import print_ledgers
 from agent.foundation.errors import AtollError, ConfigError, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
 

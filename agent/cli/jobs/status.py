@@ -22,7 +22,7 @@ from agent.cli.jobs.model_use import about_answers
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table, print_unanswered
-from agent.cli.shared.privacy_tables import print_accounts_of_job
+from agent.features.privacy.cli.privacy_tables import print_accounts_of_job
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import Unreachable
 from agent.wire.catalog_documents import UPDATE_BITS

@@ -21,13 +21,11 @@ from agent.cli.jobs.detector_recipe import lost_classes
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
-from agent.cli.jobs.noise_cost import WHOLE_SITES, NoiseCost
 from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.result import ABOUT
 from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import prepared_start
-from agent.cli.jobs.statistics_for_code import with_statistics_of_sample
 from agent.cli.jobs.submit import FILE_BYTES_MAX
 from agent.cli.jobs.trial_runner import JobTrial, SiteFailed, TriedRound
 from agent.cli.shared.config_lookup import admin_client
@@ -36,6 +34,8 @@ from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.features.privacy.cli.noise_cost import WHOLE_SITES, NoiseCost
+from agent.features.privacy.cli.statistics_for_code import with_statistics_of_sample
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.ids import JobId
 from agent.foundation.toml_reading import parse_toml

@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
 
 from agent.config.sections.datasets import DatasetPart
-from agent.daemon.core.privacy_ledgers import Pay, PrivacyLedgers
-from agent.daemon.core.secure_sum_effects import SecureSumEffects, Step
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.datasets.labelled_residency import require_current
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
@@ -20,6 +18,8 @@ from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.new_row_counts import NewRowCounts
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
+from agent.features.privacy.daemon.privacy_ledgers import Pay, PrivacyLedgers
+from agent.features.privacy.daemon.secure_sum_effects import SecureSumEffects, Step
 from agent.foundation.errors import AtollError, Corruption, DiskFull, OutcomeUnknown, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
 from agent.logic.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of

@@ -14,12 +14,13 @@ from typing import Any, TypeVar
 
 from agent.config.field_validators import split_host_port
 from agent.daemon.core.note_state import AWAITED_KEY, await_witnesses
-from agent.daemon.core.privacy_ledgers import FORMER_KEY, LOSS_KEY
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_opening import FINDING
 from agent.drivers.system.clock import wall, wall_s
+from agent.features.privacy.daemon.privacy_ledgers import FORMER_KEY, LOSS_KEY
+from agent.features.privacy.logic.rounds.sum_contribution import SUM_KEY, StoredSums
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, JobId, SiteId
@@ -30,7 +31,6 @@ from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.logic.federation.job_state_machine import Restored
 from agent.logic.federation.rounds.participant import COUNTS_KEY, DATA_KEY, Update
-from agent.logic.federation.rounds.sum_contribution import SUM_KEY, StoredSums
 from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
 from agent.logic.federation.state import tombstone
 from agent.logic.federation.state.history import read_back

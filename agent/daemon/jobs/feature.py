@@ -17,8 +17,6 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.core.holdings import Finder
 from agent.daemon.jobs import result_routes
-from agent.daemon.jobs.budget_note import BudgetNote
-from agent.daemon.jobs.budget_witnesses import BudgetWitnesses
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_note import code_part
 from agent.daemon.jobs.code_reviews import AdminReviews
@@ -27,14 +25,16 @@ from agent.daemon.jobs.election import barred_members, sites_that_know_end
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.output import AdminJobLog
-from agent.daemon.jobs.privacy_report import AdminPrivacy
 from agent.daemon.jobs.results import AdminJobResults
 from agent.daemon.jobs.review_log import ReviewLog
-from agent.daemon.jobs.row_trials import RowTrials
-from agent.daemon.jobs.statistics_collection import AdminStatistics
-from agent.daemon.jobs.statistics_contribution import StatisticsContribution
 from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
+from agent.features.privacy.daemon.budget_note import BudgetNote
+from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
+from agent.features.privacy.daemon.privacy_report import AdminPrivacy
+from agent.features.privacy.daemon.row_trials import RowTrials
+from agent.features.privacy.daemon.statistics_collection import AdminStatistics
+from agent.features.privacy.daemon.statistics_contribution import StatisticsContribution
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.wire.origin import Origin
 from agent.wire.question_types import DatasetNames, JobReadiness

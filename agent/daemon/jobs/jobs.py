@@ -37,13 +37,13 @@ from agent.daemon.jobs.metrics import (
 )
 from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.participants import JobCohorts, with_former_participants
-from agent.daemon.jobs.privacy_report import AdminPrivacy
 from agent.daemon.jobs.results import AdminJobResults
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.features.privacy.daemon.privacy_report import AdminPrivacy
 from agent.foundation.errors import Busy, NotFound, Refused
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.foundation.ids import JobId, SiteId

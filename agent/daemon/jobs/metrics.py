@@ -6,6 +6,7 @@ from math import sqrt
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.jobs.model_checks import list_checks
+from agent.features.privacy.logic.budget.plan import metrics_noise
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
 from agent.logic.federation.job_state_machine import JobMachine
@@ -16,7 +17,6 @@ from agent.logic.federation.state.metric_averaging import combine_metrics, measu
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.models.trained_versions import version_name
 from agent.logic.training import built_in_metrics
-from agent.logic.training.budget.plan import metrics_noise
 from agent.wire.catalog_documents import Job
 
 SITES_SHOWN_MAX = 20

@@ -17,13 +17,13 @@ from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
+from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, JobId, short
 from agent.logic.bundles.code_bundle import parse_bundle
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.rounds.early_stopping import result_of
 from agent.logic.federation.rounds.evaluation import PERSONAL, SiteEvaluation, SiteEvaluations, not_reached
-from agent.logic.federation.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.logic.federation.state.effect_queue import sources
 from agent.logic.federation.state.events import Observed
 from agent.logic.federation.state.job_register_transitions import NO_FINDINGS, JobValue

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.logic.training.secure_sums.worker_messages import AddWords, UnmaskSum
+from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
     Averaged,

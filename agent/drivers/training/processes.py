@@ -27,11 +27,8 @@ from agent.drivers.training.aggregation_process import AggregationProcess
 from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.gate_process import Gate
-from agent.drivers.training.isolated_training import READER, WEIGHT, IsolatedRound
 from agent.drivers.training.launcher_interface import RoundLauncher
 from agent.drivers.training.row_files import RowFiles
-from agent.drivers.training.secure_sums import SecureSums
-from agent.drivers.training.sum_secrets import SumSecrets
 from agent.drivers.training.trainer_client import (
     PREPARE_S_MAX,
     JobFiles,
@@ -43,13 +40,16 @@ from agent.drivers.training.trainer_client import (
 )
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training.worker_process import WorkerProcess
+from agent.features.privacy.drivers.isolated_training import READER, WEIGHT, IsolatedRound
+from agent.features.privacy.drivers.secure_sums import SecureSums
+from agent.features.privacy.drivers.sum_secrets import SumSecrets
+from agent.features.privacy.logic.budget.plan import Plan, plan_for
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.ids import JobId
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.logic.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows, Reaction
 from agent.logic.bundles.code_bundle import Classes
 from agent.logic.training import built_in_metrics
-from agent.logic.training.budget.plan import Plan, plan_for
 from agent.logic.training.code_report_filter import ACROSS_ROWS, BAD_ROW, COLUMN_UNCLEAR, NO_EXAMPLE_HERE, START_DIFFERS
 from agent.logic.training.egress_policy import EgressPolicy, withhold
 from agent.logic.training.export_verdict import Verdict, verdict_of
@@ -332,7 +332,7 @@ class Trainers:
         base: Path,
         advanced: Callable[[TrainProgress], object],
     ) -> TrainingResult:
-        from agent.logic.training.budget.noise_shares import range_problem  # noqa: PLC0415 - only for isolated shards
+        from agent.features.privacy.logic.budget.noise_shares import range_problem  # noqa: PLC0415 - only for isolated shards
 
         if problem := range_problem(job):
             raise AttemptFailed(problem, summary=problem, cause="code")

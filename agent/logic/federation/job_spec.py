@@ -11,6 +11,15 @@ from dataclasses import dataclass, field, fields, replace
 from types import MappingProxyType
 from typing import Annotated, Any, Literal, Protocol
 
+from agent.features.privacy.logic.budget.noise_shares import range_problem
+from agent.features.privacy.logic.data_statistics.request import Columns
+from agent.features.privacy.logic.job_keys import (
+    PrivacyTable,
+    fewest_sites,
+    is_update_bits,
+    problems_of_privacy,
+    without_regions,
+)
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.toml_reading import (
@@ -37,15 +46,6 @@ from agent.logic.federation.job_spec_code_keys import (
     with_classes_as_text,
 )
 from agent.logic.federation.job_spec_detector_keys import DETECTOR_CODE, problems_of_detector, with_detector_code
-from agent.logic.federation.job_spec_privacy_keys import (
-    PrivacyTable,
-    fewest_sites,
-    is_update_bits,
-    problems_of_privacy,
-    without_regions,
-)
-from agent.logic.training.budget.noise_shares import range_problem
-from agent.logic.training.data_statistics.request import Columns
 from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.wire import messagepack_codec
 from agent.wire.catalog_documents import (

@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import TYPE_CHECKING, assert_never
 
+from agent.features.privacy.logic.rounds.sum_contribution import StoredSums, SumContribution
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
@@ -44,7 +45,6 @@ from agent.logic.federation.rounds.participant import Participant, Update
 from agent.logic.federation.rounds.region_job_bridge import RegionDelegate, WholeJobLink
 from agent.logic.federation.rounds.sharded_averaging import RangeWorker
 from agent.logic.federation.rounds.shared_parts import SharedParts
-from agent.logic.federation.rounds.sum_contribution import StoredSums, SumContribution
 from agent.logic.federation.rounds.update_submission import OfferListener
 from agent.logic.federation.rounds.volunteering import Volunteering
 from agent.logic.federation.standby import RecoveryState, Standby

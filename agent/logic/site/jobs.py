@@ -11,6 +11,7 @@ from fnmatch import fnmatchcase
 from random import Random
 from types import MappingProxyType
 
+from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS, SUM_KEY
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest, JobId, SiteId, short
@@ -23,7 +24,6 @@ from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.rounds.aggregator_takeover import STILL_READING
 from agent.logic.federation.rounds.early_stopping import evaluation_of_result
 from agent.logic.federation.rounds.publication_gate import find_published_form
-from agent.logic.federation.rounds.sum_contribution import FORGOTTEN_SUMS, SUM_KEY
 from agent.logic.federation.standby import RECOVERY_KEY
 from agent.logic.federation.state import effect_queue, tombstone
 from agent.logic.federation.state import events as job_events
@@ -127,7 +127,7 @@ class SiteJobContext:
         self.machines: Mapping[JobId, JobMachine] = {}
         """Those of ``SiteJobs``, which is made later."""
         self.notice_refusal: Callable[[Job], str] = lambda _: ""
-        """Why a job waits so that the operator can stop it (``agent.daemon.jobs.row_trials``)."""
+        """Why a job waits so that the operator can stop it (``agent.features.privacy.daemon.row_trials``)."""
         self.is_behind = False
         """True while the catalog may have stricter settings than this site runs with."""
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from agent.logic.training.secure_sums.worker_messages import MaskUpdate
+from agent.features.privacy.logic.secure_sums.worker_messages import MaskUpdate
 from agent.logic.training.trainer_messages import RequestFailed, TrainerReady
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Counter

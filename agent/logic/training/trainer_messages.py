@@ -8,14 +8,14 @@ needs no paths; a trainer writes its results under the given name in its job's f
 from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
+from agent.features.privacy.logic.budget.plan import Plan
+from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.answer_checks import AnswerForm, CheckedRows, Reaction
 from agent.logic.bundles.code_bundle import RANKS_MAX, Classes
 from agent.logic.bundles.code_failure_location import CodeFault
 from agent.logic.bundles.column_kinds import GpuState
 from agent.logic.bundles.error_summary import Cause
-from agent.logic.training.budget.plan import Plan
-from agent.logic.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns, NotationBits

@@ -13,10 +13,11 @@ import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.drivers.system.training_extensions import load_recipes
+from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, UnmaskSum
+from agent.features.privacy.workers.masked_files import add_words, unmask_sum
 from agent.foundation.errors import UsageError
 from agent.logic.training.parameter_header import CONTROL
 from agent.logic.training.recipe_permission import describe_missing_recipe
-from agent.logic.training.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.logic.training.trainer_messages import (
     FROM_AGGREGATION,
     TO_AGGREGATION,
@@ -36,7 +37,6 @@ from agent.wire.catalog_documents import RANGES_MAX, Job
 from agent.workers.aggregation import rules
 from agent.workers.aggregation.blockwise import BlockHandler, Place, blocks, make_all, make_range, within
 from agent.workers.aggregation.joined_ranges import JoinedRanges
-from agent.workers.aggregation.masked_files import add_words, unmask_sum
 from agent.workers.aggregation.outer_optimizer import OuterOptimizer, state_outline
 from agent.workers.aggregation.parameter_files import (
     Floats,

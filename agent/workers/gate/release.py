@@ -6,11 +6,12 @@ values that were copied before they were checked.
 
 import numpy as np
 
+from agent.features.privacy.workers.clipped_noise import noised
+from agent.features.privacy.workers.masking import check_range
 from agent.foundation.errors import Malformed
 from agent.logic.training.gate_messages import ReleaseUpdate
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
-from agent.workers.aggregation.masking import check_range
 from agent.workers.aggregation.parameter_files import (
     Parameters,
     Stored,
@@ -23,7 +24,6 @@ from agent.workers.aggregation.parameter_files import (
     with_controls,
 )
 from agent.workers.aggregation.quantized_updates import write_quantized
-from agent.workers.gate.clipped_noise import noised
 
 NOT_FINITE = "the update is not finite: training diverged"
 

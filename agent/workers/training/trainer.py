@@ -28,6 +28,14 @@ from agent.drivers.datasets.data_format_detection import paths_read
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.drivers.system.library_threads import POOL_VARIABLES, with_stacks
 from agent.drivers.system.training_extensions import load_recipes
+from agent.features.privacy.workers.training.clipped_gradients import unchanged
+from agent.features.privacy.workers.training.dp_sgd import PrivateData, train_privately
+from agent.features.privacy.workers.training.made_up_tables import made_up_tables
+from agent.features.privacy.workers.training.model_check import check_model
+from agent.features.privacy.workers.training.row_counts import count_predicted_rows, count_rows
+from agent.features.privacy.workers.training.row_samples import RowSamples
+from agent.features.privacy.workers.training.row_trial import RowTrial
+from agent.features.privacy.workers.training.shard_files import read_shard, rows_of_shard, write_shard
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
 from agent.logic.hardware.visible_gpus import training_gpus
@@ -124,14 +132,6 @@ from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.made_up_data import check_same, image_size, made_up_inputs, made_up_table, specs_of
 from agent.workers.training.naming.preprocessing import Preprocessing
 from agent.workers.training.naming.row_tables import Sample, column_of, kept_rows, made_up_sample, real_sample, table_of
-from agent.workers.training.private.clipped_gradients import unchanged
-from agent.workers.training.private.dp_sgd import PrivateData, train_privately
-from agent.workers.training.private.made_up_tables import made_up_tables
-from agent.workers.training.private.model_check import check_model
-from agent.workers.training.private.row_counts import count_predicted_rows, count_rows
-from agent.workers.training.private.row_samples import RowSamples
-from agent.workers.training.private.row_trial import RowTrial
-from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.optional import RecipeTrainer, RecipeTraining
 from agent.workers.training.seeding import seed_everything, seed_secretly

@@ -29,9 +29,9 @@ MUTANTS = """
 import sys
 from dataclasses import replace
 from agent.cli.main import main
-from agent.workers.gate import clipped_noise
+from agent.features.privacy.workers import clipped_noise
 from agent.workers.training import trainer
-from agent.workers.training.private.saved_state import SavedState
+from agent.features.privacy.workers.training.saved_state import SavedState
 
 deviation, data = clipped_noise.site_deviation, trainer.PrivateData
 

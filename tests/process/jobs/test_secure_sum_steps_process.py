@@ -7,15 +7,15 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from agent.daemon.core.secure_sum_effects import SecureSumEffects
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.processes import Trainers, TrainingResult
-from agent.drivers.training.sum_secrets import KEY_IS_GONE, UNUSED_MAX
-from agent.logic.federation.rounds.sum_contribution import terms_of
+from agent.features.privacy.daemon.secure_sum_effects import SecureSumEffects
+from agent.features.privacy.drivers.sum_secrets import KEY_IS_GONE, UNUSED_MAX
+from agent.features.privacy.logic.rounds.sum_contribution import terms_of
+from agent.features.privacy.logic.secure_sums.envelopes import Envelope
+from agent.features.privacy.logic.secure_sums.figures import RoundKey
 from agent.logic.federation.state import events
-from agent.logic.training.secure_sums.envelopes import Envelope
-from agent.logic.training.secure_sums.figures import RoundKey
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy
 from agent.wire.mesh_calls import MetricCounts

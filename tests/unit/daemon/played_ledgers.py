@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from agent.config.sections.datasets import DatasetPart
-from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.drivers.system.clock import wall_s
+from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.foundation.errors import StoreFault
 from agent.wire.catalog_documents import Job
 

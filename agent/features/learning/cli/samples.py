@@ -11,7 +11,7 @@ from agent.cli.shared.browser_link import open_page
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_unanswered
-from agent.cli.shared.privacy_tables import budget_lines
+from agent.features.privacy.cli.privacy_tables import budget_lines
 from agent.foundation.errors import AtollError
 
 CONDITIONS = (

@@ -15,11 +15,11 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.printed_data import empty_logs
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
-from agent.drivers.training.dataset_sums_process import run_reader
 from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person
 from agent.features.learning.drivers.erasure_record import ErasureRecord
 from agent.features.learning.logic.learning_routes import SampleRoute
+from agent.features.privacy.drivers.dataset_sums_process import run_reader
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.state_entries import StateFolder
 from agent.logic.bundles.column_kinds import column_name

@@ -38,6 +38,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Literal
 
+from agent.features.privacy.logic.rounds.participant_count import ParticipantCount
+from agent.features.privacy.logic.rounds.sum_collection import SumCollection
+from agent.features.privacy.logic.rounds.sum_contribution import terms_of
+from agent.features.privacy.logic.rounds.sum_outcome import Stall, SumOutcome
 from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, TRANSFER_ROUND_TRIPS, link_limit_s
@@ -59,7 +63,6 @@ from agent.logic.federation.rounds.evaluation import (
 )
 from agent.logic.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
 from agent.logic.federation.rounds.new_rows import RowPoll
-from agent.logic.federation.rounds.participant_count import ParticipantCount
 from agent.logic.federation.rounds.publication_gate import (
     Measurement,
     check_start,
@@ -74,9 +77,6 @@ from agent.logic.federation.rounds.region_job_bridge import Plan
 from agent.logic.federation.rounds.sampling import sum_order
 from agent.logic.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded
 from agent.logic.federation.rounds.shared_parts import SharedParts
-from agent.logic.federation.rounds.sum_collection import SumCollection
-from agent.logic.federation.rounds.sum_contribution import terms_of
-from agent.logic.federation.rounds.sum_outcome import Stall, SumOutcome
 from agent.logic.federation.rounds.update_collection import (
     FETCH_TIMEOUT_S,
     INVITE_TIMEOUT_S,

@@ -14,13 +14,14 @@ from dataclasses import dataclass, replace
 from heapq import heappop, heappush
 from typing import Annotated
 
+from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
+from agent.features.privacy.logic.rounds.sum_outcome import SumOutcome
+from agent.features.privacy.logic.secure_sums.agreement import OwnVector, is_signed_key
 from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.answer_checks import FALLBACKS, checked_together
 from agent.logic.federation.rounds.new_rows import RowCounter
-from agent.logic.federation.rounds.sum_contribution import SumContribution
-from agent.logic.federation.rounds.sum_outcome import SumOutcome
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import (
     Check,
@@ -36,7 +37,6 @@ from agent.logic.federation.state.job_register_transitions import Contributions,
 from agent.logic.federation.state.metric_averaging import combine_metrics, finite, metrics_of_round, pooled_counts
 from agent.logic.training.built_in_metrics import CountsPool, metrics_from
 from agent.logic.training.export_verdict import OTHER_ANSWERS
-from agent.logic.training.secure_sums.agreement import OwnVector, is_signed_key
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Site
 from agent.wire.mesh_calls import JobName, Notice, NoticeReply, Reply

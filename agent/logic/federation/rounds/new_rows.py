@@ -8,10 +8,10 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 
+from agent.features.privacy.logic.rounds.sum_contribution import terms_of
 from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.federation.rounds.sum_contribution import terms_of
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import CountRows, RowsCounted
 from agent.logic.federation.state.job_register_transitions import Contributions, JobValue

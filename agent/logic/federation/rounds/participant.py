@@ -10,12 +10,13 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
+from agent.features.privacy.logic.secure_sums.agreement import OwnVector
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.error_summary import DISK_FULL
-from agent.logic.federation.rounds.sum_contribution import SumContribution
 from agent.logic.federation.rounds.update_submission import OFFER_TIMEOUT_S, RETRY, OfferListener, UpdateOffer
 from agent.logic.federation.rounds.update_weighting import is_counted
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -35,7 +36,6 @@ from agent.logic.federation.state.events import (
 )
 from agent.logic.federation.state.job_register_transitions import Contributions, JobValue, blob_digest
 from agent.logic.federation.state.metric_averaging import finite
-from agent.logic.training.secure_sums.agreement import OwnVector
 from agent.logic.training.update_ranges import parts_of
 from agent.wire.data_report import DataReport
 from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Withdraw

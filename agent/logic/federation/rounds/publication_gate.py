@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from math import sqrt
 from typing import Final
 
+from agent.features.privacy.logic.budget.plan import metrics_noise
 from agent.foundation.check_result import CheckResult
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.bundles.answer_checks import CONSTANT, FAINT, NAMES
@@ -22,7 +23,6 @@ from agent.logic.federation.state.job_register_transitions import (
     are_same_rows,
 )
 from agent.logic.federation.state.metric_averaging import RoundMetrics, combine_metrics, metrics_of_round
-from agent.logic.training.budget.plan import metrics_noise
 from agent.wire.catalog_documents import Job
 
 DEVIATIONS: Final = 2.0
@@ -49,7 +49,7 @@ ERRORS: Final = ("-loss", "-mse", "-mae", "-rmse")
 OF_RARE_CLASS: Final = ("auc", "f1", "precision", "recall")
 BINARY_CELLS: Final = 16
 OTHER_CELLS: Final = 2
-"""The noisy counts of a site, for two classes and for more (``agent.logic.training.budget.noisy_counts``)."""
+"""The noisy counts of a site, for two classes and for more (``agent.features.privacy.logic.budget.noisy_counts``)."""
 USUAL_HOLDOUT: Final = 1 / 9
 """Held-out rows for each training row, if a tenth is held out."""
 CLIPPED_MEAN: Final = 0.4

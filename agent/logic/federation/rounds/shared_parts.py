@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
 from agent.logic.federation.rounds.evaluation import Evaluator
 from agent.logic.federation.rounds.region_job_bridge import WholeJobLink
 from agent.logic.federation.rounds.sharded_averaging import RangeWorker
-from agent.logic.federation.rounds.sum_contribution import SumContribution
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.history import RoundHistory
 from agent.logic.federation.state.job_register import Register

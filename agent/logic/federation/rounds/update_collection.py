@@ -14,6 +14,8 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Literal
 
+from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS, terms_of
+from agent.features.privacy.logic.secure_sums.agreement import OTHER_TERMS, is_signed_key
 from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.link_limits import TRANSFER_ROUND_TRIPS, link_limit_s
@@ -22,7 +24,6 @@ from agent.logic.federation.rounds.data_comparison import DataComparison
 from agent.logic.federation.rounds.deadline import ASKED_MAX, SitePaces, TrainingProgress, patience_s
 from agent.logic.federation.rounds.sampling import Seats
 from agent.logic.federation.rounds.sharded_averaging import UPDATES_AT_ONE_SITE
-from agent.logic.federation.rounds.sum_contribution import FORGOTTEN_SUMS, terms_of
 from agent.logic.federation.rounds.update_weighting import CountedUpdate, late_by
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -37,7 +38,6 @@ from agent.logic.federation.state.job_register_transitions import (
 from agent.logic.federation.state.region import late_by as region_late_by
 from agent.logic.federation.state.region import region_id
 from agent.logic.training.built_in_metrics import CountsPool
-from agent.logic.training.secure_sums.agreement import OTHER_TERMS, is_signed_key
 from agent.logic.training.update_ranges import parts_of
 from agent.wire.data_report import ColumnInfo, DataCheck, DataReport
 from agent.wire.mesh_calls import PEERS_MAX, NoticeReply, Offer, OfferReply, Reply, UpdateParts

@@ -13,6 +13,7 @@ from agent.daemon.core.effect_runner import SMALL_BLOB_BYTES_MAX, EffectRunner
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.datasets.labelled_residency import OUTDATED, write_marks
 from agent.drivers.training.processes import TrainingResult
+from agent.features.privacy.logic.budget.plan import plan_for
 from agent.foundation.errors import OutcomeUnknown, StoreFault, Unreachable
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.state import events as job
@@ -30,7 +31,6 @@ from agent.logic.site.site_events_and_effects import (
     SendReply,
     SiteEvent,
 )
-from agent.logic.training.budget.plan import plan_for
 from agent.logic.training.egress_policy import withhold
 from agent.logic.training.trainer_messages import AttemptFailed, UpdatesRejected
 from agent.wire.catalog_documents import Privacy

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import orjson
 import pytest
+from tests.unit.daemon.core.test_privacy_ledgers import attempt, job
 
 from agent.config.sections.datasets import DatasetPart
 from agent.config.sections.network import ListenPart
@@ -19,21 +20,20 @@ from agent.daemon.core.sealed_notes import SealedNotes
 from agent.daemon.core.startup_state_loading import mark_restored
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.core.witness_choice import WitnessSet
-from agent.daemon.jobs import budget_note
-from agent.daemon.jobs.budget_witnesses import BudgetWitnesses
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.witnesses.note_keeping import NoteKeeping
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
+from agent.features.privacy.daemon import budget_note
+from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
+from agent.features.privacy.logic.budget.ledger import NotWitnessed, OverBudget
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import short
-from agent.logic.training.budget.ledger import NotWitnessed, OverBudget
 from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.capability_levels import OWN_LEVEL, Capability
 from agent.wire.mesh_calls import CALLS, REPLIES
 from agent.wire.note_messages import KeepNote
-from tests.unit.daemon.core.test_privacy_ledgers import attempt, job
 from tests.unit.daemon.played_ledgers import played_ledgers
 
 DATASETS = {"d": DatasetPart(Path("/d"), privacy=PrivacyFloor(epsilon_total=20.0))}

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from agent.logic.federation.job_spec_privacy_keys import problems_of_privacy
-from agent.logic.training.budget.accountant import least_epsilon
-from agent.logic.training.budget.plan import plan_for
+from agent.features.privacy.logic.budget.accountant import least_epsilon
+from agent.features.privacy.logic.budget.plan import plan_for
+from agent.features.privacy.logic.job_keys import problems_of_privacy
 from agent.wire.catalog_documents import Privacy
 from tests.unit.daemon.sites_for_outside import JOB
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 import msgpack
 import pytest
 
+from agent.features.privacy.logic.budget.accountant import NOTHING, gaussian
+from agent.features.privacy.logic.budget.ledger import Account, Ledger
 from agent.foundation.errors import Malformed
-from agent.logic.training.budget.accountant import NOTHING, gaussian
-from agent.logic.training.budget.ledger import Account, Ledger
 from agent.logic.training.privacy_floor import PrivacyFloor, floor_refusal
 from agent.wire.capability_levels import Capability
 from agent.wire.catalog_documents import Privacy, ProtectedJob, Repeat, StandingJob, UnknownDocument

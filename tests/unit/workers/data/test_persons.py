@@ -7,10 +7,11 @@ import torch
 from PIL import Image
 from torch.utils.data import DataLoader, TensorDataset
 
+from agent.features.privacy.logic.data_statistics.disclosure import describe
+from agent.features.privacy.logic.data_statistics.request import StatisticsRequest
+from agent.features.privacy.logic.data_statistics.sums import Totals
+from agent.features.privacy.workers.dataset_sums import Unsuitable, sums_of
 from agent.logic.bundles.code_bundle import CodeBundle
-from agent.logic.training.data_statistics.disclosure import describe
-from agent.logic.training.data_statistics.request import StatisticsRequest
-from agent.logic.training.data_statistics.sums import Totals
 from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.data_minimum import Minimum
 from agent.workers.data.data_use import read_for_job
@@ -18,7 +19,6 @@ from agent.workers.data.job_rows import JobRows
 from agent.workers.data.local_data import read_local_data
 from agent.workers.data.persons import count_units, require_minimum, rows_by_person
 from agent.workers.data.samples import count_samples
-from agent.workers.dataset_sums import Unsuitable, sums_of
 
 PATIENTS = [f"P{number}" for number in range(20)]
 BESIDE_SAMPLES = {"minimum": Minimum(person="patient"), "hidden": "patient"}

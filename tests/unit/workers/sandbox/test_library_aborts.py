@@ -12,10 +12,10 @@ from pyarrow import parquet
 
 from agent.cli.doctor.datasets import dataset_finding
 from agent.config.sections.datasets import DatasetPart
-from agent.drivers.training.dataset_sums_process import read_sums
 from agent.drivers.training.processes import Trainers
+from agent.features.privacy.drivers.dataset_sums_process import read_sums
+from agent.features.privacy.logic.data_statistics.worker_messages import SumsRequest
 from agent.logic.federation.job_spec import parse_job_spec
-from agent.logic.training.data_statistics.worker_messages import SumsRequest
 from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 
 pytestmark = pytest.mark.process

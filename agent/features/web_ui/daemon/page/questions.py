@@ -17,12 +17,12 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.site_questions import SiteQuestionOperations, stream_answers
+from agent.features.privacy.logic.data_statistics.request import signed_text
 from agent.features.web_ui.daemon.page.document_signing import own_key
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
 from agent.logic.identity.admin_challenges import sign_question
 from agent.logic.identity.certificates import key_id
-from agent.logic.training.data_statistics.request import signed_text
 from agent.wire.questions import CHALLENGE
 
 

@@ -3,6 +3,7 @@ from math import inf
 from random import Random
 from typing import Any
 
+from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.election.lease import LEASE_S
@@ -11,7 +12,6 @@ from agent.logic.federation.rounds.deadline import SLACK_S
 from agent.logic.federation.rounds.evaluation import Evaluator
 from agent.logic.federation.rounds.sharded_averaging import RangeWorker
 from agent.logic.federation.rounds.shared_parts import SharedParts
-from agent.logic.federation.rounds.sum_contribution import SumContribution
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import Aggregate, Export, FetchBlob, Initialise

@@ -5,6 +5,8 @@ from random import Random
 
 import pytest
 
+from agent.features.privacy.logic.budget.noisy_counts import noisy_evaluation
+from agent.features.privacy.logic.budget.plan import metrics_noise
 from agent.logic.federation.rounds.publication_gate import (
     Measurement,
     check_start,
@@ -16,8 +18,6 @@ from agent.logic.federation.rounds.publication_gate import (
 )
 from agent.logic.federation.state.job_register_transitions import ModelCheck, evaluation, unbegun
 from agent.logic.federation.state.metric_averaging import combine_metrics
-from agent.logic.training.budget.noisy_counts import noisy_evaluation
-from agent.logic.training.budget.plan import metrics_noise
 from agent.logic.training.built_in_metrics import metrics_from, with_histogram
 from agent.logic.training.job_terms import terms_digest
 from agent.wire.catalog_documents import Job, Privacy

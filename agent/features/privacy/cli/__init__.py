@@ -1,0 +1,1 @@
+"""Commands and output about privacy budgets and the statistics of datasets."""

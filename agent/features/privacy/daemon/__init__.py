@@ -1,0 +1,1 @@
+"""The privacy ledgers, secure aggregation and statistics in the control process."""

@@ -1,0 +1,1 @@
+"""Files and processes of secure aggregation, of isolated training and of statistics."""

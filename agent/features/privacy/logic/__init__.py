@@ -1,0 +1,1 @@
+"""Pure decisions about budgets, secure aggregation and statistics."""
