@@ -2,15 +2,16 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypedDict, TypeVar
+from typing import Any, Generic, TypeVar
 
 from agent.foundation.errors import AtollError, Refused, TooOld, Withheld
+from agent.foundation.json_object import JsonObject
 
 T = TypeVar("T")
 NOT_ASKED = "one request asks a limited number of sites, for a limited time"
 
 
-class Unanswered(TypedDict):
+class Unanswered(JsonObject):
     """Sites that have given no answer for the same reason."""
 
     reason: str
@@ -53,7 +54,7 @@ class FleetAnswers(Generic[T]):
             groups.setdefault((_classify(error), error.why or error.what), []).append(site)
         if self.not_asked:
             groups["not_asked", NOT_ASKED] = sorted(self.not_asked)
-        return [{"reason": reason, "why": why, "sites": sites} for (reason, why), sites in groups.items()]
+        return [Unanswered(reason=reason, why=why, sites=sites) for (reason, why), sites in groups.items()]
 
     def describe_failures(self) -> dict[str, str]:
         """Return the whole error of each site that has failed to answer."""
@@ -64,9 +65,9 @@ def merge_unanswered(parts: Iterable[Mapping[str, Any]]) -> list[Unanswered]:
     """Return ``unanswered`` for a whole report, from that key of its parts."""
     groups: dict[tuple[str, str], set[str]] = {}
     for part in parts:
-        for group in part.get("unanswered", ()):
-            groups.setdefault((group["reason"], group["why"]), set()).update(group["sites"])
-    return [{"reason": reason, "why": why, "sites": sorted(sites)} for (reason, why), sites in groups.items()]
+        for group in map(Unanswered.read, part.get("unanswered", ())):
+            groups.setdefault((group.reason, group.why), set()).update(group.sites)
+    return [Unanswered(reason=reason, why=why, sites=sorted(sites)) for (reason, why), sites in groups.items()]
 
 
 def _classify(error: AtollError) -> str:

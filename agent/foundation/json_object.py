@@ -77,7 +77,7 @@ class JsonObject(dict[str, Any]):
             cls._keys[name] = _Key(name.removesuffix("_"), default)
             setattr(cls, name, cls._keys[name])
 
-    def __init__(self, **values: Any) -> None:
+    def __init__(self, /, **values: Any) -> None:
         super().__init__({name.removesuffix("_"): value for name, value in values.items()})
 
     @classmethod
@@ -89,6 +89,14 @@ class JsonObject(dict[str, Any]):
             if isinstance(value := decoded.get(key), dict | list):
                 found[key] = read_as(kind, value)
         return found
+
+    @classmethod
+    def merge(cls, *parts: dict[str, Any]) -> Self:
+        """Return one object with the keys of all parts, which are usually objects of its base classes."""
+        merged = cls()
+        for part in parts:
+            dict.update(merged, part)
+        return merged
 
     @classmethod
     @cache

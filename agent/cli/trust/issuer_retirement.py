@@ -166,8 +166,8 @@ def _copy_admissions(args: argparse.Namespace, site: str, retired: str) -> str:
     except AtollError as error:
         return str(error)
     for group in copied.get("unanswered", ()):
-        if retired in group["sites"]:
-            return f"no response from {retired}: {group['why']}"
+        if retired in group.sites:
+            return f"no response from {retired}: {group.why}"
     return ""
 
 

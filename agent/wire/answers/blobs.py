@@ -56,3 +56,9 @@ class VerifiedBlob(JsonObject):
     """``POST /1/blobs/verify``."""
 
     is_sound: bool
+
+
+class DatabaseCopy(JsonObject):
+    """``POST /1/database/copy``: the path of the copy."""
+
+    file: str

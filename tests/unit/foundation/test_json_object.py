@@ -76,3 +76,8 @@ def test_the_answer_of_another_site_is_checked_against_the_declaration():
     assert has_type({"name": "shop", "links": [LINK]}, Site)
     assert not has_type({"links": [LINK]}, Site)
     assert not has_type({"name": "shop", "links": [LINK | {"from": 1}]}, Site)
+
+
+def test_merged_parts_keep_the_order_of_their_keys():
+    hub = Hub.merge(Site(name="hub"), Hub(clients=2, name="core"))
+    assert (hub.clients, [*hub.items()]) == (2, [("name", "core"), ("clients", 2)])

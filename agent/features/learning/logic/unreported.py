@@ -13,6 +13,6 @@ def list_unreported(reports: Iterable[Mapping[str, Any]]) -> list[Unanswered]:
         for dataset in report.get("unreported", ()):
             sites_by_dataset.setdefault(str(dataset), []).append(report["site"])
     return [
-        {"reason": "silent", "why": f"dataset {dataset} is not open; atoll doctor there says why", "sites": sites}
+        Unanswered(reason="silent", why=f"dataset {dataset} is not open; atoll doctor there says why", sites=sites)
         for dataset, sites in sites_by_dataset.items()
     ]
