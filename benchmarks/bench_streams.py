@@ -138,6 +138,7 @@ def install_peers() -> None:
             "orjson",
             "jmespath",
             "msgpack",
+            "msgspec",
             "python-multipart",
         )
         subprocess.run([sys.executable, "-m", "venv", "--clear", PEERS_FOLDER], check=True)

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 MEMORY_MIB_MAX = 70
 """Of private memory after the imports, which take about 64. A module of ours takes about 50 kB."""
 LIBRARIES = {
-    *("cryptography", "iso3166", "msgpack", "orjson", "packaging", "psutil", "typing_extensions"),
+    *("cryptography", "iso3166", "msgpack", "msgspec", "orjson", "packaging", "psutil", "typing_extensions"),
     *("aiohttp", "aiohappyeyeballs", "aiosignal", "attr", "frozenlist", "idna", "multidict", "propcache", "yarl"),
     *("aiodns", "backports", "brotli", "cffi", "pycares"),  # aiohttp takes these where they are installed
     *("sqlite_utils", "click", "dateutil", "pluggy", "six", "sqlite_fts4"),

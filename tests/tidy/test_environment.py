@@ -31,6 +31,7 @@ MODULES = (
     "langchain_openai",
     "magika",
     "msgpack",
+    "msgspec",
     "onnx",
     "onnxruntime",
     "onnxscript",

@@ -35,6 +35,7 @@ PACKAGES = (
     "jmespath",
     "llguidance",
     "msgpack",
+    "msgspec",
     "numpy",
     "nvidia-ml-py",
     "orjson",
