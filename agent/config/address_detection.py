@@ -9,12 +9,12 @@ machines on this host are never announced: other sites cannot reach them.
 
 import socket
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 from agent.drivers.network.interfaces import Interface, choose_interfaces, read_interfaces
 from agent.drivers.network.virtual_interfaces import BRIDGES
+from agent.foundation.frozen_struct import Struct
 
 ROUTES_READ_MAX = 4096
 """Lines of the kernel's routing table that are looked at for the default route."""
@@ -23,8 +23,7 @@ _V4 = 4
 _ANY_IPV6 = "00000000000000000000000000000000"
 
 
-@dataclass(frozen=True, slots=True)
-class Announced:
+class Announced(Struct):
     """The address to announce, and why this one."""
 
     host: str

@@ -9,12 +9,12 @@ import threading
 from collections.abc import Mapping
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import dataclass
 from ipaddress import ip_address
 
 from agent.config.address_detection import LOOPBACK, Announced, announced_host
 from agent.config.field_validators import is_loopback, split_host_port
 from agent.config.settings import SiteSettings
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.private_addresses import is_private
 from agent.wire.limits import ADDRESSES_MAX
 from agent.wire.membership_records import Address, Endpoint
@@ -25,8 +25,7 @@ _ITSELF = frozenset({"127.0.0.1", "127.0.1.1", "::1", "0.0.0.0", "::"})  # noqa:
 """What ``/etc/hosts`` says of the machine's own name, and a name server of a blocked one."""
 
 
-@dataclass(frozen=True, slots=True)
-class Location:
+class Location(Struct):
     """Where others find a site; see ``SiteRecord``."""
 
     endpoint: Endpoint
@@ -42,8 +41,7 @@ class Location:
         return found or ((self.endpoint.host, self.endpoint.mesh_port),)
 
 
-@dataclass(frozen=True, slots=True)
-class AddressPlan:
+class AddressPlan(Struct):
     """What the settings mean on this machine. It holds while the site runs, as its sockets do."""
 
     settings: SiteSettings

@@ -4,12 +4,12 @@ Each returns what is wrong with a value, or None.
 """
 
 import re
-from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.public_urls import host_of_public_url
 from agent.foundation.toml_reading import Matches
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
@@ -98,8 +98,7 @@ def network_interface(value: object) -> str | None:
     return None
 
 
-@dataclass(frozen=True, slots=True)
-class IsHostPort:
+class IsHostPort(Struct):
     """``host:port`` or ``[IPv6]:port``."""
 
     example: str = "192.0.2.7:7411 or [2001:db8::7]:7411"

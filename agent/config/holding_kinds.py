@@ -5,11 +5,11 @@ and restore also need them while no agent runs.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from agent.config.settings import SiteSettings
+from agent.foundation.frozen_struct import Struct
 
 Operation = Literal["deploy", "drain", "move", "retire", "backup", "restore"]
 """``deploy`` is any change of the catalog: push, apply, rollback, and the removal or retirement of a model."""
@@ -33,8 +33,7 @@ KEEP: Final = Outcome("keep")
 PLAN: Final = Outcome("plan")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HoldingKind:
+class HoldingKind(Struct, kw_only=True):
     """No outcome has a default, so that neither a new kind nor a new operation can leave one out."""
 
     name: str

@@ -6,7 +6,6 @@ back a delegation is rid of what they have set.
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +13,7 @@ from agent.config.delegation import Setting, is_delegated, is_in_paths, needs_de
 from agent.config.read import parse, problems_together, text_of
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.toml_reading import KeyPath, Problem, keys_of, parse_toml, read_table
 from agent.logic.catalog.settings_documents import precedence, values_of
 from agent.wire.catalog_documents import FleetSettings
@@ -24,8 +24,7 @@ NAMED_MAX = 4
 """Keys that a refusal names, so that it fits into a line or two."""
 
 
-@dataclass(frozen=True, slots=True)
-class OwnFile:
+class OwnFile(Struct):
     """A site's file, checked."""
 
     settings: SiteSettings
@@ -33,8 +32,7 @@ class OwnFile:
     """The keys that it sets."""
 
 
-@dataclass(frozen=True, slots=True)
-class Layers:
+class Layers(Struct):
     """The effective settings, and where they come from."""
 
     settings: SiteSettings

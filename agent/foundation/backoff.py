@@ -1,15 +1,15 @@
 """Exponential back-off: pauses that grow with each failure, up to a limit."""
 
-from dataclasses import dataclass
 from math import inf
 from typing import Final
+
+from agent.foundation.frozen_struct import Struct
 
 STEPS_MAX: Final = 64
 """Pauses stop growing after so many steps, long after any limit, so that the power cannot overflow."""
 
 
-@dataclass(frozen=True, slots=True)
-class Backoff:
+class Backoff(Struct):
     """The pauses ``first_s``, ``first_s * factor``, ``first_s * factor**2`` and so on, none longer than ``max_s``.
 
     The caller keeps either a count or the last pause, and adds its own jitter.

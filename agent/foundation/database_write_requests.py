@@ -4,21 +4,20 @@ The tables and their columns are defined once, in ``agent.drivers.database.store
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+
+from agent.foundation.frozen_struct import Struct
 
 Scalar = int | float | str | bytes | None
 
 
-@dataclass(frozen=True, slots=True)
-class Put:
+class Put(Struct):
     """Insert the row, or replace the one with the same primary key."""
 
     table: str
     row: Mapping[str, Scalar]
 
 
-@dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(Struct):
     """Remove the row with this primary key, if it is there."""
 
     table: str

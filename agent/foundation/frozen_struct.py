@@ -13,7 +13,6 @@ Its ``__post_init__`` can check fields, but not set them. A class that has to, o
 
 import copy
 import dataclasses
-from operator import attrgetter
 from typing import Any, dataclass_transform
 
 import msgspec
@@ -37,7 +36,8 @@ class _DataclassFields:
         for name, default in self._defaults.items():
             # ``dataclass`` changes a field, and another thread or a subclass may be using this one.
             namespace[name] = copy.copy(default) if isinstance(default, dataclasses.Field) else default
-        twin: Any = dataclasses.dataclass(type(owner.__name__, (), namespace), init=False, repr=False, eq=False)
+        declare = dataclasses.dataclass(init=False, repr=False, eq=False, kw_only=not owner.__match_args__)
+        twin: Any = declare(type(owner.__name__, (), namespace))
         owner.__dataclass_fields__ = twin.__dataclass_fields__
         return twin.__dataclass_fields__
 
@@ -72,7 +72,8 @@ def _translate(field: dataclasses.Field[Any]) -> Any:
 
 
 def _compare_only(kind: Any, names: list[str]) -> None:
-    read = attrgetter(*names)
+    def read(struct: object) -> tuple[Any, ...]:
+        return tuple([getattr(struct, name) for name in names])
 
     def is_equal(self: object, other: object) -> Any:
         return read(self) == read(other) if type(other) is type(self) else NotImplemented

@@ -6,9 +6,10 @@ before a ``Send`` is committed to disk before the send is looked at (the Ready r
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from math import inf
 from typing import Protocol, TypeVar
+
+from agent.foundation.frozen_struct import Struct
 
 EventT_contra = TypeVar("EventT_contra", contravariant=True)
 EffectT_co = TypeVar("EffectT_co", covariant=True)
@@ -16,8 +17,7 @@ EffectT_co = TypeVar("EffectT_co", covariant=True)
 NEVER = inf
 
 
-@dataclass(frozen=True, slots=True)
-class Woke:
+class Woke(Struct):
     """The time named by ``wake_at`` has come."""
 
 

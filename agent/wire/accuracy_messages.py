@@ -1,8 +1,8 @@
 """Messages between the control process and ``agent.workers.accuracy``, which measures a model's accuracy."""
 
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import Rollout
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.data_report import NotationBits
@@ -11,8 +11,7 @@ from agent.wire.messagepack_codec import AtMost
 from agent.wire.worker_messages import ModelLoaded
 
 
-@dataclass(frozen=True, slots=True)
-class AskedWorker:
+class AskedWorker(Struct):
     """A worker that has loaded a model, and inherited descriptors with which to ask it in the gateway's place."""
 
     loaded: ModelLoaded
@@ -20,8 +19,7 @@ class AskedWorker:
     memory: Counter
 
 
-@dataclass(frozen=True, slots=True)
-class AccuracyRequest:
+class AccuracyRequest(Struct):
     """The process's standard input."""
 
     path: str
@@ -35,8 +33,7 @@ class AccuracyRequest:
     notation: NotationBits = 0
 
 
-@dataclass(frozen=True, slots=True)
-class AccuracyReply:
+class AccuracyReply(Struct):
     """Its standard output. Nothing in it comes from the data but these counts; details go to the model's log."""
 
     rows: Counter = 0

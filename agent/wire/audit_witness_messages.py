@@ -1,12 +1,10 @@
 """Messages about the end of a site's audit log, signed by the site and by witnesses."""
 
-from dataclasses import dataclass
-
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Counter, Identifier, Signature, Site
 
 
-@dataclass(frozen=True, slots=True)
-class AuditHead:
+class AuditHead(Struct):
     """The last entry of a site's audit log at some time."""
 
     site: Site
@@ -16,8 +14,7 @@ class AuditHead:
     """Unix time by the site's own clock, milliseconds."""
 
 
-@dataclass(frozen=True, slots=True)
-class Testimony:
+class Testimony(Struct):
     """A site's signed statement of where its audit log ends."""
 
     head: AuditHead
@@ -25,8 +22,7 @@ class Testimony:
     """By ``head.site``, over ``audit.witnesses.signed_part``."""
 
 
-@dataclass(frozen=True, slots=True)
-class Receipt:
+class Receipt(Struct):
     """Another site's signed confirmation that it has seen a testimony."""
 
     testimony: Testimony

@@ -1,8 +1,8 @@
 """The signed description of a scheduled backup, and the calls with which sites hold backups for each other."""
 
-from dataclasses import dataclass
 from typing import Annotated, Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name, Passport, Signature
 from agent.wire.messagepack_codec import AtMost, Range
@@ -16,8 +16,7 @@ UnixTime = Annotated[float, Range(0.0, 1e11)]
 Piece = Annotated[bytes, AtMost(CHUNK_BYTES)]
 
 
-@dataclass(frozen=True, slots=True)
-class SampleSet:
+class SampleSet(Struct):
     """The samples of one data set in a backup."""
 
     dataset: Name
@@ -25,8 +24,7 @@ class SampleSet:
     """Changes when the data set begins anew after the loss of its samples."""
 
 
-@dataclass(frozen=True, slots=True)
-class BackupDescription:
+class BackupDescription(Struct):
     """What can be known of a backup without the operator's key."""
 
     digest: Identifier
@@ -46,8 +44,7 @@ class BackupDescription:
     """Data sets whose samples were wanted, but cannot be read."""
 
 
-@dataclass(frozen=True, slots=True)
-class SignedBackup:
+class SignedBackup(Struct):
     """A packed ``BackupDescription``, with all that is needed to verify it after its site is lost."""
 
     body: Annotated[bytes, AtMost(DESCRIPTION_BYTES_MAX)]
@@ -55,8 +52,7 @@ class SignedBackup:
     passport: Passport
 
 
-@dataclass(frozen=True, slots=True)
-class HoldBackup:
+class HoldBackup(Struct):
     """A piece of the caller's own backup. An empty one asks where to continue. The reply is ``BackupProgress``."""
 
     backup: SignedBackup
@@ -64,15 +60,13 @@ class HoldBackup:
     piece: Piece
 
 
-@dataclass(frozen=True, slots=True)
-class BackupProgress:
+class BackupProgress(Struct):
     """Counts all bytes only once the file is on disk and matches its digest."""
 
     received_bytes: Counter
 
 
-@dataclass(frozen=True, slots=True)
-class BackupsWanted:
+class BackupsWanted(Struct):
     """Asks for the backups of the caller and of its former identities. The reply is ``BackupsHeld``."""
 
     reread: Identifier | None = None
@@ -81,30 +75,26 @@ class BackupsWanted:
     """Asks for the damaged ones instead of the intact ones."""
 
 
-@dataclass(frozen=True, slots=True)
-class BackupsHeld:
+class BackupsHeld(Struct):
     """The newest come first."""
 
     backups: Annotated[tuple[SignedBackup, ...], AtMost(BACKUPS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class BackupPieceWanted:
+class BackupPieceWanted(Struct):
     """The reply is ``BackupPiece``."""
 
     digest: Identifier
     offset: Counter
 
 
-@dataclass(frozen=True, slots=True)
-class BackupPiece:
+class BackupPiece(Struct):
     """A part of the encrypted file."""
 
     piece: Piece
 
 
-@dataclass(frozen=True, slots=True)
-class DropBackups:
+class DropBackups(Struct):
     """Names backups that the caller no longer needs. The reply is ``Done``."""
 
     digests: Annotated[tuple[Identifier, ...], AtMost(BACKUPS_MAX)]

@@ -1,9 +1,9 @@
 """The settings of the recipe ``trees``, as a job's document has them."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Annotated, Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.data_report import COLUMNS_MAX
 from agent.wire.messagepack_codec import AtMost, Range, omitted
 
@@ -22,8 +22,7 @@ WEIGHT_MIN, WEIGHT_MAX = 0.001, 1000.0
 Text = Annotated[str, AtMost(200)]
 
 
-@dataclass(frozen=True, slots=True)
-class Trees:
+class Trees(Struct):
     """Columns have the names that a table gives them."""
 
     target: Text

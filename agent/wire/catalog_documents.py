@@ -10,9 +10,10 @@ kind are ``kind`` and ``name``: older sites keep it and pass it on as ``UnknownD
 new value in a ``Literal`` needs a new kind, because older sites refuse the document.
 """
 
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Annotated, Literal, Self
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId
 from agent.wire.boosted_trees import TREES, Trees
 from agent.wire.limits import (
@@ -39,12 +40,10 @@ Pattern = Annotated[str, AtMost(64)]
 """A name in which ``*`` stands for any number of letters."""
 
 
-@dataclass(frozen=True, slots=True)
-class Body:
+class Body(Struct):
     """The content of a document. Each subclass has a row in ``wire/documents/kinds.py``."""
 
 
-@dataclass(frozen=True, slots=True)
 class ModelVersion(Body):
     """One version of a model and its file."""
 
@@ -173,8 +172,7 @@ COLUMN_CHARS_MAX = 200
 ColumnName = Annotated[str, AtMost(COLUMN_CHARS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class Rollout:
+class Rollout(Struct):
     """How a new version replaces the previous one (``catalog/rollout.py``)."""
 
     previous: Name = ""
@@ -237,7 +235,6 @@ IDLE_S_MIN = 10.0
 """Time for the request that has waited for a copy to reach it."""
 
 
-@dataclass(frozen=True, slots=True)
 class Deployment(Body):
     """Where a model is served: at each site that matches all non-empty lists."""
 
@@ -284,8 +281,7 @@ class Deployment(Body):
         return replace(self, replicas=max(self.replicas_min, 1)) if self.replicas_max else self
 
 
-@dataclass(frozen=True, slots=True)
-class Region:
+class Region(Struct):
     """A region that runs its own rounds; the job combines their results."""
 
     name: Name
@@ -311,8 +307,7 @@ EPSILON_MAX = 1000.0
 """Far beyond any value that protects."""
 
 
-@dataclass(frozen=True, slots=True)
-class Privacy:
+class Privacy(Struct):
     """How a job protects its sites' data; the defaults protect nothing."""
 
     secure_sum: bool = False
@@ -356,8 +351,7 @@ ROUNDS_MAX = 10_000
 """Rounds of a job, in all its cycles together; each leaves a row at every site."""
 
 
-@dataclass(frozen=True, slots=True)
-class Repeat:
+class Repeat(Struct):
     """When a standing job trains again (``agent.logic.federation.rounds.new_rows``)."""
 
     labels_new: Counter
@@ -371,7 +365,6 @@ CONTRACT_BYTES_MAX = 16 << 10
 """Half of a document that every release reads."""
 
 
-@dataclass(frozen=True, slots=True)
 class Job(Body):
     """One federated training job, with a fixed committee."""
 
@@ -525,8 +518,7 @@ class Job(Body):
         return self.robust_rule or ("float_mean" if self.is_float_mean else "mean")
 
 
-@dataclass(frozen=True, slots=True)
-class ProtectedJob:
+class ProtectedJob(Struct):
     """How a ``Job`` that ``is_protected`` is packed.
 
     Older sites would ignore its fields and send plain updates. They cannot decode this form, not even as an
@@ -536,28 +528,24 @@ class ProtectedJob:
     job: Job
 
 
-@dataclass(frozen=True, slots=True)
-class StandingJob:
+class StandingJob(Struct):
     """How a ``Job`` with ``repeat`` is packed, for the reasons of ``ProtectedJob`` (``Capability.STANDING_JOBS``)."""
 
     job: Job
 
 
-@dataclass(frozen=True, slots=True)
-class StandingTrees:
+class StandingTrees(Struct):
     """As ``StandingJob``, for trees: older sites would not begin each cycle with a new forest."""
 
     job: Job
 
 
-@dataclass(frozen=True, slots=True)
-class PersonJob:
+class PersonJob(Struct):
     """As ``ProtectedJob``, for any job with ``Privacy.group_column``: older sites would protect only single rows."""
 
     job: Job
 
 
-@dataclass(frozen=True, slots=True)
 class Policy(Body):
     """Restricts where requests may be answered, in addition to residency labels.
 
@@ -582,7 +570,6 @@ class Policy(Body):
     """False withdraws it; documents are never deleted."""
 
 
-@dataclass(frozen=True, slots=True)
 class Scope(Body):
     """What an application may do at all sites, and the tokens that prove who it is.
 
@@ -603,7 +590,6 @@ class Scope(Body):
     """False revokes all tokens; documents are never deleted."""
 
 
-@dataclass(frozen=True, slots=True)
 class Submitter(Body):
     """A person whose key may sign training jobs only (``identity/submitters.py``)."""
 
@@ -615,7 +601,6 @@ class Submitter(Body):
     """False withdraws the permission; documents are never deleted."""
 
 
-@dataclass(frozen=True, slots=True)
 class Reviewer(Body):
     """A person whose key may sign reviews only (``identity/reviews.py``)."""
 
@@ -632,7 +617,6 @@ class Reviewer(Body):
     """The code whose reviews still count after the key's removal. Older sites count none."""
 
 
-@dataclass(frozen=True, slots=True)
 class Review(Body):
     """One key's approval of one digest of code, signed with that key."""
 
@@ -646,8 +630,7 @@ class Review(Body):
     """False withdraws it; the document is kept for ever, so that the approval cannot be replayed."""
 
 
-@dataclass(frozen=True, slots=True)
-class Build:
+class Build(Struct):
     """The agent's package for one type of machine (``drivers/system/release_archive.py``)."""
 
     machine: Annotated[str, AtMost(16)]
@@ -656,7 +639,6 @@ class Build:
     bytes: Counter
 
 
-@dataclass(frozen=True, slots=True)
 class Release(Body):
     """A version of the agent that sites install by themselves (``upgrades/release_rollout.py``)."""
 
@@ -679,7 +661,6 @@ HEALTHY_S = 300.0
 PRIORITY_MAX = 1000
 
 
-@dataclass(frozen=True, slots=True)
 class FleetSettings(Body):
     """Settings for each site that matches all non-empty lists (the feature ``fleet_settings``).
 
@@ -710,7 +691,6 @@ class FleetSettings(Body):
     """The settings before these had failed, or waited for a measurement (``catalog/rollout_history.py``)."""
 
 
-@dataclass(frozen=True, slots=True)
 class EnrolmentKey(Body):
     """The terms on which machines that hold one key become sites (``identity/enrolment``)."""
 
@@ -738,7 +718,6 @@ class EnrolmentKey(Body):
     """The hosts and ports in the machines' half; empty if an older version wrote the document."""
 
 
-@dataclass(frozen=True, slots=True)
 class UnknownDocument(Body):
     """A document of a kind that only newer versions know; it is kept and passed on."""
 
@@ -746,16 +725,14 @@ class UnknownDocument(Body):
     name: Name
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Stamp:
+class Stamp(Struct, order=True):
     """Hybrid logical clock reading: milliseconds of Unix time, then a counter."""
 
     wall_ms: Counter
     count: Annotated[int, Range(0, 2**31 - 1)]
 
 
-@dataclass(frozen=True, slots=True)
-class Document:
+class Document(Struct):
     """A signed document. The signature covers ``pack(Unsigned(stamp, author, body))``."""
 
     stamp: Stamp
@@ -766,8 +743,7 @@ class Document:
     signature: Annotated[bytes, Length(64)] = field(default=b"")
 
 
-@dataclass(frozen=True, slots=True)
-class Unsigned:
+class Unsigned(Struct):
     """The signed part of a document."""
 
     stamp: Stamp
@@ -781,8 +757,7 @@ ENROLMENT: Literal["enrolment"] = "enrolment"
 """The kind that only ``atoll enrol key`` writes."""
 
 
-@dataclass(frozen=True, slots=True)
-class Key:
+class Key(Struct):
     """Identifies a document; of two with the same key only the newer one counts."""
 
     kind: Annotated[str, AtMost(KIND_CHARS_MAX)]

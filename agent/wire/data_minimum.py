@@ -1,14 +1,13 @@
 """The least data that a result may come from, as a data set's floor demands it."""
 
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost
 
 
-@dataclass(frozen=True, slots=True)
-class Minimum:
+class Minimum(Struct):
     """``rows_min`` and ``persons_min``, for the processes that read the data."""
 
     rows: Counter = 0

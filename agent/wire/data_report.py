@@ -1,8 +1,8 @@
 """What a site tells others about its data: the names and types of the columns that a job's code reads, never a cell."""
 
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Name, Site
 from agent.wire.messagepack_codec import AtMost, Range, omitted
 
@@ -21,8 +21,7 @@ NotationBits = Annotated[int, Range(0, 2**32 - 1)]
 """An ``agent.logic.bundles.notation.Notation``."""
 
 
-@dataclass(frozen=True, slots=True)
-class ColumnInfo:
+class ColumnInfo(Struct):
     """A column without its cells."""
 
     name: Annotated[str, AtMost(NAME_CHARS_MAX)]
@@ -43,8 +42,7 @@ class ColumnInfo:
 Columns = Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_MAX + 1)]
 
 
-@dataclass(frozen=True, slots=True)
-class SiteWarning:
+class SiteWarning(Struct):
     """Something about a site, or region, that the job's author should know."""
 
     site: Site
@@ -56,8 +54,7 @@ Misfits = Annotated[tuple[Site, ...], AtMost(MISFITS_MAX)]
 Warnings = Annotated[tuple[SiteWarning, ...], AtMost(WARNINGS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class DataReport:
+class DataReport(Struct):
     """How a job's code has used a site's data."""
 
     columns: Columns
@@ -73,8 +70,7 @@ class DataReport:
     """In a region's report: as in ``DataCheck``."""
 
 
-@dataclass(frozen=True, slots=True)
-class DataCheck:
+class DataCheck(Struct):
     """The outcome of comparing the sites' reports, up to and including one round."""
 
     columns: Columns

@@ -1,8 +1,9 @@
 """Orders to erase a person at all sites, what each site states about them, and the calls that carry both."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Annotated, Final, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Identifier, Name, Passport
 from agent.wire.messagepack_codec import AtMost, Length, Range
@@ -27,8 +28,7 @@ Envelope = Annotated[bytes, AtMost(40)]
 State = Literal["done", "working", "incomplete", "declined"]
 
 
-@dataclass(frozen=True, slots=True)
-class SearchTerms:
+class SearchTerms(Struct):
     """How the key is searched for."""
 
     dataset: Name
@@ -39,15 +39,13 @@ class SearchTerms:
     unsearchable: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Roster:
+class Roster(Struct):
     """The sites at the time of an order, each with its name and the beginning of its id."""
 
     sites: Annotated[tuple[tuple[Name, Annotated[bytes, Length(SITE_PREFIX_BYTES)]], ...], AtMost(MEMBERS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class Order:
+class Order(Struct):
     """Every member may have it. Only its random secret leads to the person's key."""
 
     cluster: Identifier
@@ -66,16 +64,14 @@ class Order:
     sealed_key: Annotated[bytes, AtMost(2048)] = b""
 
 
-@dataclass(frozen=True, slots=True)
-class SignedOrder:
+class SignedOrder(Struct):
     """A packed ``Order`` with its officer's signature."""
 
     body: Annotated[bytes, AtMost(8192)]
     signature: Signature
 
 
-@dataclass(frozen=True, slots=True)
-class Statement:
+class Statement(Struct):
     """What a site says about an order. It has neither counts nor cells."""
 
     order: OrderId
@@ -85,8 +81,7 @@ class Statement:
     reason: Annotated[str, AtMost(REASON_CHARS_MAX)] = ""
 
 
-@dataclass(frozen=True, slots=True)
-class SignedStatement:
+class SignedStatement(Struct):
     """A packed ``Statement``, which anybody can verify with the cluster's root certificate."""
 
     body: bytes
@@ -94,8 +89,7 @@ class SignedStatement:
     passport: Passport
 
 
-@dataclass(frozen=True, slots=True)
-class ErasureOrdered:
+class ErasureOrdered(Struct):
     """Delivers an order, also again. The reply is ``ErasureRecords`` with statements."""
 
     order: SignedOrder
@@ -108,8 +102,7 @@ class ErasureOrdered:
     """The site searches again if its erasure is not complete."""
 
 
-@dataclass(frozen=True, slots=True)
-class ErasureRecords:
+class ErasureRecords(Struct):
     """As a call, what the receiver is to keep. As a reply, what was asked for."""
 
     orders: Annotated[tuple[SignedOrder, ...], AtMost(BATCH_MAX)] = ()
@@ -117,8 +110,7 @@ class ErasureRecords:
     statements: Annotated[tuple[SignedStatement, ...], AtMost(STATEMENTS_MAX)] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class OrdersWanted:
+class OrdersWanted(Struct):
     """Asks for ``ErasureRecords`` with these orders, or without any for an ``OrderList``."""
 
     ids: OrderIds = ()
@@ -126,8 +118,7 @@ class OrdersWanted:
     """Of the ids of the caller's orders."""
 
 
-@dataclass(frozen=True, slots=True)
-class OrderList:
+class OrderList(Struct):
     """The orders that a site has."""
 
     ids: Annotated[tuple[OrderId, ...], AtMost(ORDERS_MAX)] | None
@@ -136,15 +127,13 @@ class OrderList:
     """Since its start, the site has caught up with the orders of the fleet."""
 
 
-@dataclass(frozen=True, slots=True)
-class SecretsWanted:
+class SecretsWanted(Struct):
     """A site asks this only for orders to which its settings consent."""
 
     ids: OrderIds
 
 
-@dataclass(frozen=True, slots=True)
-class OrderSecrets:
+class OrderSecrets(Struct):
     """For each order its secret, or else the caller's envelope, as far as the site has them and residency allows."""
 
     secrets: Annotated[tuple[tuple[OrderId, Envelope], ...], AtMost(BATCH_MAX)] = field(repr=False)

@@ -4,9 +4,9 @@ Both ends always have the same version, so these may change freely.
 """
 
 import hashlib
-from dataclasses import dataclass
 from typing import Annotated, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.read_only_dataclass import read_only
 from agent.wire.catalog_documents import BlobDigest, Policy
 from agent.wire.documents.application import ApplicationEntry
@@ -53,8 +53,7 @@ BEING_FETCHED, BEING_READ, BEING_LOADED = "being fetched", "its code is being re
 """Reasons of a ``LocalModel`` that will be ready in a moment."""
 
 
-@dataclass(frozen=True, slots=True)
-class LocalModel:
+class LocalModel(Struct):
     """A model version that this site is to serve."""
 
     key: ModelKey
@@ -89,8 +88,7 @@ class LocalModel:
         return not self.is_ready and self.reason in ("", BEING_READ, BEING_LOADED)
 
 
-@dataclass(frozen=True, slots=True)
-class KnownModel:
+class KnownModel(Struct):
     """A published model version, served here or elsewhere."""
 
     key: ModelKey
@@ -133,8 +131,7 @@ class KnownModel:
         return KINDS[self.kind_name]
 
 
-@dataclass(frozen=True, slots=True)
-class RemoteSite:
+class RemoteSite(Struct):
     """Another site that may answer requests."""
 
     site: Site
@@ -199,8 +196,7 @@ Beyond that, the earliest readers are dropped.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class BlobLabel:
+class BlobLabel(Struct):
     """A blob that members may fetch here, and the jurisdictions it may go to (empty = any)."""
 
     manifest: BlobDigest
@@ -209,16 +205,14 @@ class BlobLabel:
     """For an update: the only sites that may fetch it."""
 
 
-@dataclass(frozen=True, slots=True)
-class MovedSite:
+class MovedSite(Struct):
     """Where a site is now; certificates from before its move are valid for some more days."""
 
     site: Site
     jurisdiction: Name
 
 
-@dataclass(frozen=True, slots=True)
-class ViewChange:
+class ViewChange(Struct):
     """The state of this site, and the entries of the gateway's view that are new, changed or gone."""
 
     site: Site
@@ -256,8 +250,7 @@ class ViewChange:
     moved: tuple[MovedSite, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class AttachWorker:
+class AttachWorker(Struct):
     """A model worker is ready. Descriptors: [doorbell socket (SOCK_SEQPACKET), shared memory]."""
 
     index: int
@@ -272,8 +265,7 @@ class AttachWorker:
     """The code gets rows of a data set, so it may call only local models that are neither code nor upstream."""
 
 
-@dataclass(frozen=True, slots=True)
-class DetachWorker:
+class DetachWorker(Struct):
     """A model worker has ended: fail its requests at once (503, or retry at another site)."""
 
     index: int
@@ -281,8 +273,7 @@ class DetachWorker:
     """A person or program ended it, so its requests were not the cause and may be retried."""
 
 
-@dataclass(frozen=True, slots=True)
-class WorkerHolds:
+class WorkerHolds(Struct):
     """All models that a worker has loaded; also sent after each ``AttachWorker``."""
 
     index: int
@@ -292,32 +283,28 @@ class WorkerHolds:
     """For an upstream model: ``server_group`` and ``requests`` of ``ModelLoaded``."""
 
 
-@dataclass(frozen=True, slots=True)
-class MovableModels:
+class MovableModels(Struct):
     """The models that may be without a worker for a while, and are loaded again when requests wait for them."""
 
     models: Annotated[tuple[tuple[ModelKey, bool], ...], AtMost(DOCUMENTS_MAX)] = ()
     """Each with whether it has dedicated workers."""
 
 
-@dataclass(frozen=True, slots=True)
-class Audited:
+class Audited(Struct):
     """The audit entry of ``call`` is on disk; with an ``error`` the request must not be sent."""
 
     call: Counter
     error: Text
 
 
-@dataclass(frozen=True, slots=True)
-class Chained:
+class Chained(Struct):
     """The audit chain has the journal's records up to ``journaled``; with an ``error`` it does not have them yet."""
 
     journaled: Counter
     error: Text = ""
 
 
-@dataclass(frozen=True, slots=True)
-class KeyClaimed:
+class KeyClaimed(Struct):
     """The idempotency key of ``call`` is on disk; with an ``error`` the request must not run."""
 
     call: Counter
@@ -325,8 +312,7 @@ class KeyClaimed:
     error: Text
 
 
-@dataclass(frozen=True, slots=True)
-class RepositoryAnswered:
+class RepositoryAnswered(Struct):
     """Result of ``RepositoryAsked``; a view that includes the change was sent before."""
 
     call: Counter
@@ -335,8 +321,7 @@ class RepositoryAnswered:
     error: Text
 
 
-@dataclass(frozen=True, slots=True)
-class ApplicationToken:
+class ApplicationToken(Struct):
     """A valid token of an application."""
 
     name: Name
@@ -355,8 +340,7 @@ class ApplicationToken:
     """Where sites accept a token of the fleet; empty: everywhere."""
 
 
-@dataclass(frozen=True, slots=True)
-class Applications:
+class Applications(Struct):
     """All valid tokens and active entries; replaces the former ones. Sent before the first view.
 
     The gateway confirms with ``ApplicationsTaken``, so that an operator who revokes a token knows
@@ -374,25 +358,21 @@ class Applications:
     """Tokens of the fleet that are valid only in other jurisdictions. They are refused with that reason."""
 
 
-@dataclass(frozen=True, slots=True)
-class ControlMetrics:
+class ControlMetrics(Struct):
     """Metrics of the control process, in the Prometheus text format."""
 
     text: Annotated[str, AtMost(65_536)]
 
 
-@dataclass(frozen=True, slots=True)
-class CertificateRenewed:
+class CertificateRenewed(Struct):
     """The identity folder has a renewed certificate: use it for new connections."""
 
 
-@dataclass(frozen=True, slots=True)
-class CloseRelayed:
+class CloseRelayed(Struct):
     """The site allows fewer relays now: end all its connections through relays."""
 
 
-@dataclass(frozen=True, slots=True)
-class StopServing:
+class StopServing(Struct):
     """Finish requests in progress, refuse new ones, and exit."""
 
     within_s: Annotated[float, Range(0.0, 3600.0)]
@@ -401,8 +381,7 @@ class StopServing:
     """Another gateway takes over the socket for applications: leave new connections to it, and refuse nobody."""
 
 
-@dataclass(frozen=True, slots=True)
-class DialEnded:
+class DialEnded(Struct):
     """Answers ``DialAsked``: with the socket as its descriptor, or else with the error."""
 
     call: Counter
@@ -416,8 +395,7 @@ class DialEnded:
     relay: Site | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Adopt:
+class Adopt(Struct):
     """Serve a connection as if the data port had accepted it. Descriptors: [its socket]."""
 
     is_member: bool
@@ -425,8 +403,7 @@ class Adopt:
     relay: Site | None
 
 
-@dataclass(frozen=True, slots=True)
-class RelayStarted:
+class RelayStarted(Struct):
     """Copy between two sockets, then answer ``RelayEnded``. Descriptors: [the caller's, its target's]."""
 
     number: Counter
@@ -435,8 +412,7 @@ class RelayStarted:
 
 
 # --- gateway -> control --------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class GatewayReady:
+class GatewayReady(Struct):
     """All listeners are bound."""
 
     http_port: Port
@@ -448,16 +424,14 @@ class GatewayReady:
     """0: metrics are on the applications' port only."""
 
 
-@dataclass(frozen=True, slots=True)
-class DialAsked:
+class DialAsked(Struct):
     """Connect to the gateway of a member; answered with ``DialEnded``."""
 
     call: Counter
     site: Site
 
 
-@dataclass(frozen=True, slots=True)
-class RelayEnded:
+class RelayEnded(Struct):
     """The connection of ``RelayStarted`` is closed."""
 
     number: Counter
@@ -465,8 +439,7 @@ class RelayEnded:
     bytes_back: Counter
 
 
-@dataclass(frozen=True, slots=True)
-class RelayDoubted:
+class RelayDoubted(Struct):
     """A request hears nothing through this relay: probe it now."""
 
     site: Site
@@ -490,23 +463,20 @@ class AuditForward:
     """Name of the site that relays it; empty if none does."""
 
 
-@dataclass(frozen=True, slots=True)
-class ClaimKey:
+class ClaimKey(Struct):
     """A request with this idempotency key is about to run: store the key, then answer ``KeyClaimed``."""
 
     call: Counter
     key: IdempotencyKey
 
 
-@dataclass(frozen=True, slots=True)
-class ReleaseKey:
+class ReleaseKey(Struct):
     """The request of a claimed key did not run: forget the key."""
 
     key: IdempotencyKey
 
 
-@dataclass(frozen=True, slots=True)
-class AuditBlob:
+class AuditBlob(Struct):
     """Chunks of a blob are about to be sent to ``receiver``: write the audit entry, then answer ``Audited``."""
 
     call: Counter
@@ -519,15 +489,13 @@ class AuditBlob:
     relay: Name = ""
 
 
-@dataclass(frozen=True, slots=True)
-class BlobUnreadable:
+class BlobUnreadable(Struct):
     """A blob was found damaged while it was read for another site."""
 
     blob: BlobDigest
 
 
-@dataclass(frozen=True, slots=True)
-class AuditRefusal:
+class AuditRefusal(Struct):
     """Equal requests that labels or policies forbid; see ``agent.logic.audit.refusals.RefusedRequests``."""
 
     site: Site
@@ -551,30 +519,26 @@ class AuditOutcome:
     """HTTP status, or why there is none."""
 
 
-@dataclass(frozen=True, slots=True)
-class AuditRecords:
+class AuditRecords(Struct):
     """Entries that the audit journal has. No request waits for them, and the reply is ``Chained``."""
 
     records: Annotated[bytes, AtMost(AUDIT_RECORDS_BYTES_MAX)]
     """Consecutive records, as in the file (``audit.write_ahead_journal_format``)."""
 
 
-@dataclass(frozen=True, slots=True)
-class AuditRecordsWanted:
+class AuditRecordsWanted(Struct):
     """Somebody reads the audit log. The gateway sends its ``AuditRecords`` at once, and then returns this message."""
 
     call: Counter
 
 
-@dataclass(frozen=True, slots=True)
-class WorkerStuck:
+class WorkerStuck(Struct):
     """A worker that runs the code of a model has not answered after the request's deadline: end it."""
 
     index: int
 
 
-@dataclass(frozen=True, slots=True)
-class RepositoryAsked:
+class RepositoryAsked(Struct):
     """An application asks to load or unload a model here; answered with ``RepositoryAnswered``."""
 
     call: Counter
@@ -584,20 +548,17 @@ class RepositoryAsked:
     """The application, for a person."""
 
 
-@dataclass(frozen=True, slots=True)
-class ApplicationsTaken:
+class ApplicationsTaken(Struct):
     """The tokens of ``call`` are used from now on."""
 
     call: Counter
 
 
-@dataclass(frozen=True, slots=True)
-class MetricsAsked:
+class MetricsAsked(Struct):
     """Somebody reads the metrics; answered with ``ControlMetrics``."""
 
 
-@dataclass(frozen=True, slots=True)
-class PeerKnown:
+class PeerKnown(Struct):
     """A site that failed requests recently, or was checked because its record says that it cannot be called."""
 
     site: Site
@@ -608,8 +569,7 @@ class PeerKnown:
     """Why it cannot be called at all; empty if it can."""
 
 
-@dataclass(frozen=True, slots=True)
-class FailingModel:
+class FailingModel(Struct):
     """A model that fails this site's requests, here or at another site."""
 
     site: Site
@@ -625,8 +585,7 @@ class FailingModel:
     """A request would probably fail there now, and none is due as its trial."""
 
 
-@dataclass(frozen=True, slots=True)
-class PairKnown:
+class PairKnown(Struct):
     """How late a site has recently answered requests for one model."""
 
     site: Site
@@ -653,8 +612,7 @@ class LoadKnown:
     age_s: float
 
 
-@dataclass(frozen=True, slots=True)
-class TextAsked:
+class TextAsked(Struct):
     """The last request to a language model that came to this site."""
 
     key: ModelKey
@@ -665,8 +623,7 @@ class TextAsked:
     """How much of the prompt some sites had read before."""
 
 
-@dataclass(frozen=True, slots=True)
-class Counted:
+class Counted(Struct):
     """Requests of one model version at this site since the gateway started, or since the last message."""
 
     key: ModelKey
@@ -684,8 +641,7 @@ class Counted:
     """These three as in ``catalog.rollout_gates.RequestCounts``."""
 
 
-@dataclass(frozen=True, slots=True)
-class Traffic:
+class Traffic(Struct):
     """Counts since the gateway started; sent when changed, at most once a second."""
 
     requests: Counter
@@ -720,8 +676,7 @@ class Traffic:
     failing: Annotated[tuple[FailingModel, ...], AtMost(KNOWN_MAX)] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class ViewInUse:
+class ViewInUse(Struct):
     """Tells which models the gateway serves to other sites by its current view; sent when that changes."""
 
     models: Annotated[tuple[ModelKey, ...], AtMost(DOCUMENTS_MAX)]
@@ -729,15 +684,13 @@ class ViewInUse:
     is_draining: bool
 
 
-@dataclass(frozen=True, slots=True)
-class ModelsUsed:
+class ModelsUsed(Struct):
     """Requests of this site's models since the last message of this kind; only models that had any."""
 
     counted: Annotated[tuple[Counted, ...], AtMost(KNOWN_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class RequestsEnded:
+class RequestsEnded(Struct):
     """For the site's history: the requests since the last message of this kind. An idle gateway sends it too."""
 
     took_ms: Counter

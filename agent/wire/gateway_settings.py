@@ -1,12 +1,10 @@
 """The first message to the gateway; ``live_settings`` says what happens if it is sent again."""
 
-from dataclasses import dataclass
-
+from agent.foundation.frozen_struct import Struct
 from agent.wire.live_settings import live
 
 
-@dataclass(frozen=True, slots=True)
-class GatewayLimits:
+class GatewayLimits(Struct):
     """Limits set by the operator."""
 
     request_bytes_max: int = 64 << 20
@@ -28,8 +26,7 @@ class GatewayLimits:
     """With up to this many simultaneous runs, all runs go to the first model worker and may use the idle cores."""
 
 
-@dataclass(frozen=True, slots=True)
-class GatewaySettings:
+class GatewaySettings(Struct):
     """All that the gateway needs to start. Port 0 means any free one, and an empty path means none."""
 
     identity_dir: str

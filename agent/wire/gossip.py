@@ -1,8 +1,8 @@
 """Gossip messages; ``agent.logic.identity.gossip_encryption`` encrypts them."""
 
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import Document
 from agent.wire.membership_records import Counter, PackedCoordinate, Signed, Site, Vitals
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
@@ -10,8 +10,7 @@ from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
 Rumors = Annotated[tuple[Signed, ...], AtMost(16)]
 
 
-@dataclass(frozen=True, slots=True)
-class Ping:
+class Ping(Struct):
     """Asks whether the receiver is alive (SWIM section 3.1); ``rumors`` are piggybacked (section 4.1)."""
 
     number: Counter
@@ -22,8 +21,7 @@ class Ping:
     """CRC-32 of the sender's two digests (``Vitals``); None: an older version."""
 
 
-@dataclass(frozen=True, slots=True)
-class Ack:
+class Ack(Struct):
     """Answers the ping ``number``; ``subject`` is the probed site, another one after a PingRequest."""
 
     number: Counter
@@ -38,16 +36,14 @@ class Ack:
     """How long the ping waited at the sender's machine before it was read. Not sent before 0.5."""
 
 
-@dataclass(frozen=True, slots=True)
-class Nack:
+class Nack(Struct):
     """The sender got the PingRequest but has no ack from the subject yet (Lifeguard section 4.1)."""
 
     number: Counter
     rumors: Rumors = ()
 
 
-@dataclass(frozen=True, slots=True)
-class PingRequest:
+class PingRequest(Struct):
     """Asks the receiver to probe ``subject`` (SWIM section 3.1, ping-req)."""
 
     number: Counter
@@ -55,15 +51,13 @@ class PingRequest:
     rumors: Rumors = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Gossip:
+class Gossip(Struct):
     """Rumors only, sent when there is news between probes."""
 
     rumors: Rumors = ()
 
 
-@dataclass(frozen=True, slots=True)
-class CatalogChange:
+class CatalogChange(Struct):
     """The sender's catalog or trust log has just changed."""
 
     vitals: Vitals

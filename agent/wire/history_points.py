@@ -5,10 +5,10 @@ was really measured, by the monotonic clock. Rates are sums over that time, and 
 wall clock distorts them.
 """
 
-from dataclasses import dataclass
 from operator import add
 from typing import Annotated, Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.messagepack_codec import AtMost, Range
 from agent.wire.origin import ORIGINS_MAX, Origin
 
@@ -27,8 +27,7 @@ Count = Annotated[int, Range(0, 1 << 36)]
 """A number of requests, limited so that the sum of whatever other sites claim still fits into 64 bits."""
 
 
-@dataclass(frozen=True, slots=True)
-class Requests:
+class Requests(Struct):
     """Requests that have ended."""
 
     failed: Count = 0
@@ -78,8 +77,7 @@ class Requests:
 NO_REQUESTS: Final = Requests()
 
 
-@dataclass(frozen=True, slots=True)
-class Point:
+class Point(Struct):
     """What happened at a site within some time."""
 
     own: Requests = NO_REQUESTS
@@ -128,8 +126,7 @@ def highest(one: float | None, other: float | None) -> float | None:
     return other if one is None else one if other is None else max(one, other)
 
 
-@dataclass(frozen=True, slots=True)
-class Curve:
+class Curve(Struct):
     """A site's answer to the question ``history``."""
 
     now_s: Amount

@@ -1,8 +1,8 @@
 """What a home tells a guest on their WebSocket, besides gossip packets."""
 
-from dataclasses import dataclass
 from typing import Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Address, Counter, Site
 from agent.wire.messagepack_codec import Tagged
 
@@ -10,8 +10,7 @@ MESSAGE_MARK: Final = b"\0"
 """Precedes these messages; no gossip packet starts with it."""
 
 
-@dataclass(frozen=True, slots=True)
-class CallBack:
+class CallBack(Struct):
     """A member wants a connection: connect to ``to`` and name ``number``."""
 
     number: Counter

@@ -4,10 +4,10 @@ The agent writes an ``InstallerOrder``, of which the installer trusts only the s
 holds the outcome for the agent, and the point at which to resume after a power failure.
 """
 
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import Document
 from agent.wire.limits import TRUST_ENTRIES_MAX
 from agent.wire.membership_records import Counter, Identifier, Name, PackedTrustLog
@@ -24,8 +24,7 @@ REMOVED_MAX = 1000
 """Number of removed admins that earlier versions can read; they ignore the field with the others."""
 
 
-@dataclass(frozen=True, slots=True)
-class InstallerOrder:
+class InstallerOrder(Struct):
     """What the agent asks the installer to do."""
 
     document: Document
@@ -54,8 +53,7 @@ class Phase(IntEnum):
     """Nothing was changed."""
 
 
-@dataclass(frozen=True, slots=True)
-class Journal:
+class Journal(Struct):
     """The last order and what has become of it."""
 
     attempt: Annotated[bytes, AtMost(8)] = b""

@@ -1,9 +1,9 @@
 """What sites, gateways and coordinators tell each other about the limits of applications."""
 
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import Annotated, Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Counter, Name
 from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
 
@@ -32,8 +32,7 @@ Seconds = Annotated[float, Range(0.0, 8e9)]
 Period = Annotated[int, Range(0, 10_000_000)]
 
 
-@dataclass(frozen=True, slots=True)
-class Count:
+class Count(Struct):
     """A site's use of one limit."""
 
     limit: Limit
@@ -49,8 +48,7 @@ class Count:
     """The fleet's use of a quota according to the last grant. A new coordinator begins with it."""
 
 
-@dataclass(frozen=True, slots=True)
-class SlotClaim:
+class SlotClaim(Struct):
     """A site's need for slots of ``requests_at_once``."""
 
     size: Counter
@@ -61,8 +59,7 @@ class SlotClaim:
     """The most that the site runs until it has the answer."""
 
 
-@dataclass(frozen=True, slots=True)
-class SlotGrant:
+class SlotGrant(Struct):
     """The answer to a ``SlotClaim``."""
 
     slots: Counter
@@ -73,8 +70,7 @@ class SlotGrant:
     """Other sites have been asked for their idle slots, so the site should claim again before it refuses requests."""
 
 
-@dataclass(frozen=True, slots=True)
-class LimitReport:
+class LimitReport(Struct):
     """What one application has used at one site."""
 
     application: Name
@@ -97,8 +93,7 @@ class LimitReport:
     """None without ``requests_at_once``, and from a site of 0.5."""
 
 
-@dataclass(frozen=True, slots=True)
-class Balance:
+class Balance(Struct):
     """The fleet's use of one limit."""
 
     limit: Limit
@@ -111,8 +106,7 @@ class Balance:
 Balances = Annotated[tuple[Balance, ...], AtMost(len(Limit))]
 
 
-@dataclass(frozen=True, slots=True)
-class Grant:
+class Grant(Struct):
     """A coordinator's answer to the report with this run and number."""
 
     application: Name
@@ -133,51 +127,44 @@ class Grant:
     """None if the report had no claim, and from a coordinator of 0.5."""
 
 
-@dataclass(frozen=True, slots=True)
-class LimitReports:
+class LimitReports(Struct):
     """From a gateway to its control process, and from there to a coordinator, which replies with ``Grants``."""
 
     reports: Annotated[tuple[LimitReport, ...], AtMost(BATCH_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class Grants:
+class Grants(Struct):
     """Lacks the applications whose limits the coordinator does not know yet."""
 
     grants: Annotated[tuple[Grant, ...], AtMost(BATCH_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class ReportsWanted:
+class ReportsWanted(Struct):
     """Tells a site that its grants are outdated. It reports, and gives up its idle slots."""
 
     applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class LimitsResumed:
+class LimitsResumed(Struct):
     """Gives a new gateway the last reports of the one before, and any gateway the kind of the site's link."""
 
     is_metered: bool
     reports: Annotated[tuple[LimitReport, ...], AtMost(BATCH_MAX)] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class CoordinatorUnheard:
+class CoordinatorUnheard(Struct):
     """Tells a gateway that its reports will probably get no answer: the site does not hear their coordinator."""
 
     applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class BalancesWanted:
+class BalancesWanted(Struct):
     """Asks a coordinator on behalf of an operator; it replies with ``Statements``."""
 
     applications: Annotated[tuple[Name, ...], AtMost(BATCH_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class Statement:
+class Statement(Struct):
     """The fleet's use of one application's limits."""
 
     application: Name
@@ -186,8 +173,7 @@ class Statement:
     """False while the stored usage of some site has not been read, so that more of a quota may be used."""
 
 
-@dataclass(frozen=True, slots=True)
-class Statements:
+class Statements(Struct):
     """Lacks the applications whose residency does not include the caller."""
 
     statements: Annotated[tuple[Statement, ...], AtMost(BATCH_MAX)]

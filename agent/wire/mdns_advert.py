@@ -4,9 +4,8 @@ Anybody on the LAN can forge it, so it only gives an address to try; TLS verifie
 record that does not match this format exactly is ignored.
 """
 
-from dataclasses import dataclass
-
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 
 TEXT_BYTES_MAX = 400
@@ -20,8 +19,7 @@ _VERSION = "1"
 _PRINTABLE = range(0x20, 0x7F)
 
 
-@dataclass(frozen=True, slots=True)
-class Advert:
+class Advert(Struct):
     """A site's announcement, without its addresses."""
 
     cluster: str

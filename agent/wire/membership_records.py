@@ -5,10 +5,10 @@ passed on unchanged, so no site can speak for another. Jurisdiction, region, tie
 here but in the certificate signed by an issuer (``Passport``).
 """
 
-from dataclasses import dataclass
 from enum import IntEnum, IntFlag
 from typing import Annotated, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.wire.limits import (
     ADDRESSES_MAX,
@@ -42,8 +42,7 @@ Jurisdictions = Annotated[tuple[Name, ...], AtMost(64)]
 """Allowed jurisdictions; empty means anywhere."""
 
 
-@dataclass(frozen=True, slots=True)
-class Endpoint:
+class Endpoint(Struct):
     """Address of a site: ``mesh_port`` is for gossip (UDP) and calls (TCP), ``data_port`` for its gateway."""
 
     host: Annotated[str, AtMost(64)]
@@ -51,8 +50,7 @@ class Endpoint:
     data_port: Port
 
 
-@dataclass(frozen=True, slots=True)
-class Address:
+class Address(Struct):
     """An IP address or a DNS name, and the port there that leads to a site's mesh port."""
 
     host: Annotated[str, AtMost(64)]
@@ -74,8 +72,7 @@ class Device(IntEnum):
     """The CPU, although the model should run on the site's GPU."""
 
 
-@dataclass(frozen=True, slots=True)
-class Served:
+class Served(Struct):
     """One model version that a site serves or refuses."""
 
     key: Annotated[bytes, Length(8)]
@@ -153,8 +150,7 @@ class Comparison(IntEnum):
     NOT_BETTER = 4
 
 
-@dataclass(frozen=True, slots=True)
-class RolloutProgress:
+class RolloutProgress(Struct):
     """A site's progress in one rollout; other sites continue or roll back accordingly."""
 
     rollout: Annotated[bytes, Length(8)]
@@ -195,8 +191,7 @@ INVENTORY_CHANGES_MAX = 24
 """Only as many as fit are sent; there are usually fewer in the 0.2 s between two records."""
 
 
-@dataclass(frozen=True, slots=True)
-class InventoryHead:
+class InventoryHead(Struct):
     """Digest and latest changes of a model list that is too long for the record (``wire/model_inventory.py``)."""
 
     digest: Annotated[bytes, Length(INVENTORY_DIGEST_BYTES)]
@@ -242,8 +237,7 @@ class Feature(IntFlag):
     STANDING_TREES = 32768
 
 
-@dataclass(frozen=True, slots=True)
-class SiteRecord:
+class SiteRecord(Struct):
     """A site's signed description of itself.
 
     ``sequence`` rises with every record, also across restarts (its high 32 bits are the boot
@@ -307,8 +301,7 @@ LoadPercent = Annotated[int, Range(0, LOAD_PERCENT_MAX)]
 """Share of a site's inference slots in use: 0 = idle, 100 = full, above = requests are waiting."""
 
 
-@dataclass(frozen=True, slots=True)
-class Vitals:
+class Vitals(Struct):
     """What changes too often for a record; a site tells it only to those that it talks to anyway."""
 
     load_percent: LoadPercent
@@ -318,8 +311,7 @@ class Vitals:
     """Digest of the living sites and their records, minor changes aside."""
 
 
-@dataclass(frozen=True, slots=True)
-class Accusation:
+class Accusation(Struct):
     """One site's statement that another does not answer (suspicion in SWIM).
 
     It counts only against this incarnation; a record with a higher one refutes it.
@@ -335,8 +327,7 @@ class Accusation:
 STATEMENTS = Tagged({1: SiteRecord, 2: Accusation})
 
 
-@dataclass(frozen=True, slots=True)
-class Signed:
+class Signed(Struct):
     """A statement as the exact bytes that were signed, to be passed on unchanged."""
 
     body: Annotated[bytes, AtMost(RUMOR_BYTES_MAX)]
@@ -344,8 +335,7 @@ class Signed:
     signature: Signature
 
 
-@dataclass(frozen=True, slots=True)
-class Passport:
+class Passport(Struct):
     """A site's certificate chain (DER): the site's, its issuer's; the root is not included."""
 
     chain: Chain

@@ -6,9 +6,9 @@ sender.
 """
 
 import math
-from dataclasses import dataclass
 from typing import Annotated, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.audit_witness_messages import Receipt, Testimony
 from agent.wire.backup_messages import (
     BackupCall,
@@ -97,8 +97,7 @@ ByClass = Annotated[tuple[Counter, ...], AtMost(10_000)]
 Sum = Annotated[float, Range(0.0, math.inf)]
 
 
-@dataclass(frozen=True, slots=True)
-class MetricCounts:
+class MetricCounts(Struct):
     """Sums over held-out rows, from which the built-in metrics follow (``agent.logic.training.built_in_metrics``)."""
 
     rows: Counter
@@ -135,8 +134,7 @@ PackedHeads = Annotated[bytes, AtMost(MEMBER_HEAD_BYTES * MEMBERS_MAX)]
 """Heads of members, joined (``agent.logic.site.mesh.member_tree``)."""
 
 
-@dataclass(frozen=True, slots=True)
-class MemberHead:
+class MemberHead(Struct):
     """The newest record of one member that the sender knows."""
 
     site: Site
@@ -146,8 +144,7 @@ class MemberHead:
     older version."""
 
 
-@dataclass(frozen=True, slots=True)
-class DocumentHead:
+class DocumentHead(Struct):
     """The version of one document that the sender knows."""
 
     key: Key
@@ -162,8 +159,7 @@ TrustEntries = Annotated[tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], 
 """Packed trust log entries (``agent.logic.identity.trust_log_entries``), each after those it builds on."""
 
 
-@dataclass(frozen=True, slots=True)
-class TrustHeads:
+class TrustHeads(Struct):
     """Which trust log entries the sender knows."""
 
     height: Annotated[int, Range(0, TRUST_ENTRIES_MAX)]
@@ -176,8 +172,7 @@ class TrustHeads:
     """The sender can store no more entries, so send none."""
 
 
-@dataclass(frozen=True, slots=True)
-class Introduction:
+class Introduction(Struct):
     """A member's record, and the passport that proves its identity."""
 
     passport: Passport
@@ -185,8 +180,7 @@ class Introduction:
     record: Signed
 
 
-@dataclass(frozen=True, slots=True)
-class SyncRequest:
+class SyncRequest(Struct):
     """Lists what the caller knows, so that the receiver can reply with what it lacks."""
 
     me: Introduction
@@ -214,8 +208,7 @@ class SyncRequest:
     member_heads: PackedHeads = omitted(b"")
 
 
-@dataclass(frozen=True, slots=True)
-class SyncReply:
+class SyncReply(Struct):
     """What the caller lacks, and a list of what the replying site lacks, to be sent with Push."""
 
     members: Annotated[tuple[Introduction, ...], AtMost(MEMBERS_MAX)]
@@ -246,8 +239,7 @@ class SyncReply:
     """Replaces ``wanted_members``: the replying site's heads of the members of which the caller knows more."""
 
 
-@dataclass(frozen=True, slots=True)
-class Push:
+class Push(Struct):
     """What the receiver said it lacks."""
 
     members: Annotated[tuple[Introduction, ...], AtMost(MEMBERS_MAX)]
@@ -255,13 +247,11 @@ class Push:
     trust_entries: TrustEntries = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Done:
+class Done(Struct):
     """The call was carried out."""
 
 
-@dataclass(frozen=True, slots=True)
-class Declined:
+class Declined(Struct):
     """The call was understood and not carried out."""
 
     reason: Annotated[str, AtMost(400)]
@@ -270,8 +260,7 @@ class Declined:
 
 
 # --- the register (CASPaxos) ---------------------------------------------------------------------
-@dataclass(frozen=True, slots=True, order=True)
-class Ballot:
+class Ballot(Struct, order=True):
     """Totally ordered; ``proposer`` is unique for ever (site, boot epoch, nonce)."""
 
     number: Annotated[int, Range(0, 2**62)]
@@ -281,16 +270,14 @@ class Ballot:
 Value = Annotated[bytes, AtMost(REGISTER_VALUE_BYTES_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class Prepare:
+class Prepare(Struct):
     """CASPaxos phase 1."""
 
     job: JobName
     ballot: Ballot
 
 
-@dataclass(frozen=True, slots=True)
-class Promise:
+class Promise(Struct):
     """The acceptor will refuse lower ballots. ``value`` is what it accepted last, with ballot ``accepted``."""
 
     ballot: Ballot
@@ -298,8 +285,7 @@ class Promise:
     value: Value | None
 
 
-@dataclass(frozen=True, slots=True)
-class Accept:
+class Accept(Struct):
     """CASPaxos phase 2."""
 
     job: JobName
@@ -307,22 +293,19 @@ class Accept:
     value: Value
 
 
-@dataclass(frozen=True, slots=True)
-class Accepted:
+class Accepted(Struct):
     """The acceptor has stored the value on disk."""
 
     ballot: Ballot
 
 
-@dataclass(frozen=True, slots=True)
-class Conflict:
+class Conflict(Struct):
     """The acceptor has promised a higher ballot."""
 
     promised: Ballot
 
 
-@dataclass(frozen=True, slots=True)
-class Read:
+class Read(Struct):
     """Asks for the last accepted value. If a majority answers with the same ballot, it is committed."""
 
     job: JobName
@@ -332,8 +315,7 @@ class Read:
     """The committee's only member, which has lost the register. The caller wants to continue the job."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReadReply:
+class ReadReply(Struct):
     """The last accepted value, if any."""
 
     accepted: Ballot | None
@@ -361,15 +343,13 @@ PEERS_MAX = 10
 """With the aggregator and the committee, as many sources as one fetch takes."""
 
 
-@dataclass(frozen=True, slots=True)
-class UpdateParts:
+class UpdateParts(Struct):
     """Content of a blob that lists the parts of an update, in order."""
 
     parts: Parts
 
 
-@dataclass(frozen=True, slots=True)
-class Notice:
+class Notice(Struct):
     """Tells a site that the job's register has changed; the receiver reads the register to verify it."""
 
     job: JobName
@@ -402,8 +382,7 @@ class Notice:
     """No invitation either: the aggregator of a standing job asks for the rows that would be new in this cycle."""
 
 
-@dataclass(frozen=True, slots=True)
-class NoticeReply:
+class NoticeReply(Struct):
     """Whether this site takes part in the job, or why not."""
 
     participates: bool
@@ -443,15 +422,13 @@ class NoticeReply:
     """The data set's privacy budget does not cover that cycle."""
 
 
-@dataclass(frozen=True, slots=True)
-class Volunteer:
+class Volunteer(Struct):
     """Asks the aggregator to invite the sender again, whatever it has answered before."""
 
     job: JobName
 
 
-@dataclass(frozen=True, slots=True)
-class Offer:
+class Offer(Struct):
     """Offers an update for ``round`` (counted from 1), trained from the parameters ``base``, to be fetched."""
 
     job: JobName
@@ -477,8 +454,7 @@ class Offer:
     """For a secure sum. ``update`` is then the digest of the key; there is nothing to fetch, and no metrics."""
 
 
-@dataclass(frozen=True, slots=True)
-class Withdraw:
+class Withdraw(Struct):
     """The sender will have no update for this round (training failed, data is gone)."""
 
     job: JobName
@@ -493,8 +469,7 @@ class Withdraw:
     """The sender aggregates a region, and that will have no update. Older sites ignore the call, and wait."""
 
 
-@dataclass(frozen=True, slots=True)
-class OfferReply:
+class OfferReply(Struct):
     """``collected``: accepted; ``stale``: the job has moved on, read the register; ``elsewhere``: wrong aggregator."""
 
     outcome: Literal["collected", "stale", "elsewhere"]
@@ -503,8 +478,7 @@ class OfferReply:
 End = Literal["finished", "failed", "cancelled"]
 
 
-@dataclass(frozen=True, slots=True)
-class Buried:
+class Buried(Struct):
     """The job is over and deleted here except for this summary; see ``agent.logic.federation.state.tombstone``."""
 
     job: JobName
@@ -516,8 +490,7 @@ class Buried:
     """Size of the exported model; 0: ``result`` is not a model."""
 
 
-@dataclass(frozen=True, slots=True)
-class Summand:
+class Summand(Struct):
     """One part of one update, and its weight in the mean."""
 
     part: BlobDigest
@@ -529,16 +502,14 @@ class Summand:
     added."""
 
 
-@dataclass(frozen=True, slots=True)
-class LetFetch:
+class LetFetch(Struct):
     """The aggregator names sites that average a part of the round, and may therefore fetch the receiver's update."""
 
     job: JobName
     sites: Annotated[tuple[Site, ...], AtMost(RANGES_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class SumRange:
+class SumRange(Struct):
     """Asks the receiver to fetch one part of all updates of a round and compute their mean.
 
     The reply comes when it is done. A repeated call waits for the same computation.
@@ -554,15 +525,13 @@ class SumRange:
     summands: Annotated[tuple[Summand, ...], AtMost(MEMBERS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class RangeSummed:
+class RangeSummed(Struct):
     """The mean of this part; the caller fetches it."""
 
     range: BlobDigest
 
 
-@dataclass(frozen=True, slots=True)
-class RangeNotSummed:
+class RangeNotSummed(Struct):
     """The mean could not be computed because of these parts."""
 
     missing: Annotated[tuple[BlobDigest, ...], AtMost(MEMBERS_MAX)]
@@ -572,16 +541,14 @@ class RangeNotSummed:
     reason: Annotated[str, AtMost(400)]
 
 
-@dataclass(frozen=True, slots=True)
-class Keep:
+class Keep(Struct):
     """Asks the receiver to fetch and store these blobs before a round that refers to them is committed."""
 
     job: JobName
     blobs: Annotated[tuple[BlobDigest, ...], AtMost(8)]
 
 
-@dataclass(frozen=True, slots=True)
-class Watch:
+class Watch(Struct):
     """Replied to when the job is past (epoch, round), or after 20 s. If the call breaks, read the register."""
 
     job: JobName
@@ -589,8 +556,7 @@ class Watch:
     round: Counter
 
 
-@dataclass(frozen=True, slots=True)
-class TakeOver:
+class TakeOver(Struct):
     """The sender cannot reach the living aggregator of this epoch: take over if you reach both.
 
     If the aggregator itself is the sender, it cannot make the job's first parameters.
@@ -600,8 +566,7 @@ class TakeOver:
     epoch: Counter
 
 
-@dataclass(frozen=True, slots=True)
-class Nominate:
+class Nominate(Struct):
     """Asks the receiver to look at the job, and to claim it if it has no aggregator.
 
     The sender is a committee member that finds no aggregator and cannot aggregate itself. The reply is ``Done`` if the
@@ -611,8 +576,7 @@ class Nominate:
     job: JobName
 
 
-@dataclass(frozen=True, slots=True)
-class StandingWanted:
+class StandingWanted(Struct):
     """Asks a committee member how far the job is, and why it has no aggregator."""
 
     job: JobName
@@ -621,8 +585,7 @@ class StandingWanted:
 DECLINES_TOLD_MAX = 8
 
 
-@dataclass(frozen=True, slots=True)
-class Standing:
+class Standing(Struct):
     """A job as one site sees it."""
 
     committed: Value | None
@@ -641,92 +604,79 @@ class Standing:
     """Reasons of the sites that it has nominated in vain, and how many gave each."""
 
 
-@dataclass(frozen=True, slots=True)
-class Have:
+class Have(Struct):
     """Asks which of these blobs the receiver has completely."""
 
     blobs: Annotated[tuple[BlobDigest, ...], AtMost(256)]
 
 
-@dataclass(frozen=True, slots=True)
-class HaveReply:
+class HaveReply(Struct):
     """One answer per blob, in order."""
 
     held: Annotated[tuple[bool, ...], AtMost(256)]
 
 
-@dataclass(frozen=True, slots=True)
-class IssuerKeyWanted:
+class IssuerKeyWanted(Struct):
     """An operator wants to make the receiver an issuer: create a key and return the request for it."""
 
 
-@dataclass(frozen=True, slots=True)
-class IssuerKeyOffer:
+class IssuerKeyOffer(Struct):
     """A packed ``IssuerRequest`` (``agent.logic.identity.issuer_certification``)."""
 
     request: Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class Testify:
+class Testify(Struct):
     """Asks the receiver to remember where the sender's audit log ends."""
 
     testimony: Testimony
 
 
-@dataclass(frozen=True, slots=True)
-class Witnessed:
+class Witnessed(Struct):
     """The testimony is on disk."""
 
     receipt: Receipt
 
 
-@dataclass(frozen=True, slots=True)
-class ReceiptWanted:
+class ReceiptWanted(Struct):
     """Asks where this site's audit log ended, as far as the receiver has witnessed it."""
 
     site: Site
 
 
-@dataclass(frozen=True, slots=True)
-class ReceiptKnown:
+class ReceiptKnown(Struct):
     """The latest testimony that this site has witnessed."""
 
     receipt: Receipt | None
 
 
-@dataclass(frozen=True, slots=True)
-class InventoriesWanted:
+class InventoriesWanted(Struct):
     """Asks for the model lists of these sites."""
 
     sites: Annotated[tuple[Site, ...], AtMost(INVENTORIES_PER_CALL_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class Inventory:
+class Inventory(Struct):
     """A site's packed model list (``wire/model_inventory.py``)."""
 
     site: Site
     packed: Annotated[bytes, AtMost(INVENTORY_ENTRY_BYTES * INVENTORY_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class ModelReasonWanted:
+class ModelReasonWanted(Struct):
     """Asks why the receiver does not serve a model that it should; answered by ``Declined`` with the reason."""
 
     key: Annotated[bytes, Length(8)]
     """See ``membership_records.Served``."""
 
 
-@dataclass(frozen=True, slots=True)
-class CohortWanted:
+class CohortWanted(Struct):
     """Asks the aggregator who takes part in the job's open round; for display."""
 
     job: JobName
 
 
-@dataclass(frozen=True, slots=True)
-class CohortReportEntry:
+class CohortReportEntry(Struct):
     """A participating site or region, as its aggregator sees it."""
 
     site: Site
@@ -739,28 +689,24 @@ COHORT_TOLD_MAX = 1000
 """More than a person reads."""
 
 
-@dataclass(frozen=True, slots=True)
-class CohortReport:
+class CohortReport(Struct):
     """The participants; missing and failed ones come first."""
 
     members: Annotated[tuple[CohortReportEntry, ...], AtMost(COHORT_TOLD_MAX)]
     waiting_for: Annotated[str, AtMost(400)]
 
 
-@dataclass(frozen=True, slots=True)
-class Inventories:
+class Inventories(Struct):
     """The requested lists that the site knows completely, as many as fit."""
 
     known: Annotated[tuple[Inventory, ...], AtMost(INVENTORIES_PER_CALL_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class DialBack:
+class DialBack(Struct):
     """Asks the receiver to try to connect to the sender's ports, as its record names them."""
 
 
-@dataclass(frozen=True, slots=True)
-class DialedBack:
+class DialedBack(Struct):
     """Result of ``DialBack``."""
 
     closed: Annotated[int, Range(0, 255)]
@@ -769,8 +715,7 @@ class DialedBack:
     """The errors, for a person; empty if there were none."""
 
 
-@dataclass(frozen=True, slots=True)
-class AdminProof:
+class AdminProof(Struct):
     """An admin's answer to a site's challenge (``agent.logic.identity.admin_challenges``)."""
 
     author: Identifier
@@ -779,8 +724,7 @@ class AdminProof:
     signature: Annotated[bytes, Length(64)]
 
 
-@dataclass(frozen=True, slots=True)
-class SiteAsked:
+class SiteAsked(Struct):
     """Asks the receiver one of the questions of ``agent.wire.questions``."""
 
     question: Name
@@ -792,8 +736,7 @@ class SiteAsked:
     """Who asks in the sender's web UI. It is no argument, because admins may send any arguments."""
 
 
-@dataclass(frozen=True, slots=True)
-class SiteAnswered:
+class SiteAnswered(Struct):
     """The answer to ``SiteAsked``."""
 
     body: Annotated[bytes, AtMost(ANSWER_BYTES_MAX)]

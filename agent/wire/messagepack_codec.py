@@ -1,9 +1,9 @@
-"""Packs frozen dataclasses as MessagePack arrays, and unpacks them with type and range checks.
+"""Packs structs and dataclasses as MessagePack arrays, and unpacks them with type and range checks.
 
 All data from outside goes through ``unpack``, which raises ``Malformed`` and nothing else, whatever
 the bytes are.
 
-A dataclass is packed as an array of its fields in order. New fields are only added at the end and
+Each is packed as an array of its fields in order. New fields are only added at the end and
 always have a default: missing ones get the default (older sender), extra ones are ignored (newer
 sender). Trailing fields made with ``omitted`` are only sent if they differ from the default. A
 union of dataclasses is packed by ``Tagged`` as ``[tag, fields]``.
@@ -20,7 +20,7 @@ import enum
 import math
 import types
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, dataclass, field, fields, is_dataclass
+from dataclasses import MISSING, field, fields, is_dataclass
 from functools import cache
 from operator import attrgetter
 from typing import Annotated, Any, Literal, NewType, NoReturn, TypeVar, Union, get_args, get_origin, get_type_hints
@@ -28,6 +28,7 @@ from typing import Annotated, Any, Literal, NewType, NoReturn, TypeVar, Union, g
 import msgpack
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.wire.limits import MESH_BODY_BYTES_MAX, NESTING_MAX
 
 T = TypeVar("T")
@@ -42,23 +43,20 @@ PACKED_BYTES = 4096
 """First size of the packer's buffer. Its default of 256 KiB would be mapped and unmapped for every message."""
 
 
-@dataclass(frozen=True, slots=True)
-class Range:
+class Range(Struct):
     """Limits of a number, both included."""
 
     low: float
     high: float
 
 
-@dataclass(frozen=True, slots=True)
-class Length:
+class Length(Struct):
     """Exact number of bytes, characters or elements."""
 
     exact: int
 
 
-@dataclass(frozen=True, slots=True)
-class AtMost:
+class AtMost(Struct):
     """Largest number of bytes, characters or elements."""
 
     most: int

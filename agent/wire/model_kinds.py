@@ -3,15 +3,16 @@
 Code asks a kind for the decision that it needs, and never compares kinds, so a new row works everywhere.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final, Literal
+
+from agent.foundation.frozen_struct import Struct
 
 HUGE_PAGES: Final = "glibc.malloc.hugetlb=1"
 """Puts the weights of a language model, which are read for each token, into huge pages: tokens come 7 % sooner."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ModelKind:
+class ModelKind(Struct, kw_only=True):
     """One row of ``KINDS``."""
 
     name: str

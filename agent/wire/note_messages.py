@@ -1,8 +1,8 @@
 """Messages with which a site keeps its sealed note at a witness."""
 
-from dataclasses import dataclass
 from typing import Annotated, Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Counter, Identifier, Site
 from agent.wire.messagepack_codec import AtMost
 
@@ -17,16 +17,14 @@ SealedBytes = Annotated[bytes, AtMost(NOTE_BYTES_MAX)]
 Witnesses = Annotated[tuple[Site, ...], AtMost(16)]
 
 
-@dataclass(frozen=True, slots=True)
-class NamedPart:
+class NamedPart(Struct):
     """What one feature has put into a note."""
 
     name: Annotated[str, AtMost(64)]
     content: Annotated[bytes, AtMost(PART_BYTES_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class Note:
+class Note(Struct):
     """The content of a sealed note, which only its site can read."""
 
     version: Counter
@@ -39,8 +37,7 @@ class Note:
         return next((part.content for part in self.parts if part.name == name), b"")
 
 
-@dataclass(frozen=True, slots=True)
-class KeepNote:
+class KeepNote(Struct):
     """Replaces the sender's note, unless the witness has one that the sender has not merged."""
 
     address: Identifier
@@ -50,8 +47,7 @@ class KeepNote:
     """Empty: the sender only asks."""
 
 
-@dataclass(frozen=True, slots=True)
-class NoteKept:
+class NoteKept(Struct):
     """The witness's answer. If ``unmerged`` is empty, the sender's note is on its disk."""
 
     unmerged: SealedBytes

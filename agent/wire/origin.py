@@ -1,8 +1,8 @@
 """What a sample, figure, finding or log line derives from. ``agent.logic.training.origin_policy`` says who gets it."""
 
-from dataclasses import dataclass
 from typing import Annotated, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.messagepack_codec import AtMost
 from agent.wire.residency_matching import MEMBERS_MAX
 
@@ -10,8 +10,7 @@ ORIGINS_MAX = 1024
 """Origins of one thing: more than the sources and data sets that a site can have."""
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Origin:
+class Origin(Struct, order=True):
     """A data set, a source or a request, with its restrictions. What has several origins must satisfy them all."""
 
     kind: Literal["dataset", "source", "request"]

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Counter, Jurisdictions, Name, Signed, Site
 from agent.wire.messagepack_codec import AtMost, Range
 
@@ -60,16 +61,14 @@ class ModelCounts:
     """Those of ``runs`` that other sites have forwarded. A request may be ``received`` at several sites."""
 
 
-@dataclass(frozen=True, slots=True)
-class DemandCounted:
+class DemandCounted(Struct):
     """The gateway's counts of the last ``span_s`` seconds."""
 
     span_s: Amount
     rows: Annotated[tuple[ModelCounts, ...], AtMost(ROWS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class NoHostFound:
+class NoHostFound(Struct):
     """No site takes a model for which requests wait."""
 
     model: Name
@@ -79,8 +78,7 @@ class NoHostFound:
     """False if waiting may still help."""
 
 
-@dataclass(frozen=True, slots=True)
-class HostFound:
+class HostFound(Struct):
     """A site would take a model whose availability is checked."""
 
     model: Name
@@ -88,8 +86,7 @@ class HostFound:
 
 
 # --- between sites -------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class Referral:
+class Referral(Struct):
     """Requests that the sender would forward to the receiver, if that had the model."""
 
     model: Name
@@ -101,22 +98,19 @@ class Referral:
     is_late: bool
 
 
-@dataclass(frozen=True, slots=True)
-class DemandReferred:
+class DemandReferred(Struct):
     """Tells a nearby site of demand that the sender cannot meet itself. The reply is ``ModelsDeclined``."""
 
     referrals: Annotated[tuple[Referral, ...], AtMost(ROWS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class ModelsDeclined:
+class ModelsDeclined(Struct):
     """The referred models that the receiver cannot take, so that the sender turns to the next site."""
 
     models: Annotated[tuple[Name, ...], AtMost(ROWS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class CopyWanted:
+class CopyWanted(Struct):
     """Asks a site to take a model now. The reply is ``CopyAnswer``."""
 
     model: Name
@@ -132,8 +126,7 @@ class CopyWanted:
     """It is to replace the sender's own copy (``agent.features.demand.logic.returns``)."""
 
 
-@dataclass(frozen=True, slots=True)
-class CopyAnswer:
+class CopyAnswer(Struct):
     """``later``: other models use its memory. ``full``: the model may have no further copy at any site."""
 
     verdict: Literal["accepted", "later", "never", "full"]
@@ -142,20 +135,17 @@ class CopyAnswer:
     """The site has the copy, and it answers."""
 
 
-@dataclass(frozen=True, slots=True)
-class RecordWanted:
+class RecordWanted(Struct):
     """Asks a site for its record, sooner than gossip would bring it. The reply is ``RecordTold``."""
 
 
-@dataclass(frozen=True, slots=True)
-class RecordTold:
+class RecordTold(Struct):
     """The site's own record."""
 
     record: Signed
 
 
-@dataclass(frozen=True, slots=True)
-class Claim:
+class Claim(Struct):
     """A site's claim to one of a model's ``replicas_max`` copies."""
 
     model: Name
@@ -178,8 +168,7 @@ class Claim:
     """The copy is too new to know its worth."""
 
 
-@dataclass(frozen=True, slots=True)
-class CopyClaims:
+class CopyClaims(Struct):
     """Goes to the coordinator of these models. The reply is ``ClaimVerdicts``."""
 
     claims: Annotated[tuple[Claim, ...], AtMost(ROWS_MAX)]
@@ -189,8 +178,7 @@ Verdict = Literal["yes", "wait", "no"]
 """``wait``: the copies are changing, so ask again. ``no`` tells a site that has a copy to give it up."""
 
 
-@dataclass(frozen=True, slots=True)
-class ClaimVerdicts:
+class ClaimVerdicts(Struct):
     """One for each claim, in their order."""
 
     verdicts: Annotated[tuple[Verdict, ...], AtMost(ROWS_MAX)]

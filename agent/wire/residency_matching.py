@@ -10,10 +10,10 @@ differ; then the stricter check decides.
 
 import hashlib
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Annotated
 
 from agent.foundation.countries import folded
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Name
 from agent.wire.messagepack_codec import AtMost, pack
 
@@ -25,8 +25,7 @@ RulesDigest = Annotated[bytes, AtMost(32)]
 """See ``rules_digest``; empty if unknown."""
 
 
-@dataclass(frozen=True, slots=True)
-class Group:
+class Group(Struct):
     """A name for several jurisdictions, for use in labels."""
 
     name: Name
@@ -34,8 +33,7 @@ class Group:
     """Jurisdictions; groups cannot contain groups."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Law:
+class _Law(Struct):
     vocabulary: tuple[Name, ...]
     groups: tuple[Group, ...]
 

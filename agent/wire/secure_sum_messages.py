@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Annotated, Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import RANGES_MAX, SUM_SITES_MAX, BlobDigest
 from agent.wire.membership_records import Counter, Site
 from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
@@ -22,8 +23,7 @@ Survivors = Annotated[tuple[Site, ...], AtMost(SUM_SITES_MAX)]
 """The sites of a cohort whose vectors are in the sum, in the order of their ids."""
 
 
-@dataclass(frozen=True, slots=True)
-class SumKey:
+class SumKey(Struct):
     """A site's public key for one vector."""
 
     site: Site
@@ -69,16 +69,14 @@ class SumCohort:
         return max(self.threshold, self.colluders + 2, self.sites_min)
 
 
-@dataclass(frozen=True, slots=True)
-class MaskWanted:
+class MaskWanted(Struct):
     """Asks a site of the cohort to mask its vector. The reply comes when it is done; a repeated call gets the same."""
 
     job: SumName
     cohort: SumCohort
 
 
-@dataclass(frozen=True, slots=True)
-class MaskedVector:
+class MaskedVector(Struct):
     """The blobs of a masked vector; the caller fetches them."""
 
     envelope: BlobDigest
@@ -89,8 +87,7 @@ class MaskedVector:
     """The site signs no fewer survivors; 0: as the cohort says. Older aggregators ignore it."""
 
 
-@dataclass(frozen=True, slots=True)
-class SignatureWanted:
+class SignatureWanted(Struct):
     """Asks a site of the cohort to sign that these are the survivors; it does so for one set only."""
 
     job: SumName
@@ -100,16 +97,14 @@ class SignatureWanted:
     """The survivors' envelopes, added up; the receiver fetches it."""
 
 
-@dataclass(frozen=True, slots=True)
-class SurvivorsSigned:
+class SurvivorsSigned(Struct):
     """A site's signature of a cohort and its survivors."""
 
     site: Site
     signature: Signature
 
 
-@dataclass(frozen=True, slots=True)
-class SharesWanted:
+class SharesWanted(Struct):
     """Asks a site of the cohort for the shares that unmask the sum of these survivors."""
 
     job: SumName
@@ -119,15 +114,13 @@ class SharesWanted:
     signatures: Annotated[tuple[SurvivorsSigned, ...], AtMost(SUM_SITES_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class SharesReleased:
+class SharesReleased(Struct):
     """A site's shares of the survivors' own seeds, and of their seeds with dropouts."""
 
     shares: Annotated[bytes, AtMost(SHARES_BYTES_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class SumRefused:
+class SumRefused(Struct):
     """The site will never do this; after ``Declined`` it may be asked again."""
 
     reason: Annotated[str, AtMost(200)]

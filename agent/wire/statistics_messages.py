@@ -4,9 +4,9 @@ Every number in ``DataSums`` is an integer that is added to those of other sites
 as the rows of secure sums (``agent.features.privacy.logic.data_statistics.masked_sums``).
 """
 
-from dataclasses import dataclass
 from typing import Annotated, Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Site
 from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
@@ -27,8 +27,7 @@ PARTS_MAX: Final = 24_000
 """Most parts in one sum; their counts then fill a row."""
 
 
-@dataclass(frozen=True, slots=True)
-class StatisticsWanted:
+class StatisticsWanted(Struct):
     """Asks the receiver to read its data; answered by ``StatisticsOffer``, ``NoSumsYet`` or ``Declined``."""
 
     request: Annotated[str, AtMost(REQUEST_CHARS_MAX)]
@@ -38,8 +37,7 @@ class StatisticsWanted:
     signature: Annotated[bytes, Length(64)]
 
 
-@dataclass(frozen=True, slots=True)
-class ColumnSums:
+class ColumnSums(Struct):
     """One column at one site."""
 
     name: Annotated[str, AtMost(COLUMN_CHARS_MAX)]
@@ -55,8 +53,7 @@ class ColumnSums:
     """For each bucket that has rows, its number in two bytes and their count in four, little-endian."""
 
 
-@dataclass(frozen=True, slots=True)
-class DataSums:
+class DataSums(Struct):
     """A site's own sums."""
 
     rows: Counter
@@ -67,15 +64,13 @@ class DataSums:
     """Whether only one row of each person is counted."""
 
 
-@dataclass(frozen=True, slots=True)
-class NoSumsYet:
+class NoSumsYet(Struct):
     """The site still reads its data, and the caller asks again; or it has no such data set."""
 
     has_data: bool
 
 
-@dataclass(frozen=True, slots=True)
-class ColumnShape:
+class ColumnShape(Struct):
     """What the sites of a cohort know of each other's columns."""
 
     mark: Annotated[bytes, Length(MARK_BYTES)]
@@ -89,8 +84,7 @@ Part = tuple[Annotated[int, Range(0, PARTS_MAX)], Annotated[int, Range(0, BUCKET
 """A column of the cohort's layout, and which count of the previous sum is to be divided further."""
 
 
-@dataclass(frozen=True, slots=True)
-class StatisticsKey:
+class StatisticsKey(Struct):
     """A site's key and terms for the sums of one request."""
 
     site: Site
@@ -103,8 +97,7 @@ class StatisticsKey:
     """A signature with the site's certified key, over the other fields and the request."""
 
 
-@dataclass(frozen=True, slots=True)
-class StatisticsOffer:
+class StatisticsOffer(Struct):
     """All that a site tells without a mask."""
 
     rows: Counter
@@ -119,8 +112,7 @@ class StatisticsOffer:
     is_by_person: bool = omitted(False)
 
 
-@dataclass(frozen=True, slots=True)
-class StatisticsCohort:
+class StatisticsCohort(Struct):
     """The sites that mask their sums against each other."""
 
     keys: Annotated[tuple[StatisticsKey, ...], AtMost(SUM_SITES_MAX)]
@@ -128,8 +120,7 @@ class StatisticsCohort:
     """Their columns; equal lists only once."""
 
 
-@dataclass(frozen=True, slots=True)
-class MaskedSumsWanted:
+class MaskedSumsWanted(Struct):
     """Asks a site that has made an offer for its row of one sum; answered by ``MaskedSums`` or ``Declined``."""
 
     request: Annotated[bytes, Length(32)]
@@ -140,8 +131,7 @@ class MaskedSumsWanted:
     parts: Annotated[tuple[Part, ...], AtMost(PARTS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class MaskedSums:
+class MaskedSums(Struct):
     """A site's row."""
 
     row: Annotated[bytes, AtMost(ROW_BYTES_MAX)]

@@ -9,9 +9,9 @@ because it names no application or model. A receipt without its ledger shows tha
 A *gap* is a ledger without rows too. It is copied like any other, so it outlives its site.
 """
 
-from dataclasses import dataclass
 from typing import Annotated, Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Counter, Jurisdictions, Name, Site
 from agent.wire.messagepack_codec import AtMost, Length, Range
 from agent.wire.origin import Origin
@@ -60,8 +60,7 @@ Cursor = tuple[LedgerId, RowKey]
 """The last row that was read."""
 
 
-@dataclass(frozen=True, slots=True)
-class Gap:
+class Gap(Struct):
     """A site has run a release that keeps no usage."""
 
     until: UnixTime
@@ -69,8 +68,7 @@ class Gap:
     """The latest start of that site of which the writer knew."""
 
 
-@dataclass(frozen=True, slots=True)
-class Ledger:
+class Ledger(Struct):
     """The requests with the same restrictions that one run of a site has taken within ``LEDGER_S``."""
 
     id: LedgerId
@@ -97,8 +95,7 @@ class Ledger:
         return [Origin("request", "", label, self.has_floor) for label in self.labels or [()]]
 
 
-@dataclass(frozen=True, slots=True)
-class LedgerHead:
+class LedgerHead(Struct):
     """How much of a ledger a site has."""
 
     ledger: Ledger
@@ -107,8 +104,7 @@ class LedgerHead:
     changed_at: UnixTime
 
 
-@dataclass(frozen=True, slots=True)
-class LedgerPart:
+class LedgerPart(Struct):
     """The rows that have changed between the sequence numbers ``after`` and ``head.sequence``, each with its own."""
 
     head: LedgerHead
@@ -116,22 +112,19 @@ class LedgerPart:
     rows: Annotated[tuple[tuple[RowKey, Counter, Figures], ...], AtMost(ROWS_MAX)] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class KeepUsage:
+class KeepUsage(Struct):
     """Asks a site to keep copies. A part without rows only asks how much it has."""
 
     parts: Annotated[tuple[LedgerPart, ...], AtMost(LEDGERS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class UsageKept:
+class UsageKept(Struct):
     """For each part, the sequence number up to which the ledger is on the site's disk."""
 
     sequences: Annotated[tuple[Counter, ...], AtMost(LEDGERS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class LedgersWanted:
+class LedgersWanted(Struct):
     """The arguments of ``usage-ledgers``."""
 
     query: Parameters
@@ -141,8 +134,7 @@ class LedgersWanted:
     """Leave out the ledgers that one of these jurisdictions may get."""
 
 
-@dataclass(frozen=True, slots=True)
-class LedgerList:
+class LedgerList(Struct):
     """The answer to ``usage-ledgers``, in the order of the ids."""
 
     heads: Annotated[tuple[LedgerHead, ...], AtMost(LEDGERS_MAX)]
@@ -162,8 +154,7 @@ class LedgerList:
     """Of any time, because one may correct another."""
 
 
-@dataclass(frozen=True, slots=True)
-class SumsWanted:
+class SumsWanted(Struct):
     """The arguments of ``usage-sums``."""
 
     query: Parameters
@@ -171,16 +162,14 @@ class SumsWanted:
     after: Cursor | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class UsageSums:
+class UsageSums(Struct):
     """The answer to ``usage-sums``: the figures of each group. Those of further pages are added to them."""
 
     sums: Annotated[tuple[tuple[tuple[str, ...], Figures], ...], AtMost(ROWS_MAX)]
     next: Cursor | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class UsageCounted:
+class UsageCounted(Struct):
     """Gateway to control process: the requests that have ended since the last message of this kind."""
 
     rows: tuple[tuple[Labels | None, RowKey, Figures], ...]
@@ -192,8 +181,7 @@ class UsageCounted:
     has_unreported_quotas: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class UsageWanted:
+class UsageWanted(Struct):
     """Control process to gateway: send ``UsageCounted`` now, because a report is being made."""
 
     call: Counter
@@ -201,23 +189,20 @@ class UsageWanted:
     """The drained site is about to be retired; see ``UsageCounts.is_closed``."""
 
 
-@dataclass(frozen=True, slots=True)
-class UsageShutOut:
+class UsageShutOut(Struct):
     """Control process to gateway: whether the members refuse this site as revoked; its trust log may lack that."""
 
     is_shut_out: bool
 
 
-@dataclass(frozen=True, slots=True)
-class UsageReportAsked:
+class UsageReportAsked(Struct):
     """Gateway to control process: an application asks for its usage."""
 
     call: Counter
     query: Parameters
 
 
-@dataclass(frozen=True, slots=True)
-class UsageReportMade:
+class UsageReportMade(Struct):
     """Control process to gateway: the HTTP response, in JSON."""
 
     call: Counter

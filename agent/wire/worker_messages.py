@@ -4,9 +4,9 @@ Both ends always have the same version, so these may change freely. They are kep
 defining a message takes time, and a worker should start quickly.
 """
 
-from dataclasses import dataclass
-from typing import Annotated, Literal
+from typing import Annotated, Literal, final
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.limits import GOLDEN_CHARS_MAX, UPSTREAM_SERVERS_MAX
 from agent.wire.membership_records import Counter, Device, Identifier, Name
 from agent.wire.messagepack_codec import AtMost, Length, Tagged
@@ -30,8 +30,7 @@ DriverStep = Literal["", "driver", "context"]
 """The step at which a GPU has failed to start, if it may succeed later: the driver's start, or a context on the GPU."""
 
 
-@dataclass(frozen=True, slots=True)
-class GpuReading:
+class GpuReading(Struct):
     """The memory of a worker's GPU, which other processes use too; zeros if it is unknown."""
 
     free_bytes: Counter = 0
@@ -48,13 +47,11 @@ class GpuReading:
 
 
 # --- both ways; also between control process and gateway -----------------------------------------
-@dataclass(frozen=True, slots=True)
-class LivenessCheck:
+class LivenessCheck(Struct):
     """Answer with ``Pong``; a process that does not is checked, and restarted if it hangs."""
 
 
-@dataclass(frozen=True, slots=True)
-class Pong:
+class Pong(Struct):
     """Answers ``LivenessCheck``. A worker also sends it whenever ``gpu`` has changed."""
 
     text_bytes: Counter = 0
@@ -63,8 +60,7 @@ class Pong:
 
 
 # --- control -> model worker ---------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class AttachGateway:
+class AttachGateway(Struct):
     """Connects the worker to a gateway. Descriptors: [doorbell socket, shared memory]; they replace former ones.
 
     A worker that runs the code of a model gets two more, for the code's calls of other models.
@@ -74,8 +70,7 @@ class AttachGateway:
     slot_bytes: int
 
 
-@dataclass(frozen=True, slots=True)
-class LoadModel:
+class LoadModel(Struct):
     """Load the file in the descriptor; answer with ModelLoaded or ModelRefused."""
 
     key: ModelKey
@@ -101,21 +96,18 @@ class LoadModel:
     """The hold-out has a privacy floor, so a refusal does not name the accuracy."""
 
 
-@dataclass(frozen=True, slots=True)
-class UnloadModel:
+class UnloadModel(Struct):
     """Unload the model after its running requests have ended."""
 
     key: ModelKey
 
 
-@dataclass(frozen=True, slots=True)
-class ReturnGpuMemory:
+class ReturnGpuMemory(Struct):
     """Free the GPU's memory that runs have left, also that of busy models."""
 
 
 # --- model worker -> control ---------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class WorkerReady:
+class WorkerReady(Struct):
     """The sandbox is active and the worker waits for models."""
 
     runtime: Text
@@ -124,8 +116,8 @@ class WorkerReady:
     """For display, such as ``landlock 7, seccomp``, or why there is none."""
 
 
-@dataclass(frozen=True, slots=True)
-class ModelLoaded:
+@final
+class ModelLoaded(Struct):
     """The model is loaded and warmed up; ``providers`` are those that the session really uses."""
 
     key: ModelKey
@@ -154,8 +146,7 @@ class ModelLoaded:
     """It has less context or fewer layers on the GPU than it would get if it were loaded with more room."""
 
 
-@dataclass(frozen=True, slots=True)
-class ModelRefused:
+class ModelRefused(Struct):
     """The model cannot be loaded."""
 
     key: ModelKey
@@ -166,8 +157,7 @@ class ModelRefused:
     """Whether it may load later: another model that its code calls, or the server that has it, does not answer now."""
 
 
-@dataclass(frozen=True, slots=True)
-class ModelUnreadable:
+class ModelUnreadable(Struct):
     """The file of a loaded model has changed on disk."""
 
     key: ModelKey

@@ -5,8 +5,7 @@ model. Each kind gets only its own, because the code of a model can read the mem
 says what happens if it is sent again.
 """
 
-from dataclasses import dataclass
-
+from agent.foundation.frozen_struct import Struct
 from agent.wire.live_settings import live
 
 LINK_REQUESTS = 64
@@ -26,8 +25,7 @@ GPU_START_S_MAX = 240.0
 """Time to open a GPU: gigabytes of libraries may come from a cold SD card, first for a rehearsal."""
 
 
-@dataclass(frozen=True, slots=True)
-class DeviceSettings:
+class DeviceSettings(Struct):
     """How a worker opens its GPU."""
 
     providers: tuple[str, ...] = ()
@@ -47,8 +45,7 @@ NO_DEVICE = DeviceSettings()
 GPU_REQUIRED = "it cannot use the GPU, which hardware.require_gpu demands"
 
 
-@dataclass(frozen=True, slots=True)
-class OnnxSettings:
+class OnnxSettings(Struct):
     """For a worker that runs ONNX models."""
 
     threads: int = 1
@@ -80,8 +77,7 @@ class OnnxSettings:
     device: DeviceSettings = NO_DEVICE
 
 
-@dataclass(frozen=True, slots=True)
-class CodeSettings:
+class CodeSettings(Struct):
     """For a worker that runs the code of a model."""
 
     memory_bytes: int = 0
@@ -96,8 +92,7 @@ class CodeSettings:
     """Of each pool that a library starts."""
 
 
-@dataclass(frozen=True, slots=True)
-class LanguageSettings:
+class LanguageSettings(Struct):
     """For the worker of a language model."""
 
     cache_bytes: int
@@ -116,8 +111,7 @@ class LanguageSettings:
     """Limit of ``cache_bytes`` on a GPU with memory of its own; 0: only the GPU's size limits it."""
 
 
-@dataclass(frozen=True, slots=True)
-class ServerTimeouts:
+class ServerTimeouts(Struct):
     """As ``TimeoutsPart`` of the configuration."""
 
     first_token_s: float = 90.0
@@ -129,8 +123,7 @@ class ServerTimeouts:
 DEFAULT_TIMEOUTS = ServerTimeouts()
 
 
-@dataclass(frozen=True, slots=True)
-class UpstreamSettings:
+class UpstreamSettings(Struct):
     """For the worker of an upstream model. It says where the API key is, and never holds the key."""
 
     url: str = live()
@@ -141,11 +134,10 @@ class UpstreamSettings:
     requests: int = 1
     """Passed on to each server at once."""
     more_urls: tuple[str, ...] = live(default=())
-    timeouts: ServerTimeouts = live(default=DEFAULT_TIMEOUTS)  # noqa: RUF009 - a field
+    timeouts: ServerTimeouts = live(default=DEFAULT_TIMEOUTS)
 
 
-@dataclass(frozen=True, slots=True)
-class LlamaServerSettings:
+class LlamaServerSettings(Struct):
     """For the worker of a GGUF model."""
 
     program: str = ""

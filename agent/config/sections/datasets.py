@@ -1,7 +1,7 @@
 """A site's data sets, and what may use them. ``agent.logic.training.privacy_floor`` declares their ``privacy``."""
 
 import operator
-from dataclasses import dataclass, fields
+from dataclasses import fields
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -14,6 +14,7 @@ from agent.config.field_validators import (
 )
 from agent.config.sections.strictness import allows_fewer, allows_less_code, fewer_places
 from agent.features.privacy.logic.data_statistics.request import Columns
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, section, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.logic.bundles.notation import parse_notation
@@ -28,8 +29,7 @@ DATASETS_MAX = 256
 """Each is a line in every job's eligibility check."""
 
 
-@dataclass(frozen=True, slots=True)
-class DatasetPart:
+class DatasetPart(Struct):
     """A local dataset that jobs may use; its raw rows stay at the site."""
 
     path: Annotated[Path, absolute_path] = setting(NO_PATH, DELEGATED, example="/srv/data/mnist", is_private=True)

@@ -1,9 +1,9 @@
 """When the site may restart."""
 
-from dataclasses import dataclass
 from typing import Annotated
 from zoneinfo import ZoneInfo
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, setting
 from agent.foundation.toml_reading import Each, LengthLimit, Matches
 from agent.logic.upgrades.maintenance_windows import WINDOW, MaintenanceWindows
@@ -23,8 +23,7 @@ def is_time_zone(name: str) -> str | None:
     return None
 
 
-@dataclass(frozen=True, slots=True)
-class MaintenancePart:
+class MaintenancePart(Struct):
     """When upgrades and cluster settings may restart this site. See docs/operate/upgrade.md."""
 
     windows: Annotated[tuple[str, ...], LengthLimit(WINDOWS_MAX), Each(_IS_WINDOW)] = setting(

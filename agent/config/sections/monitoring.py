@@ -1,16 +1,15 @@
 """What a site reports: traces and its log."""
 
-from dataclasses import dataclass
 from typing import Annotated, Literal
 
 from agent.config.field_validators import server_url
 from agent.config.sections.pasted_secrets import token_in_url
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, setting
 from agent.foundation.toml_reading import Between
 
 
-@dataclass(frozen=True, slots=True)
-class TracingPart:
+class TracingPart(Struct):
     """OpenTelemetry traces of requests; needs the extra `tracing`."""
 
     collector: Annotated[str | None, server_url] = setting(
@@ -23,8 +22,7 @@ class TracingPart:
     """Share of the requests without a `traceparent` that get a trace; others keep theirs."""
 
 
-@dataclass(frozen=True, slots=True)
-class LogPart:
+class LogPart(Struct):
     """What is written to standard error (the journal, under systemd)."""
 
     # Needs delegation because `debug` may write bytes of requests to the log.

@@ -1,6 +1,5 @@
 """Where a site listens, and how it finds and reaches others."""
 
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -21,6 +20,7 @@ from agent.config.field_validators import (
 from agent.config.sections.pasted_secrets import token_in_url
 from agent.config.sections.strictness import allows_fewer, later_in
 from agent.drivers.network.virtual_interfaces import BRIDGES
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, AtLeast, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.wire.limits import ADDRESSES_MAX, PUBLIC_URL_CHARS_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
@@ -29,8 +29,7 @@ NO_PROXY_MAX = 256
 """Each is compared at every new connection; companies list some dozens."""
 
 
-@dataclass(frozen=True, slots=True)
-class ListenPart:
+class ListenPart(Struct):
     """The addresses and ports of this site."""
 
     http_host: Annotated[str, host_name] = setting("127.0.0.1", DELEGATED)
@@ -110,8 +109,7 @@ class ListenPart:
         return self.http_tokens == "always" or (self.http_tokens == "auto" and not self.is_local)
 
 
-@dataclass(frozen=True, slots=True)
-class NetworkPart:
+class NetworkPart(Struct):
     """How this site reaches others through firewalls, proxies and relays."""
 
     inbound: bool = setting(True, DELEGATED)
@@ -141,8 +139,7 @@ class NetworkPart:
     connection must allow it, unless the relay is in the jurisdiction of one of them."""
 
 
-@dataclass(frozen=True, slots=True)
-class RelayPart:
+class RelayPart(Struct):
     """What this site does for sites behind NAT, which others cannot call. A site on a metered link never relays."""
 
     enabled: bool = setting(True, ANY_ADMIN)
@@ -155,8 +152,7 @@ class RelayPart:
     """Bytes a second that it relays in all, shared equally among the sites that send. 0: no limit."""
 
 
-@dataclass(frozen=True, slots=True)
-class DiscoveryPart:
+class DiscoveryPart(Struct):
     """How other sites are found. All methods are tried at once."""
 
     mdns: bool = setting(True, ANY_ADMIN)
@@ -175,8 +171,7 @@ class DiscoveryPart:
     sites."""
 
 
-@dataclass(frozen=True, slots=True)
-class MembershipPart:
+class MembershipPart(Struct):
     """The network links between the sites."""
 
     link: Literal["auto", "lan", "wan", "metered"] = setting("auto", ANY_ADMIN)

@@ -1,6 +1,5 @@
 """The web UI and who signs in to it, logins from other machines, who sees pictures, and who reviews code."""
 
-from dataclasses import dataclass
 from typing import Annotated, Literal
 
 from agent.config.field_validators import (
@@ -20,6 +19,7 @@ from agent.config.field_validators import (
 )
 from agent.config.sections.pasted_secrets import token_in_url
 from agent.config.sections.strictness import allows_fewer
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 
@@ -29,8 +29,7 @@ PLACES_MAX = 1000
 """More towns than a map shows apart."""
 
 
-@dataclass(frozen=True, slots=True)
-class PagePart:
+class PagePart(Struct):
     """The web UI for operators."""
 
     host: Annotated[str, host_name] = setting("127.0.0.1", DELEGATED)
@@ -99,8 +98,7 @@ class PagePart:
         return dict(filter(None, map(read_place, self.places)))
 
 
-@dataclass(frozen=True, slots=True)
-class LoginPart:
+class LoginPart(Struct):
     """Commands from machines that are not sites, such as laptops and pipelines; see docs/operate/login.md."""
 
     host: Annotated[str | None, host_name] = setting(None, DELEGATED, example="0.0.0.0")  # noqa: S104 - an example
@@ -114,8 +112,7 @@ class LoginPart:
     other sites use if `host` stands for every address."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReviewPart:
+class ReviewPart(Struct):
     """Whose signatures count as this site's approval of the code of jobs and models.
 
     See docs/compliance/approvals.md.
@@ -147,8 +144,7 @@ def is_listed(name: str, names: tuple[str, ...]) -> bool:
     return name in names or "*" in names
 
 
-@dataclass(frozen=True, slots=True)
-class RemoteAccessPart:
+class RemoteAccessPart(Struct):
     """What people may see and do here from the web UI of another site; see docs/streams/web-ui.md."""
 
     sites: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = setting((), FILE_ONLY, is_live=True)
@@ -164,8 +160,7 @@ class RemoteAccessPart:
     level."""
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotsPart:
+class SnapshotsPart(Struct):
     """Small images of the events of streams, which admins see in the web UI."""
 
     sources: _Names = setting((), FILE_ONLY, is_live=True)

@@ -1,7 +1,6 @@
 """Inference at a site, and the servers to which it passes requests on."""
 
 import shutil
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -18,6 +17,7 @@ from agent.config.field_validators import (
 from agent.config.sections.pasted_secrets import key_in_options, token_in_url, token_in_urls
 from agent.config.sections.strictness import allows_fewer, allows_less_code
 from agent.drivers.system.platforms import usable_processors
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, REQUIRED, AtLeast, section, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.logic.serving.fair_queue import APPLICATIONS_MAX
@@ -39,8 +39,7 @@ LLAMA_REQUESTS_MAX = 64
 """Each has a connection to the gateway, which takes six open files there."""
 
 
-@dataclass(frozen=True, slots=True)
-class ModelCodePart:
+class ModelCodePart(Struct):
     """Models that are Python code, and the limits of their processes."""
 
     allowed: Literal["none", "approved", "signers"] = setting(
@@ -66,8 +65,7 @@ class ModelCodePart:
         return self.processes or min(PROCESSES_MAX, usable_processors() + 1)
 
 
-@dataclass(frozen=True, slots=True)
-class TimeoutsPart:
+class TimeoutsPart(Struct):
     """When a model server is taken to hang. Its request then fails, or goes to another server if it has had no token.
 
     Time counts only while the server writes no token for any request of the model.
@@ -96,8 +94,7 @@ class TimeoutsPart:
         return ServerTimeouts(self.first_token_s, self.prompt_tokens_per_s, self.between_tokens_s, self.whole_answer_s)
 
 
-@dataclass(frozen=True, slots=True)
-class LlamaServerPart:
+class LlamaServerPart(Struct):
     """llama.cpp's server, with which this site serves GGUF files as they are. See docs/publish/gguf.md."""
 
     program: Annotated[str, program_name] = setting("llama-server", FILE_ONLY)
@@ -119,8 +116,7 @@ class LlamaServerPart:
         return str(Path(found).resolve()) if found else ""
 
 
-@dataclass(frozen=True, slots=True)
-class ServingPart:
+class ServingPart(Struct):
     """Inference at this site."""
 
     request_bytes_max: Annotated[int, Between(64 << 10, 256 << 20)] = setting(16 << 20, ANY_ADMIN)
@@ -221,8 +217,7 @@ class ServingPart:
     llama_server: LlamaServerPart = section(LlamaServerPart)
 
 
-@dataclass(frozen=True, slots=True)
-class UpstreamPart:
+class UpstreamPart(Struct):
     """A server with OpenAI's API (vLLM, Ollama, llama.cpp) to which this site may pass requests on."""
 
     url: Annotated[str, server_url] = setting(

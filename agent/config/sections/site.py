@@ -2,12 +2,12 @@
 
 import json
 import re
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path
 from agent.config.provider_options import are_provider_options
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.wire.worker_settings import DeviceSettings
@@ -24,8 +24,7 @@ def _is_consent(text: str) -> str | None:
     return "names no package; write the line that `atoll upgrade digest FILE` prints"
 
 
-@dataclass(frozen=True, slots=True)
-class SitePart:
+class SitePart(Struct):
     """This site's name, and where it keeps its state."""
 
     name: Annotated[str | None, IS_NAME] = setting(None, FILE_ONLY, example="berlin-1")
@@ -40,8 +39,7 @@ class SitePart:
     `run` in state_dir."""
 
 
-@dataclass(frozen=True, slots=True)
-class FleetPart:
+class FleetPart(Struct):
     """Settings that admins publish for many sites; this file always wins. See docs/operate/fleet-settings.md."""
 
     labels: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = setting((), FILE_ONLY, is_live=True)
@@ -64,8 +62,7 @@ class FleetPart:
     `atoll site consent` here, whatever `delegate` says; see docs/operate/move.md."""
 
 
-@dataclass(frozen=True, slots=True)
-class UpgradesPart:
+class UpgradesPart(Struct):
     """Who decides which version of Atoll runs here. See docs/operate/upgrade.md."""
 
     needs_consent: bool = setting(False, FILE_ONLY, is_live=True)
@@ -82,8 +79,7 @@ class UpgradesPart:
         return self.consent if self.needs_consent else None
 
 
-@dataclass(frozen=True, slots=True)
-class StoragePart:
+class StoragePart(Struct):
     """Disk space for blobs: models, and the parameters and updates of jobs."""
 
     blob_bytes_max: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN, is_live=True)
@@ -101,8 +97,7 @@ class StoragePart:
     """Disk for the events of streams, MiB. When it is full, the oldest are dropped."""
 
 
-@dataclass(frozen=True, slots=True)
-class HardwarePart:
+class HardwarePart(Struct):
     """This machine's hardware profile and power limits."""
 
     # Needs delegation because a profile allows training, and limits heat.

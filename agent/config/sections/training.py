@@ -1,18 +1,17 @@
 """What training jobs may take at a site, and where they run."""
 
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Literal
 
 from agent.config.field_validators import absolute_path
 from agent.config.sections.strictness import is_lower, is_turned_off
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, section, setting
 from agent.foundation.toml_reading import Between, LengthLimit
 from agent.logic.bundles.code_bundle import PROCESSES_MAX, RANKS_MAX
 
 
-@dataclass(frozen=True, slots=True)
-class CodePart:
+class CodePart(Struct):
     """Limits for a job's own code at this site."""
 
     minutes: Annotated[float, Between(0.1, 10_000)] = setting(60.0, ANY_ADMIN, is_live=True)
@@ -40,8 +39,7 @@ class CodePart:
     docs/compliance/approvals.md."""
 
 
-@dataclass(frozen=True, slots=True)
-class LauncherPart:
+class LauncherPart(Struct):
     """Trains jobs with their own code on the node pool of this multi-node site, through Slurm, Kubernetes or torchrun.
 
     See docs/operate/many-machines.md.
@@ -68,8 +66,7 @@ class LauncherPart:
     the network, as NCCL needs, but only on datasets with `code = "approved"`."""
 
 
-@dataclass(frozen=True, slots=True)
-class TrainingPart:
+class TrainingPart(Struct):
     """Federated learning at this site."""
 
     enabled: bool = setting(True, ANY_ADMIN, is_live=True, stricter=is_turned_off)

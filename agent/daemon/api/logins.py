@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Literal, TypeAlias
 
@@ -11,6 +10,7 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId
 from agent.logic.identity.submitters import is_own
 
@@ -18,8 +18,7 @@ LoginRole: TypeAlias = Literal["invited", "viewer", "reviewer", "submitter", "pu
 """A key can have several. An admin has all, and every key is a viewer's, except the one in an unused invitation."""
 
 
-@dataclass(frozen=True, slots=True)
-class Login:
+class Login(Struct):
     """A key that may use this site now."""
 
     key_id: bytes

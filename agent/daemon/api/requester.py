@@ -3,17 +3,16 @@
 import asyncio
 import pwd
 from contextvars import ContextVar
-from dataclasses import dataclass
 from urllib.parse import unquote
 
 from aiohttp import web
 
 from agent.daemon.api.unix_socket import peer_uid
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 
 
-@dataclass(frozen=True, slots=True)
-class Requester:
+class Requester(Struct):
     """A person, as far as the site knows them."""
 
     name: str

@@ -1,6 +1,5 @@
 """How a route or a view states who may use it, besides the operator at the admin socket."""
 
-from dataclasses import dataclass
 from typing import Literal, TypeAlias, get_args
 
 from aiohttp import hdrs, web
@@ -8,6 +7,7 @@ from aiohttp.typedefs import Handler
 
 from agent.daemon.api.derived import declared
 from agent.daemon.api.logins import LoginRole
+from agent.foundation.frozen_struct import Struct
 
 Role: TypeAlias = Literal["labeller", "viewer", "reviewer", "admin"]
 """A labeller sees and labels samples, as only admins also may. Each other role may do all that the one before it may.
@@ -79,8 +79,7 @@ def with_handler(route: web.RouteDef, handler: Handler) -> web.RouteDef:
     return changed
 
 
-@dataclass(frozen=True, slots=True)
-class View:
+class View(Struct):
     """An entry in the navigation of the web UI."""
 
     name: str

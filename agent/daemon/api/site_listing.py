@@ -2,8 +2,9 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
+
+from agent.foundation.frozen_struct import Struct
 
 Json = dict[str, Any]
 """The same alias as in ``json_bodies``. Importing that module would make the command line load aiohttp."""
@@ -13,8 +14,7 @@ STATUSES = ("alive", "draining", "suspect", "dead", "left")
 _SEARCHED = ("name", "region", "jurisdiction", "endpoint")
 
 
-@dataclass(frozen=True, slots=True)
-class SiteFilter:
+class SiteFilter(Struct):
     """Which sites to list; an empty value allows all."""
 
     region: str = ""

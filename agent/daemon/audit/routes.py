@@ -11,7 +11,6 @@ GET     /1/audit/witnessed   ``?site=HEX``: what this site has witnessed of anot
 """
 
 import math
-from dataclasses import dataclass
 from typing import Protocol
 
 from aiohttp import web
@@ -21,6 +20,7 @@ from agent.daemon.api.json_bodies import Json, answer, read_hex
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import ID_BYTES, SiteId
 from agent.foundation.valid_name_patterns import JURISDICTION
 from agent.logic.audit.data_flows import Selection
@@ -28,8 +28,7 @@ from agent.logic.audit.data_flows import Selection
 FILTER_CHARS_MAX = 200
 
 
-@dataclass(frozen=True, slots=True)
-class Period:
+class Period(Struct):
     """Unix seconds, both ends included."""
 
     since_s: float = 0.0

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Coroutine, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
@@ -21,6 +21,7 @@ from agent.drivers.training.trainer_client import JobFiles
 from agent.features.privacy.daemon.privacy_ledgers import Pay, PrivacyLedgers
 from agent.features.privacy.daemon.secure_sum_effects import SecureSumEffects, Step
 from agent.foundation.errors import AtollError, Corruption, DiskFull, OutcomeUnknown, Unreachable
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId, short
 from agent.logic.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of
 from agent.logic.federation.state import events as job
@@ -109,8 +110,7 @@ class Serving(Protocol):
         """Send the tokens and entries of applications at once; return whether the gateway has confirmed them."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Output:
+class _Output(Struct):
     """Files written by an aggregation or export."""
 
     path: Path

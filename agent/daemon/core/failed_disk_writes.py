@@ -5,11 +5,11 @@ the operator) may be sent: it is refused, and its sender tries again.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import TypeGuard
 
 from agent.drivers.database.store_schema import TABLES
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest
 from agent.logic.federation.state.events import StoreBytes
 from agent.logic.site.site_events_and_effects import Ask, Persist, Resolved, SendReply, SiteEffect
@@ -35,8 +35,7 @@ def is_promise(effect: SiteEffect) -> TypeGuard[Promise]:
             return False
 
 
-@dataclass(frozen=True, slots=True)
-class Flushed:
+class Flushed(Struct):
     """What was written."""
 
     blobs: tuple[Digest, ...]

@@ -2,11 +2,11 @@
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Any, Literal, TypeAlias
 
 from agent.foundation.check_result import CheckResult
+from agent.foundation.frozen_struct import Struct
 from agent.wire.origin import Origin
 
 Severity: TypeAlias = Literal["ok", "not_measured", "advice", "problem"]
@@ -28,8 +28,7 @@ class Reader(Flag):
     ALL = DOCTOR | STATUS | ALERTS
 
 
-@dataclass(frozen=True, slots=True)
-class Finding:
+class Finding(Struct):
     """The result of one check."""
 
     code: str

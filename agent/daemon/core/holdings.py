@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, NamedTuple, get_args
 
 from aiohttp import web
@@ -15,6 +15,7 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import HERE, SiteQuestions
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import AtollError, Refused, TooOld, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.site.site import Site
 from agent.wire.question_types import HoldingsWanted, SiteHoldings
@@ -24,8 +25,7 @@ ASKING_S_MAX = 8.0
 """Enough for a site behind NAT to connect, and less than a command waits for its agent."""
 
 
-@dataclass(frozen=True, slots=True)
-class Change:
+class Change(Struct):
     """An operation that is about to be carried out on one site."""
 
     operation: Operation

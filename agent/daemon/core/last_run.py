@@ -7,7 +7,7 @@ take it for a copy. While the database is sound, it alone counts.
 import asyncio
 import logging
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +19,7 @@ from agent.drivers.network.http_proxy import authority
 from agent.drivers.system.state_files import read_state_file, replace_file, require_type
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Corruption
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.state_entries import StateFile
 from agent.logic.membership.member_addresses import callable_endpoints, can_relay, is_hidden
@@ -38,8 +39,7 @@ LOOK_EVERY_S: Final = 300.0
 _log = logging.getLogger("atoll.daemon")
 
 
-@dataclass(frozen=True, slots=True)
-class LastRun:
+class LastRun(Struct):
     """The content of the file."""
 
     site: SiteId

@@ -4,7 +4,6 @@ import hashlib
 import hmac
 import logging
 import os
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -16,6 +15,7 @@ from agent.drivers.system import keystore
 from agent.drivers.system.state_files import read_state_file, replace_file
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Corruption, Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.state_entries import StateFile
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost, pack, unpack
@@ -33,8 +33,7 @@ _NONCE_BYTES: Final = 12
 _log = logging.getLogger("atoll.witnesses")
 
 
-@dataclass(frozen=True, slots=True)
-class NoteState:
+class NoteState(Struct):
     """The last note that witnesses have acknowledged."""
 
     address: Annotated[bytes, AtMost(32)] = b""

@@ -3,19 +3,18 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
 
 from agent.daemon.core.findings import Finding
 from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.system.clock import monotonic_s
+from agent.foundation.frozen_struct import Struct
 
 _ENVIRONMENT = {"OPENBLAS_NUM_THREADS": "1"}
 """numpy would start a thread for each core, which these workers never use."""
 
 
-@dataclass(frozen=True, slots=True)
-class Demand:
+class Demand(Struct):
     """What a feature wants of its worker now."""
 
     settings: bytes | None

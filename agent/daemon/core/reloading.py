@@ -3,13 +3,13 @@
 import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 
 from agent.config.live_settings import changed_keys, running_after
 from agent.config.read import DEFAULT_PATH, load
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import AtollError
+from agent.foundation.frozen_struct import Struct
 
 Reconfigure = Callable[[SiteSettings], object]
 """Applies settings in which only live keys have changed. It neither waits nor fails, so no change is half applied."""
@@ -17,8 +17,7 @@ Reconfigure = Callable[[SiteSettings], object]
 _log = logging.getLogger("atoll.settings")
 
 
-@dataclass(frozen=True, slots=True)
-class Outcome:
+class Outcome(Struct):
     """What became of new settings, by key (``agent.config.live_settings``)."""
 
     applied: tuple[str, ...]

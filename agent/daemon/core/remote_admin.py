@@ -4,13 +4,12 @@ Questions to the same site carry no signature, so only the session says who asks
 """
 
 from contextvars import ContextVar
-from dataclasses import dataclass
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 
 
-@dataclass(frozen=True, slots=True)
-class RemoteAdmin:
+class RemoteAdmin(Struct):
     """Somebody who has signed in with a key, or whom a reverse proxy has signed in."""
 
     key_id: bytes

@@ -8,7 +8,7 @@ import asyncio
 import hashlib
 import logging
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,6 +19,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.state_files import read_state_file, replace_file
 from agent.foundation.database_write_requests import Put, Write
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.state_entries import StateFile
 from agent.wire.catalog_documents import Document, Stamp
 from agent.wire.documents.kinds import KINDS
@@ -36,8 +37,7 @@ _ROW_KINDS: Final = (*_RESTRICTING, *(f"orphan {name}" for name in _RESTRICTING)
 _log = logging.getLogger("atoll.daemon")
 
 
-@dataclass(frozen=True, slots=True)
-class Restrictions:
+class Restrictions(Struct):
     """Rows of the tables ``trust`` and ``documents``."""
 
     cluster: bytes

@@ -31,6 +31,7 @@ from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Malformed, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.foundation.link_limits import link_limit_s
 from agent.logic.membership.member import REACHABLE, Member
@@ -61,8 +62,7 @@ SEARCHED_MAX: Final = 12
 _log = logging.getLogger("atoll.witnesses")
 
 
-@dataclass(frozen=True, slots=True)
-class NotePart:
+class NotePart(Struct):
     """One feature's share of the note. A function that raises ``AtollError`` or ``OSError`` is called again."""
 
     name: str

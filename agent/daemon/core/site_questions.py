@@ -8,7 +8,6 @@ site the operator needs none.
 import logging
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass
 from typing import Any, cast
 
 import orjson
@@ -32,6 +31,7 @@ from agent.foundation.errors import (
     UsageError,
     Withheld,
 )
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.foundation.json_object import read_as
 from agent.logic.identity.admin_challenges import CHALLENGE_BYTES, Challenges
@@ -60,8 +60,7 @@ QuestionHandler = Callable[[Mapping[str, Any], str], Awaitable[Mapping[str, Any]
 """Gets the arguments, and who asks, for the log."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Registered:
+class _Registered(Struct):
     question: Question[Any, Any]
     answer: QuestionHandler
 

@@ -5,10 +5,10 @@ includes one that has it.
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
 from heapq import nsmallest
 from typing import Final, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.membership.member import REACHABLE, Member
 
@@ -35,8 +35,7 @@ def choose_witnesses(
     return [member.site for member in nsmallest(count, members, key=rank)]
 
 
-@dataclass(frozen=True, slots=True)
-class WitnessSet:
+class WitnessSet(Struct):
     """The witnesses of one note."""
 
     sites: frozenset[SiteId]

@@ -22,6 +22,7 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import ID_BYTES, Digest
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.logic.federation.job_state_machine import JobMachine
@@ -49,8 +50,7 @@ class _Users:
     models: list[ModelVersion] = field(default_factory=list)
 
 
-@dataclass(frozen=True, slots=True)
-class AdminCode:
+class AdminCode(Struct):
     """The code of jobs and models at one site."""
 
     driver: Driver

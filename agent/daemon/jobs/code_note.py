@@ -1,12 +1,12 @@
 """Keeps the operator's revocations of code in the site's sealed note."""
 
-from dataclasses import dataclass
 from typing import Annotated
 
 from agent.daemon.core.sealed_notes import NotePart
 from agent.daemon.core.startup_state_loading import read_decided_code
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.drivers.database.store import Store
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest
 from agent.logic.site.code_permission import REFUSED_KEY
 from agent.logic.site.jobs import JOBS_MAX
@@ -15,14 +15,12 @@ from agent.wire.membership_records import Identifier
 from agent.wire.messagepack_codec import AtMost, pack, unpack
 
 
-@dataclass(frozen=True, slots=True)
-class _Revocation:
+class _Revocation(Struct):
     digest: Identifier
     revoked_at: float
 
 
-@dataclass(frozen=True, slots=True)
-class _Revocations:
+class _Revocations(Struct):
     latest: Annotated[tuple[_Revocation, ...], AtMost(JOBS_MAX)]
 
 

@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet
@@ -12,6 +11,7 @@ from agent.daemon.jobs.participants import OFFLINE
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.election.unique_ballots import quorum_of
 from agent.logic.federation.end_announcement import end_in
@@ -26,8 +26,7 @@ REASONS_SHOWN_MAX = 3
 GONE = "it was revoked or retired"
 
 
-@dataclass(frozen=True, slots=True)
-class MemberReport:
+class MemberReport(Struct):
     """What one member of a committee says."""
 
     name: str

@@ -1,7 +1,6 @@
 """The participants of a job, as its aggregator and this site know them."""
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet
@@ -10,6 +9,7 @@ from agent.daemon.core.site_names import name_of
 from agent.drivers.mesh.client import MeshClient
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.fleet_answers import FleetAnswers, Unanswered
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.rounds.update_collection import NO_ANSWER
@@ -33,8 +33,7 @@ ASK_TIMEOUT_S = 2.0
 """A person is waiting; without a reply only this site's own state is shown."""
 
 
-@dataclass(frozen=True, slots=True)
-class Participants:
+class Participants(Struct):
     """The sites of a job's open round."""
 
     rows: list[Json]

@@ -2,8 +2,8 @@
 
 from collections import deque
 from collections.abc import Mapping
-from dataclasses import dataclass
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
 
 SAMPLE_S = 10
@@ -14,8 +14,7 @@ MODELS_MAX = 256
 """Most models with samples, the most recently used; together at most 4 MB."""
 
 
-@dataclass(frozen=True, slots=True)
-class Sample:
+class Sample(Struct):
     """Requests of one model within ``SAMPLE_S``."""
 
     at: int

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from pathlib import Path
 
 from agent.config.data_origins import dataset_origin
@@ -14,6 +14,7 @@ from agent.drivers.processes.shared_memory import SLOTS_MAX, slot_bytes
 from agent.drivers.system.feature_registry import list_features
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import NotFound
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.state_entries import StateFolder
 from agent.logic.bundles.code_bundle import HASH_SEED
 from agent.logic.hardware.runtime_settings import Hardware
@@ -63,8 +64,7 @@ ISOLATED = OnnxSettings(batch_rows_max=1, has_extensions=True)
 """For an ONNX model that has processes of its own, because its operators may end them."""
 
 
-@dataclass(frozen=True, slots=True)
-class Launch:
+class Launch(Struct):
     """How one worker is started."""
 
     module: str
@@ -83,14 +83,13 @@ class Launch:
         return 0.0 if {"CPUExecutionProvider"}.issuperset(wanted) else GPU_START_S_MAX
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WorkerPlan:
+class WorkerPlan(Struct, kw_only=True):
     """Number and settings of all workers."""
 
     onnx: OnnxSettings
     code: CodeSettings
     language: LanguageSettings
-    upstreams: dict[str, UpstreamSettings] = live(default_factory=dict)  # noqa: RUF009 - a field
+    upstreams: dict[str, UpstreamSettings] = live(default_factory=dict)
     llama_server: LlamaServerSettings = field(default_factory=LlamaServerSettings)
     devices: tuple[str, ...]
     """The accelerators of each shared worker (``CUDA_VISIBLE_DEVICES``), one entry per worker; empty = any."""
@@ -117,7 +116,7 @@ class WorkerPlan:
     logs_dir: Path
     unload_after_s: float = live()
     """How long an unwanted model stays loaded, so that requests already sent for it are still answered."""
-    holdouts: dict[str, Holdout] = live(default_factory=dict)  # noqa: RUF009 - a field
+    holdouts: dict[str, Holdout] = live(default_factory=dict)
     """This site's data sets with which new versions can be evaluated."""
 
     @property

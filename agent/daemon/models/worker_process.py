@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
@@ -15,6 +14,7 @@ from agent.drivers.processes import oom_kills
 from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Corruption, NotFound
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.hang_criteria import LOOK_S, STOPPED
 from agent.logic.site.site_events_and_effects import BlobDamaged, Judged, ModelFailed, SiteEvent
 from agent.logic.training.trainer_messages import AttemptFailed
@@ -42,8 +42,7 @@ IDLE_LOOK_S = 0.05
 Report = WorkerReady | ModelLoaded | ModelRefused | ModelUnreadable
 
 
-@dataclass(frozen=True, slots=True)
-class Supervision:
+class Supervision(Struct):
     """What the supervisor lends to its groups of workers."""
 
     files: ModelFiles
@@ -53,8 +52,7 @@ class Supervision:
     placer: Placer
 
 
-@dataclass(frozen=True, slots=True)
-class WorkerEnd:
+class WorkerEnd(Struct):
     """How a worker has ended; it is started again."""
 
     reason: str

@@ -8,7 +8,6 @@ import asyncio
 import logging
 import sqlite3
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from agent.config.settings import SiteSettings
@@ -18,6 +17,7 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.state_files import delete_durably
 from agent.drivers.telemetry.recent_log import forget_quotes
 from agent.foundation.errors import Malformed, StoreFault
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.residency_matching import Group
@@ -27,8 +27,7 @@ FILE_NAME = "move-cleanup"
 _log = logging.getLogger("atoll.move")
 
 
-@dataclass(frozen=True, slots=True)
-class Cleanup:
+class Cleanup(Struct):
     """What to delete once the site's certificate names ``jurisdiction``."""
 
     jurisdiction: str

@@ -7,7 +7,7 @@ this process, by the gateway, and in the passport that members receive.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from random import Random
 from typing import Any, Protocol, assert_never
 
@@ -26,6 +26,7 @@ from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import AtollError, Refused, Unreachable
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -78,8 +79,7 @@ ISSUER_WARNING_S = 90 * 86_400
 _log = logging.getLogger("atoll.renewal")
 
 
-@dataclass(frozen=True, slots=True)
-class CertificateUsers:
+class CertificateUsers(Struct):
     """Everything in this process that uses the certificate."""
 
     client: MeshClient

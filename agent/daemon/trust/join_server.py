@@ -12,7 +12,7 @@ import logging
 import os
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from aiohttp import web
@@ -26,6 +26,7 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import SiteKeys, has_stored_passphrase
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Refused, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.logic.identity.certificates import Identity, IssuerKey, key_id, read_passport
 from agent.logic.identity.claims import LIFE_S_MAX, REPLACES_MAX, Claims, check_place
@@ -61,8 +62,7 @@ TOKEN_TTL_S = (60.0, 604_800.0)
 _log = logging.getLogger("atoll.joining")
 
 
-@dataclass(frozen=True, slots=True)
-class TokenRequest:
+class TokenRequest(Struct):
     """What a join token grants; every field but ``ttl_s`` ends up in the new site's certificate."""
 
     name: str

@@ -7,10 +7,11 @@ import logging
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 from typing import Final
+
+from agent.foundation.frozen_struct import Struct
 
 APPLICATION_ID: Final = 0x41544F4C
 """``ATOL``: identifies an Atoll database (shown by ``file(1)``)."""
@@ -42,8 +43,7 @@ class OnDamage(Enum):
     """It stays, and the store fails until the operator has acted."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StoreFormat:
+class StoreFormat(Struct, kw_only=True):
     """How one kind of store is opened."""
 
     version: int

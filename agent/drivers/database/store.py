@@ -25,7 +25,6 @@ import queue
 import sqlite3
 import threading
 from collections.abc import Callable, Generator, Sequence
-from dataclasses import dataclass
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -37,6 +36,7 @@ from agent.drivers.database.store_opening import open_examined
 from agent.drivers.database.store_schema import TABLES
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.errors import Busy, Corruption, StoreFault
+from agent.foundation.frozen_struct import Struct
 
 T = TypeVar("T")
 Statement = tuple[str, tuple[Scalar, ...]]
@@ -65,26 +65,22 @@ _FATAL: Final = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class _Commit:
+class _Commit(Struct):
     statements: tuple[Statement, ...]
     done: asyncio.Future[None]
 
 
-@dataclass(frozen=True, slots=True)
-class _Query:
+class _Query(Struct):
     query: Callable[[Database], Any]
     done: asyncio.Future[Any]
 
 
-@dataclass(frozen=True, slots=True)
-class _Copy:
+class _Copy(Struct):
     path: Path
     done: asyncio.Future[None]
 
 
-@dataclass(frozen=True, slots=True)
-class _Close:
+class _Close(Struct):
     done: asyncio.Future[None]
 
 

@@ -7,10 +7,11 @@ NVML is a native library of the driver that can crash, or hang on a lost GPU. So
 import json
 import sys
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
+from agent.foundation.frozen_struct import Struct
 from agent.logic.hardware.facts import Fact
 
 GPUS_MAX = 64
@@ -19,8 +20,7 @@ TIMEOUT_S = 20.0
 """The first NVML call after boot loads the driver: seconds on large servers."""
 
 
-@dataclass(frozen=True, slots=True)
-class NvmlReading:
+class NvmlReading(Struct):
     """The result of NVML, or why there is none."""
 
     driver: str = ""

@@ -10,11 +10,11 @@ Documentation/power/powercap/powercap.rst; Intel SDM volume 3, "RAPL Interfaces"
 
 import os
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from agent.drivers.hardware.sysfs_facts import children, number, text_of
+from agent.foundation.frozen_struct import Struct
 
 RAIL: Final = "VDD_IN"
 """The input of a Jetson module (NVIDIA's guide, "Electrical power")."""
@@ -116,8 +116,7 @@ def _card_meters(root: Path) -> Iterator[float]:
                 yield watts
 
 
-@dataclass(frozen=True, slots=True)
-class _Zone:
+class _Zone(Struct):
     """An energy counter."""
 
     path: str

@@ -37,6 +37,7 @@ from agent.drivers.network.interfaces import Choice, choose_interfaces, read_int
 from agent.drivers.network.virtual_interfaces import BRIDGES
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.wire.mdns_advert import Advert, read_advert
 from agent.wire.membership_records import Endpoint
@@ -70,8 +71,7 @@ _A, _PTR, _TXT, _AAAA, _SRV = 1, 12, 16, 28, 33
 _log = logging.getLogger("atoll.mdns")
 
 
-@dataclass(frozen=True, slots=True)
-class Sighting:
+class Sighting(Struct):
     """One announced address of a site."""
 
     endpoint: Endpoint

@@ -7,10 +7,10 @@ import json
 import re
 import zipfile
 import zlib
-from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.magic_numbers import ZIP
 from agent.foundation.zip_errors import ZIP_ERRORS
 
@@ -31,8 +31,7 @@ _TORCH_LEGACY: Final = bytes.fromhex("8a0a6cfc9c46f9206aa85019")
 """Magic number of ``torch.save`` before it wrote ZIP files."""
 
 
-@dataclass(frozen=True, slots=True)
-class WrongFileType:
+class WrongFileType(Struct):
     """What a file is instead of an ONNX model, and how to convert it."""
 
     kind: str

@@ -12,7 +12,6 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
-from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, cast
 from weakref import WeakSet
@@ -25,6 +24,7 @@ from agent.drivers.network.tls import Verify, peer_identity
 from agent.drivers.network.tls_pinning import require_site, server_name
 from agent.drivers.system.link_timeouts import kernel_round_trip_s, kernel_silence_s, link_timeout
 from agent.foundation.errors import Malformed, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.wire.membership_records import Address
@@ -80,8 +80,7 @@ Dial = Callable[[Target, Address], Awaitable[Dialed]]
 """Connects to a target that was last known at the address; raises ``OSError``."""
 
 
-@dataclass(frozen=True, slots=True)
-class PooledConnection:
+class PooledConnection(Struct):
     """What is known of a connection."""
 
     site: SiteId

@@ -7,7 +7,6 @@ That takes a fifth of the work of forwarding a request.
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from functools import lru_cache
 from http import HTTPStatus
 from ssl import SSLContext
@@ -20,6 +19,7 @@ from yarl import URL
 
 from agent.drivers.network import request_heartbeat
 from agent.drivers.network.harmless_exceptions import is_closed_connection
+from agent.foundation.frozen_struct import Struct
 
 if TYPE_CHECKING:
     from aiohttp.client_proto import ResponseHandler
@@ -43,8 +43,7 @@ class ClosedBeforeSending(aiohttp.ServerDisconnectedError):
     """The server closed the connection before any of the request was sent."""
 
 
-@dataclass(frozen=True, slots=True)
-class Server:
+class Server(Struct):
     """The server to connect to, and how to verify it."""
 
     host: str
@@ -54,8 +53,7 @@ class Server:
     """``connection_pool.Target.key``."""
 
 
-@dataclass(frozen=True, slots=True)
-class Response:
+class Response(Struct):
     """A response whose body has not been read."""
 
     status: int

@@ -5,9 +5,11 @@ import base64
 import re
 import socket
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
+
+from agent.foundation.frozen_struct import Struct
 
 HEAD_BYTES_MAX = 16 << 10
 """Proxies answer with a few lines; a challenge for Kerberos takes some KiB."""
@@ -28,8 +30,7 @@ class ProxyRefused(OSError):
         self.status = status
 
 
-@dataclass(frozen=True, slots=True)
-class Proxy:
+class Proxy(Struct):
     """An HTTP proxy, and the hosts that are reached without it."""
 
     host: str

@@ -10,7 +10,6 @@ import contextlib
 import logging
 import socket
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
@@ -19,6 +18,7 @@ import ifaddr
 import psutil
 
 from agent.drivers.network.virtual_interfaces import BRIDGES
+from agent.foundation.frozen_struct import Struct
 
 SETTLE_S = 0.05
 """Delay that combines the dozen kernel messages of one change."""
@@ -36,8 +36,7 @@ _TENTATIVE, _DUPLICATE, _DEPRECATED, _TEMPORARY = 0x40, 0x08, 0x20, 0x01
 _log = logging.getLogger("atoll.interfaces")
 
 
-@dataclass(frozen=True, slots=True)
-class Address:
+class Address(Struct):
     """One address of an interface."""
 
     ip: IPv4Address | IPv6Address
@@ -53,8 +52,7 @@ class Address:
         return (self.ip.is_link_local, self.ip.version, self.is_temporary)
 
 
-@dataclass(frozen=True, slots=True)
-class Interface:
+class Interface(Struct):
     """A network interface."""
 
     name: str
@@ -76,8 +74,7 @@ class Interface:
         return tuple(sorted(found, key=lambda address: address.rank))
 
 
-@dataclass(frozen=True, slots=True)
-class Choice:
+class Choice(Struct):
     """The selected interfaces, and the reason for each other one."""
 
     used: tuple[Interface, ...]

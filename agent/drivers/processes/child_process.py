@@ -11,7 +11,6 @@ import os
 import signal
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -24,6 +23,7 @@ from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.system.python_command import code_path, module_command
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.hang_criteria import IDLE_LOOKS, Liveness
 
 RESTART = Backoff(first_s=0.1, max_s=10.0)
@@ -60,8 +60,7 @@ def bare_environment() -> dict[str, str]:
     return {**kept, **code_path(), "ORT_DISABLE_TELEMETRY": "1", "PYTHONUNBUFFERED": "1"}
 
 
-@dataclass(frozen=True, slots=True)
-class Callbacks:
+class Callbacks(Struct):
     """Called in the event loop when something happens to the child."""
 
     received: Callable[[bytes], None]

@@ -28,7 +28,7 @@ import shutil
 import stat
 from base64 import b64encode
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from datetime import datetime
 from pathlib import Path
 
@@ -49,6 +49,7 @@ from agent.drivers.system.file_descriptors import open_without_link
 from agent.drivers.system.platforms import IS_WINDOWS, is_root
 from agent.drivers.system.state_files import read_owner, remove_file, replace_file
 from agent.foundation.errors import AtollError, ConfigError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Entropy
 from agent.foundation.text_file_encoding import plain_pem
@@ -82,8 +83,7 @@ _FOLDER = 0o700
 _SCRYPT_N, _SCRYPT_R, _SCRYPT_P = 2**15, 8, 1
 
 
-@dataclass(frozen=True, slots=True)
-class SiteKeys:
+class SiteKeys(Struct):
     """The keys and certificates of one identity folder. They match each other, but may have expired."""
 
     directory: Path
@@ -120,8 +120,7 @@ class SiteKeys:
         return Passport(self.chain)
 
 
-@dataclass(frozen=True, slots=True)
-class Certificates:
+class Certificates(Struct):
     """Whose an identity folder is, also if it has no private keys."""
 
     identity: Identity
@@ -129,8 +128,7 @@ class Certificates:
     root: bytes = field(repr=False)
 
 
-@dataclass(frozen=True, slots=True)
-class FoundingResult:
+class FoundingResult(Struct):
     """A new cluster with one site."""
 
     keys: SiteKeys
@@ -139,16 +137,14 @@ class FoundingResult:
     admin_key: Path
 
 
-@dataclass(frozen=True, slots=True)
-class JoinKeys:
+class JoinKeys(Struct):
     """The keys of a site that has not joined yet."""
 
     site_private: Ed25519PrivateKey = field(repr=False)
     gossip_private: X25519PrivateKey = field(repr=False)
 
 
-@dataclass(frozen=True, slots=True)
-class _StoredTrust:
+class _StoredTrust(Struct):
     entries: PackedTrustLog
 
 

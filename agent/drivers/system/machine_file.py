@@ -2,13 +2,13 @@
 
 import logging
 from collections.abc import Collection
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 from agent.drivers.system.state_files import read_owner, read_state_file, replace_file
 from agent.foundation.errors import Corruption
+from agent.foundation.frozen_struct import Struct
 from agent.wire.messagepack_codec import Range, pack, unpack
 
 MOVES_MAX = 255
@@ -17,8 +17,7 @@ MOVES_MAX = 255
 _log = logging.getLogger("atoll.daemon")
 
 
-@dataclass(frozen=True, slots=True)
-class LastMachine:
+class LastMachine(Struct):
     """The file's content."""
 
     addresses: tuple[str, ...] = ()

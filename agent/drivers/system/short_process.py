@@ -10,7 +10,6 @@ import tempfile
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
 from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired
 from typing import Any, BinaryIO, Final
 
@@ -22,6 +21,7 @@ from agent.drivers.system.file_descriptors import wait_for_pipes
 from agent.drivers.system.linux_calls import memfd_create
 from agent.drivers.system.platforms import IS_LINUX, IS_WINDOWS, KILLED
 from agent.drivers.system.python_command import without_python_settings
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.hang_criteria import PATIENCE_MAX
 
 OUTPUT_BYTES_MAX: Final = 128 << 20
@@ -35,8 +35,7 @@ KILL_S: Final = 10.0
 """A killed process ends at once, unless it hangs in the driver of a lost GPU or disk."""
 
 
-@dataclass(frozen=True, slots=True)
-class Outcome:
+class Outcome(Struct):
     """How a process has ended."""
 
     failure: str

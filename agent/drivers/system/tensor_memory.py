@@ -3,7 +3,7 @@
 import hashlib
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Final
 
@@ -11,6 +11,7 @@ import orjson
 
 from agent.drivers.system.state_files import move_into_place, read_state_file, replace_file
 from agent.foundation.errors import Corruption
+from agent.foundation.frozen_struct import Struct
 
 _MEND: Final = (
     "its name is the SHA-256 of a model's name; check that applications' tensors fit that model's default version,"
@@ -18,8 +19,7 @@ _MEND: Final = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class TensorMemory:
+class TensorMemory(Struct):
     """What a model's tensors have meant at this site."""
 
     confirmed_ms: int = 0

@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, UnmaskSum
+from agent.foundation.frozen_struct import Struct
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
     Averaged,
@@ -32,8 +33,7 @@ AVERAGE_S_MAX = 3600.0
 """Enough to read a thousand updates of 1 GiB from a slow disk."""
 
 
-@dataclass(frozen=True, slots=True)
-class WeightedUpdate:
+class WeightedUpdate(Struct):
     """An update with its weight in the mean."""
 
     update: Path
@@ -43,8 +43,7 @@ class WeightedUpdate:
     """The parameters from which it was trained, if not the round's. Then its change is counted."""
 
 
-@dataclass(frozen=True, slots=True)
-class Aggregated:
+class Aggregated(Struct):
     """The result of aggregating a round."""
 
     parameters: Path

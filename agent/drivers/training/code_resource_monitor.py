@@ -7,12 +7,13 @@ memory, the work folder and the log. All of it is read from ``/proc/PID`` (proc(
 import asyncio
 import os
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 from agent.drivers.processes.hang_detection import stat_fields
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.library_threads import expected_threads
+from agent.foundation.frozen_struct import Struct
 
 LOOK_S = 0.25
 """Interval of the checks, seconds; a fast disk writes some 500 MB in this time."""
@@ -31,8 +32,7 @@ FIRST_CPU_S = 60.0
 """CPU time that a first round of own training is expected to take, for the progress that is shown."""
 
 
-@dataclass(frozen=True, slots=True)
-class CodeLimits:
+class CodeLimits(Struct):
     """What this site grants to a job's own code (``[training.code]``)."""
 
     request_s: float = 3600.0
@@ -61,8 +61,7 @@ class CodeLimits:
 LIMITS = CodeLimits()
 
 
-@dataclass(frozen=True, slots=True)
-class _Use:
+class _Use(Struct):
     cpu_s: float
     threads: int
     memory_bytes: int

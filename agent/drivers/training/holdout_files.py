@@ -1,16 +1,15 @@
 """Opens the hold-out of a dataset, with which model versions are checked."""
 
 import os
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 from agent.drivers.datasets.idx_file_names import HELD_OUT, Kind, find, usual_name
+from agent.foundation.frozen_struct import Struct
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 
 
-@dataclass(frozen=True, slots=True)
-class Holdout:
+class Holdout(Struct):
     """The hold-out of one dataset, and the models that may be checked with it."""
 
     folder: Path

@@ -45,6 +45,7 @@ from agent.features.privacy.drivers.secure_sums import SecureSums
 from agent.features.privacy.drivers.sum_secrets import SumSecrets
 from agent.features.privacy.logic.budget.plan import Plan, plan_for
 from agent.foundation.errors import Busy, Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.logic.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows, Reaction
@@ -104,8 +105,7 @@ WORK, SERVING, RESULT = "work", "work.serving", "work.result"
 """The folders of a job's trainers, which all print to ``work.log``. No process with rows can write to ``RESULT``."""
 
 
-@dataclass(frozen=True, slots=True)
-class TrainingResult:
+class TrainingResult(Struct):
     """The result of local training."""
 
     update: Path
@@ -116,8 +116,7 @@ class TrainingResult:
     counts: MetricCounts | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Exported:
+class Exported(Struct):
     """An exported ONNX model."""
 
     path: Path
@@ -131,8 +130,7 @@ class Exported:
     reaction: Reaction = ""
 
 
-@dataclass(frozen=True, slots=True)
-class TrainerProcess:
+class TrainerProcess(Struct):
     """One process, for the site's status."""
 
     name: str

@@ -13,7 +13,7 @@ import hmac
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, nullcontext, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -22,6 +22,7 @@ from agent.drivers.processes.job_logs import append, shorten
 from agent.drivers.training.code_resource_monitor import CodeLimits, CodeWatch, size_of
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.worker_process import WorkerProcess
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CHECKPOINT, CodeBundle, Words, parse_bundle, words
 from agent.logic.training.code_report_filter import EXCEEDED, NO_MEMORY, checked_metrics, is_of_code, summary_for_others
 from agent.logic.training.data_report_filter import data_report, told_columns
@@ -63,8 +64,7 @@ FREE_BYTES = 2**40
 """Recipes may write as much as the disk holds."""
 
 
-@dataclass(frozen=True, slots=True)
-class JobFiles:
+class JobFiles(Struct):
     """Files that were submitted with a job."""
 
     code: Path
@@ -75,8 +75,7 @@ class JobFiles:
     """Packages that it brings (``agent.logic.bundles.locked_wheels``)."""
 
 
-@dataclass(frozen=True, slots=True)
-class OwnCode:
+class OwnCode(Struct):
     """A job's own code, and what this site grants it."""
 
     files: JobFiles

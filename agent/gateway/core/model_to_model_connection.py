@@ -9,11 +9,12 @@ import contextlib
 import logging
 import socket
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 from agent.drivers.processes.shared_memory import SharedSlots
 from agent.foundation.errors import AtollError, Malformed, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.gateway.core.called_tokens import CalledTokens
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, Run
@@ -26,8 +27,7 @@ STREAMS_MAX = 16
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class Call:
+class Call(Struct):
     """A call of another model."""
 
     number: int

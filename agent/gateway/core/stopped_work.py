@@ -6,9 +6,9 @@ ask for them: a run waits for its worker's last message, and a forward asks the 
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from agent.foundation.frozen_struct import Struct
 from agent.gateway.core.called_tokens import CalledTokens, describe_call
 from agent.logic.serving.called_models import CalledModel, add_calls
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
@@ -36,8 +36,7 @@ class Spent(NamedTuple):
 UNKNOWN: Final = Spent(is_partial=True)
 
 
-@dataclass(frozen=True, slots=True)
-class StoppedAttempt:
+class StoppedAttempt(Struct):
     """A run or a forward that was cancelled. It holds no content."""
 
     request_id: str

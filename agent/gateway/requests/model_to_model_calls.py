@@ -10,11 +10,12 @@ The models that it needs may still be loading themselves, so its calls are repea
 """
 
 import os
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Refused, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.gateway.core.called_tokens import describe_call
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.limit_stage import CallRefusal, Permit, RunLimits
@@ -43,8 +44,7 @@ LOADING_S = 30.0
 """Time for a call of code that is being loaded."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Caller:
+class _Caller(Struct):
     """The application and request on whose behalf the code calls."""
 
     request_id: str

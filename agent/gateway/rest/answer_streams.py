@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
 
 from aiohttp import web
@@ -18,6 +17,7 @@ from aiohttp.hdrs import CACHE_CONTROL
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
+from agent.foundation.frozen_struct import Struct
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.forwarded_answer_framing import Frame, pack_frame
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece
@@ -37,8 +37,7 @@ SEND_ERROR_S = 0.5
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class Encoding:
+class Encoding(Struct):
     """How the answers of a stream are written."""
 
     content_type: str

@@ -1,8 +1,9 @@
 """What a feature gets to make its routes."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from agent.foundation.frozen_struct import Struct
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.peer_calls import Callers
 from agent.gateway.core.shared_state import SiteState
@@ -15,8 +16,7 @@ from agent.gateway.rest.routes import Route
 from agent.wire.gateway_settings import GatewaySettings
 
 
-@dataclass(frozen=True, slots=True)
-class Gateway:
+class Gateway(Struct):
     """The parts that all features share."""
 
     settings: GatewaySettings

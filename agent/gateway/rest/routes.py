@@ -15,6 +15,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.valid_name_patterns import SCOPE
 from agent.gateway.requests.authorization import ANYONE, Authorizer, Scope
 
@@ -31,8 +32,7 @@ class Ports(Flag):
     """The data port. Sites have certificates instead of tokens, so every member may call, whatever the scope."""
 
 
-@dataclass(frozen=True, slots=True)
-class Undocumented:
+class Undocumented(Struct):
     """Leaves a route out of the OpenAPI documents."""
 
     reason: str

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from agent.foundation.countries import folded
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.audit.admin_commands import command_in
 from agent.logic.audit.code_reviews import review_in
@@ -65,8 +66,7 @@ class Sum:
         self.bytes_back += other.bytes_back
 
 
-@dataclass(frozen=True, slots=True)
-class Line:
+class Line(Struct):
     """One line of a report."""
 
     kind: str

@@ -6,9 +6,9 @@ equal refusals share an entry: the first is written within seconds, and those th
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.audit.hash_chain import Decision
 
@@ -22,8 +22,7 @@ _OTHERS = ("others", "several", "more reasons than are told apart")
 _DETAIL = re.compile(r"refused (\d+) of (.*?): (.*)", re.DOTALL)
 
 
-@dataclass(frozen=True, slots=True)
-class RefusedRequests:
+class RefusedRequests(Struct):
     """Equal requests that were refused."""
 
     subject: str

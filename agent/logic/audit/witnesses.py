@@ -14,11 +14,11 @@ if a witness can be reached. A witness cannot tell whether a longer log continue
 
 import hashlib
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Malformed, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.foundation.signer_interface import Signer
 from agent.wire.audit_witness_messages import AuditHead, Receipt, Testimony
@@ -70,8 +70,7 @@ def choose(me: SiteId, others: Iterable[SiteId], count: int = WITNESSES) -> list
     return sorted(others, key=lambda site: hashlib.sha256(b"witness" + me + site).digest())[:count]
 
 
-@dataclass(frozen=True, slots=True)
-class Alarm:
+class Alarm(Struct):
     """Two testimonies of a site that contradict each other."""
 
     text: str

@@ -5,10 +5,11 @@ import json
 import re
 import tokenize
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Annotated, Any, Final
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.column_kinds import TYPES, toml_key
 from agent.logic.bundles.locked_wheels import WHEELS_MAX, Wheel, check_lock
 from agent.wire.messagepack_codec import AtMost, Length, Range, omitted, pack, unpack
@@ -72,8 +73,7 @@ RANKS_MAX: Final = 1024
 Text = Annotated[str, AtMost(TEXT_CHARS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class SourceFile:
+class SourceFile(Struct):
     """A file of the bundle."""
 
     path: Text
@@ -81,16 +81,14 @@ class SourceFile:
     content: Annotated[bytes, AtMost(BUNDLE_BYTES_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class FittedFile:
+class FittedFile(Struct):
     """A saved model that the code loads. Its content is in a blob of its own (``agent.logic.bundles.fitted_files``)."""
 
     path: Text
     sha256: Annotated[bytes, Length(32)]
 
 
-@dataclass(frozen=True, slots=True)
-class Classes:
+class Classes(Struct):
     """A column's classes in the order of their numbers, so that the numbers agree even if a site lacks a class."""
 
     column: Text
@@ -103,8 +101,7 @@ def declaration(classes: Mapping[str, Sequence[str]]) -> str:
     return f"classes = {{ {', '.join(entries)} }}"
 
 
-@dataclass(frozen=True, slots=True)
-class CodeBundle:
+class CodeBundle(Struct):
     """What the job's author signs and a site approves."""
 
     main: Text

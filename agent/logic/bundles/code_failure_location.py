@@ -1,14 +1,13 @@
 """The place where the code of a job or model has failed."""
 
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost
 
 
-@dataclass(frozen=True, slots=True)
-class CodeFault:
+class CodeFault(Struct):
     """Where a job's own code failed. Other sites see what ``agent.logic.training.code_report_filter`` lets through."""
 
     kind: Annotated[str, AtMost(80)]

@@ -9,11 +9,11 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from operator import itemgetter
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.cell_values import MISSING, plain
 from agent.logic.bundles.number_and_date_parsing import COMMA, POINT
 
@@ -34,8 +34,7 @@ UNNAMED = re.compile(r"|unnamed: \d+|__index_level_\d+__")
 """Columns without a name, also as pandas names them. They number the rows, which says nothing about a sample."""
 
 
-@dataclass(frozen=True, slots=True)
-class Layout:
+class Layout(Struct):
     """How a file is divided into cells."""
 
     separator: str

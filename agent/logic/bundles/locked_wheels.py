@@ -5,13 +5,13 @@ as one blob, one after the other.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Annotated, Final
 
 from packaging.tags import Tag
 from packaging.utils import canonicalize_name, parse_wheel_filename
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.missing_packages import lacking
 from agent.wire.messagepack_codec import AtMost, Length, Range
 
@@ -21,8 +21,7 @@ WHEELS_BYTES_MAX: Final = 1 << 30
 """Size of all files together. The largest packages in wide use, with libraries for GPUs, take 300 MiB."""
 
 
-@dataclass(frozen=True, slots=True)
-class Wheel:
+class Wheel(Struct):
     """One wheel of the blob."""
 
     file: Annotated[str, AtMost(200)]

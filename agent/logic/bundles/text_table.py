@@ -4,11 +4,12 @@ import csv
 import io
 import re
 from collections.abc import Callable, Container, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.delimited_layout import (
     NONE,
     SEPARATORS,
@@ -29,8 +30,7 @@ _PHRASE: Final = re.compile(r"[^\W\d]:? \w")
 _QUOTE_IT: Final = "put a cell that contains the separator in double quotes"
 
 
-@dataclass(frozen=True, slots=True)
-class TextTable:
+class TextTable(Struct):
     """The cells below a line of names, as they are written."""
 
     names: Sequence[str]

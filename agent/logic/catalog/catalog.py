@@ -13,11 +13,12 @@ import hashlib
 import re
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final, TypeAlias, TypeVar
 
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Busy, Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.catalog.document_lifetime import KEPT_DAYS, is_forgotten, is_in_use
 from agent.logic.catalog.immutable_versions import rank
 from agent.wire.capability_levels import Capability
@@ -44,8 +45,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,79}")
 """Without ``:``, so that ``model:version`` is unambiguous."""
 
 
-@dataclass(frozen=True, slots=True)
-class CatalogEntry:
+class CatalogEntry(Struct):
     """One document with its decoded body."""
 
     document: Document
@@ -58,8 +58,7 @@ class CatalogEntry:
     """What a site needs to be sent the document."""
 
 
-@dataclass(frozen=True, slots=True)
-class Difference:
+class Difference(Struct):
     """The difference between two sites' catalogs."""
 
     newer_here: tuple[Document, ...]

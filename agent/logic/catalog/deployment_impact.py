@@ -1,9 +1,9 @@
 """Says what a changed deployment or residency label would do, before an admin signs it."""
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 
 from agent.foundation.countries import folded, is_country
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.deployment_site_matching import SiteProperties, selects
 from agent.logic.catalog.replica_placement import ReplicaCandidate, holders
@@ -14,8 +14,7 @@ CAUSES_MAX = 4
 """Most sites or versions that are named for one model; a fleet may have a thousand."""
 
 
-@dataclass(frozen=True, slots=True)
-class Holder:
+class Holder(Struct):
     """A site's state for one model."""
 
     site: SiteId

@@ -5,9 +5,10 @@ never holds it, whatever a deployment says (fail-closed: an unknown model or lab
 """
 
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Protocol
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.replica_placement import ReplicaCandidate, holders
 from agent.logic.identity.claims import Claims
@@ -25,8 +26,7 @@ SETS_MAX = 128
 _SETS: dict[int, tuple[tuple[str, ...], frozenset[str]]] = {}
 
 
-@dataclass(frozen=True, slots=True)
-class SiteProperties:
+class SiteProperties(Struct):
     """The properties of a site that deployments select by; all but the name are from its certificate."""
 
     name: str
@@ -46,8 +46,7 @@ def place_of(claims: Claims) -> SiteProperties:
     return SiteProperties(claims.name, claims.region, claims.tier, claims.jurisdiction, claims.aliases)
 
 
-@dataclass(frozen=True, slots=True)
-class Abilities:
+class Abilities(Struct):
     """This machine's resources for models."""
 
     accelerators: int = 0
@@ -61,8 +60,7 @@ class Abilities:
     """Those of ``MODEL_PACKAGES`` that are not installed, each with how to install it here."""
 
 
-@dataclass(frozen=True, slots=True)
-class PlacementCandidate:
+class PlacementCandidate(Struct):
     """A site that could hold a replica."""
 
     site: SiteId
@@ -86,8 +84,7 @@ def list_unknown_places(deployment: Deployment, sites: Container[str], regions: 
     return unknown + [f"region {region}" for region in deployment.regions if region not in regions]
 
 
-@dataclass(frozen=True, slots=True)
-class Placement:
+class Placement(Struct):
     """What a deployment means for this site."""
 
     deployment: Deployment
@@ -125,7 +122,7 @@ def placements(
     catalog: ModelCatalog,
     me: PlacementCandidate,
     rivals: Rivals = lambda *_: (),
-    abilities: Abilities = Abilities(),
+    abilities: Abilities = Abilities(),  # noqa: B008 - immutable
     groups: Sequence[Group] = (),
     *,
     name: str | None = None,

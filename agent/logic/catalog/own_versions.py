@@ -8,10 +8,11 @@ With a loss budget, it always looks back at the first version that it has left.
 """
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Protocol
 
 from agent.foundation.database_write_requests import Delete, Put, Write
+from agent.foundation.frozen_struct import Struct
 from agent.logic.catalog.deployment_site_matching import ModelCatalog
 from agent.logic.catalog.rollout import REASON_CHARS_MAX, rollout_id
 from agent.wire.catalog_documents import Deployment, ModelVersion
@@ -24,16 +25,14 @@ DECIDED = (Comparison.BETTER, Comparison.NOT_BETTER)
 RETURNED = "it has returned to it, because the new one was worse after the switch; see atoll learning status"
 
 
-@dataclass(frozen=True, slots=True)
-class Switch:
+class Switch(Struct):
     """The version that this site has left, and the rollout in which it did."""
 
     rollout: bytes
     previous: ModelVersion
 
 
-@dataclass(frozen=True, slots=True)
-class OwnVersion:
+class OwnVersion(Struct):
     """What this site served when a rollout began, and what it has found out about the candidate."""
 
     rollout: bytes

@@ -12,9 +12,9 @@ Availability affects only which of the allowed sites serve; residency is checked
 import hashlib
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass
 from functools import lru_cache
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 
 TIERS = ("edge", "regional", "core")
@@ -23,8 +23,7 @@ SCORES_REMEMBERED_MAX = 65_536
 """Cache size: a thousand sites with sixty deployments. A hash takes a microsecond."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReplicaCandidate:
+class ReplicaCandidate(Struct):
     """A site that a deployment selects."""
 
     site: SiteId

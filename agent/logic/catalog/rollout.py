@@ -32,6 +32,7 @@ from functools import lru_cache
 from typing import ClassVar, Final, Literal
 
 from agent.foundation.database_write_requests import Put
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.catalog.rollout_conditions import (
@@ -89,8 +90,7 @@ _GATE_REASONS = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class RolloutPeer:
+class RolloutPeer(Struct):
     """Another site that the deployment selects."""
 
     site: SiteId
@@ -121,8 +121,7 @@ class RolloutPeer:
         return self.trial is not None and self.trial.is_held
 
 
-@dataclass(frozen=True, slots=True)
-class LocalVersion:
+class LocalVersion(Struct):
     """The state of the new version at this site."""
 
     state: Literal["absent", "loading", "ready", "refused", "crashed", "unable"]
@@ -144,8 +143,7 @@ class LocalVersion:
     """Such a model is often unused, and the copies that come after its rollout are not observed."""
 
 
-@dataclass(frozen=True, slots=True)
-class RolloutState:
+class RolloutState(Struct):
     """The durable state: the stage, and the failed gate with the reason."""
 
     stage: Stage = Stage.WAITING
@@ -256,7 +254,7 @@ class SiteRollout:
     id: bytes
     version: str
     """``model:version``."""
-    state: RolloutState = RolloutState()
+    state: RolloutState = field(default_factory=RolloutState)
     why_waiting: str = field(default="", init=False)
     """Why it waits, for the operator; else empty."""
     observer: Observer = field(init=False)

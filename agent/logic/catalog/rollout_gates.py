@@ -6,8 +6,7 @@ A gate fails as soon as the result is certain. The error rate is relative to the
 many more than for the previous version: then the new one probably expects other inputs.
 """
 
-from dataclasses import dataclass
-
+from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import Gate
 
@@ -26,8 +25,7 @@ REPORTED_MAX = 2**31
 """Largest reported number (``wire.membership_records.RolloutProgress``)."""
 
 
-@dataclass(frozen=True, slots=True)
-class RequestCounts:
+class RequestCounts(Struct):
     """Request counters of one version at this site."""
 
     requests: int = 0

@@ -1,8 +1,8 @@
 """Adds up for how long a site has served a change, and its requests. Time in which the site was off does not count."""
 
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.wire.messagepack_codec import AtMost
 
@@ -12,8 +12,7 @@ LATE_LOOK_S = 1.0
 """What a late look counts for, so that the observation of an overloaded site still ends."""
 
 
-@dataclass(frozen=True, slots=True)
-class Observation:
+class Observation(Struct):
     """What a site stores, to go on after a restart."""
 
     rollout: Annotated[bytes, AtMost(8)] = b""

@@ -1,8 +1,8 @@
 """Reports which chunks of a blob a site has, and how many others are reading it."""
 
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.distribution.manifest import CHUNKS_MAX
 from agent.wire.messagepack_codec import AtMost, Range, pack, unpack
 
@@ -11,8 +11,7 @@ READERS_MAX = 1024
 HOLDING_BYTES_MAX = CHUNKS_MAX // 8 + 64
 
 
-@dataclass(frozen=True, slots=True)
-class ChunkAvailability:
+class ChunkAvailability(Struct):
     """A site's answer about a blob. It is a hint: sender and receiver verify each chunk."""
 
     chunks: Annotated[bytes, AtMost(-(-CHUNKS_MAX // 8))]

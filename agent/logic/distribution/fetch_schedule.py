@@ -29,6 +29,7 @@ from math import inf
 from typing import Final, Literal, assert_never
 
 from agent.foundation.backoff import Backoff
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.link_limits import link_limit_s
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import Woke
@@ -68,16 +69,14 @@ METERED_AFTER_S: Final = 20.0
 RETRY: Final = Backoff(first_s=0.25, max_s=4.0)
 
 
-@dataclass(frozen=True, slots=True)
-class SourceAdded:
+class SourceAdded(Struct):
     """A new source. Adding a known one again has no effect."""
 
     source: str
     is_metered: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class AvailabilityReceived:
+class AvailabilityReceived(Struct):
     """A source reported its chunks (0: none)."""
 
     source: str
@@ -89,24 +88,21 @@ class AvailabilityReceived:
     """Index of this site among them."""
 
 
-@dataclass(frozen=True, slots=True)
-class AvailabilityFailed:
+class AvailabilityFailed(Struct):
     """A source did not report its chunks."""
 
     source: str
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class ChunkArrived:
+class ChunkArrived(Struct):
     """The chunk was verified and stored."""
 
     source: str
     index: int
 
 
-@dataclass(frozen=True, slots=True)
-class ChunkFailed:
+class ChunkFailed(Struct):
     """A request failed: chunk ``missing``, ``bad`` data, or no answer (``failed``)."""
 
     source: str
@@ -115,35 +111,30 @@ class ChunkFailed:
     reason: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class RequestAvailability:
+class RequestAvailability(Struct):
     """Ask ``source`` for its chunks; report ``AvailabilityReceived`` or ``AvailabilityFailed``."""
 
     source: str
 
 
-@dataclass(frozen=True, slots=True)
-class RequestChunk:
+class RequestChunk(Struct):
     """Request a chunk; report ``ChunkArrived`` or ``ChunkFailed``."""
 
     source: str
     index: int
 
 
-@dataclass(frozen=True, slots=True)
-class Drop:
+class Drop(Struct):
     """Cancel all requests to ``source``."""
 
     source: str
 
 
-@dataclass(frozen=True, slots=True)
-class Complete:
+class Complete(Struct):
     """All chunks are stored."""
 
 
-@dataclass(frozen=True, slots=True)
-class FetchFailed:
+class FetchFailed(Struct):
     """The fetch failed; ``reason`` lists each source's failure."""
 
     reason: str

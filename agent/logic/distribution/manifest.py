@@ -6,10 +6,10 @@ each chunk before it is written, whatever its source.
 
 import hashlib
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Annotated
 
 from agent.foundation.errors import Corruption, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, MESH_BODY_BYTES_MAX
 from agent.wire.membership_records import Identifier
@@ -23,8 +23,7 @@ CHUNK_BYTES_MIN = 1024
 CHUNKS_MAX = BLOB_BYTES_MAX // CHUNK_BYTES
 
 
-@dataclass(frozen=True, slots=True)
-class Manifest:
+class Manifest(Struct):
     """Size and chunks of a blob; chunk ``i`` starts at byte ``i * chunk_bytes``."""
 
     bytes: Annotated[int, Range(0, BLOB_BYTES_MAX)]

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final, assert_never
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 
@@ -44,8 +45,7 @@ class BlobUse(IntEnum):
     WANTED = 2
 
 
-@dataclass(frozen=True, slots=True)
-class Blob:
+class Blob(Struct):
     """A stored blob."""
 
     standing: BlobUse
@@ -57,43 +57,37 @@ class Blob:
     """It is here only as a second copy, and must not keep the site from its own work."""
 
 
-@dataclass(frozen=True, slots=True)
-class BlobsListed:
+class BlobsListed(Struct):
     """All stored blobs, as requested by ``ListBlobs``, including the withdrawn one."""
 
     blobs: Mapping[Digest, Blob]
 
 
-@dataclass(frozen=True, slots=True)
-class StorageFull:
+class StorageFull(Struct):
     """A blob did not fit into the quota."""
 
 
-@dataclass(frozen=True, slots=True)
-class Collect:
+class Collect(Struct):
     """The operator asks to delete all unreferenced blobs now."""
 
     spared: frozenset[Digest] = frozenset()
     """The uploads of pushes that are under way."""
 
 
-@dataclass(frozen=True, slots=True)
-class BlobRequested:
+class BlobRequested(Struct):
     """Another site requested the blob, so its retention time starts again."""
 
     digest: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class HoldersAsked:
+class HoldersAsked(Struct):
     """These sites were asked whether they hold the withdrawn blob."""
 
     digest: Digest
     sites: frozenset[SiteId]
 
 
-@dataclass(frozen=True, slots=True)
-class HolderAnswered:
+class HolderAnswered(Struct):
     """A site's answer; no answer counts as ``is_held`` False."""
 
     digest: Digest
@@ -101,28 +95,24 @@ class HolderAnswered:
     is_held: bool
 
 
-@dataclass(frozen=True, slots=True)
-class ListBlobs:
+class ListBlobs(Struct):
     """Report ``BlobsListed`` at once."""
 
 
-@dataclass(frozen=True, slots=True)
-class Remove:
+class Remove(Struct):
     """Delete the blob, unless it is wanted again meanwhile."""
 
     digest: Digest
     why: str
 
 
-@dataclass(frozen=True, slots=True)
-class WithdrawBlob:
+class WithdrawBlob(Struct):
     """Report to others that the blob is not here, ask who holds it, and report ``HoldersAsked``."""
 
     digest: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class KeepBlob:
+class KeepBlob(Struct):
     """Keep the blob: too few other sites hold it."""
 
     digest: Digest

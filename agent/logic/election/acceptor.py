@@ -12,11 +12,11 @@ Source: Rystsov 2018, section 2.2 (acceptor).
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import assert_never
 
 from agent.foundation.database_write_requests import Put, Scalar, Write
 from agent.foundation.errors import Corruption
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId, SiteId
 from agent.logic.election.unique_ballots import LOWEST, NUMBER_JUMP_MAX, owner
 from agent.wire.limits import REGISTER_VALUE_BYTES_MAX
@@ -28,8 +28,7 @@ RegisterCall = Prepare | Accept | Read
 RegisterReply = Promise | Accepted | Conflict | ReadReply | Declined
 
 
-@dataclass(frozen=True, slots=True)
-class AcceptorState:
+class AcceptorState(Struct):
     """What must survive a power cut."""
 
     promised: Ballot = LOWEST
@@ -39,8 +38,7 @@ class AcceptorState:
     value: bytes | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class PersistThenReply:
+class PersistThenReply(Struct):
     """Make ``writes`` durable, then send ``reply``, in this order."""
 
     writes: tuple[Write, ...]

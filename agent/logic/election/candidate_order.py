@@ -8,9 +8,9 @@ if a site leaves, the order of the others stays.
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
 from hashlib import sha256
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId, SiteId
 
 TURN_ROUND_TRIPS = 1.5
@@ -21,8 +21,7 @@ RANKS_ONE_BY_ONE = 8
 """About this many candidates get a turn each. After that, the sites per turn double every this many turns."""
 
 
-@dataclass(frozen=True, slots=True)
-class Candidate:
+class Candidate(Struct):
     """A site that may aggregate; ``capacity`` is its record's weight, > 0 if it takes work."""
 
     site: SiteId

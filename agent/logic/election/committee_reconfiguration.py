@@ -18,9 +18,9 @@ value over ("rescan") loses it.
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.election.unique_ballots import quorum_of
 from agent.wire.membership_records import Counter, Site
@@ -37,8 +37,7 @@ Parts = tuple[tuple[SiteId, ...], ...]
 """Sets of sites; a vote needs a majority of each."""
 
 
-@dataclass(frozen=True, slots=True)
-class CommitteeRoster:
+class CommitteeRoster(Struct):
     """The sites that hold a register, as its value names them."""
 
     generation: Counter
@@ -80,8 +79,7 @@ RosterOf = Callable[[bytes], CommitteeRoster | None]
 """The roster that a value names; None: generation 0."""
 
 
-@dataclass(frozen=True, slots=True)
-class KnownCommittee:
+class KnownCommittee(Struct):
     """What a site knows of a register's committee."""
 
     roster: CommitteeRoster

@@ -10,10 +10,10 @@ there are no others, or as the third beside two.
 
 from collections import defaultdict
 from collections.abc import Container, Sequence
-from dataclasses import dataclass
 from hashlib import sha256
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId, SiteId
 from agent.logic.election.unique_ballots import quorum_of
 from agent.wire.catalog_documents import Region
@@ -37,8 +37,7 @@ REGION_COMMITTEE_MAX = 3
 """A region is one failure domain, however many sites it has: a larger committee would not survive more failures."""
 
 
-@dataclass(frozen=True, slots=True)
-class Seat:
+class Seat(Struct):
     """A site that may hold registers; region and tier are from its certificate."""
 
     site: SiteId

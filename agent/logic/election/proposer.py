@@ -19,10 +19,10 @@ The change must therefore be idempotent: it may see a value that already contain
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Literal, Protocol, assert_never
 
 from agent.foundation.backoff import Backoff
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -52,8 +52,7 @@ BACKOFF_CEILING_S = 2.0
 PRE_EMPTED = "always pre-empted"
 
 
-@dataclass(frozen=True, slots=True)
-class Refusal:
+class Refusal(Struct):
     """The change does not apply to ``value``, which is committed (None: nothing ever was)."""
 
     reason: str
@@ -69,24 +68,21 @@ class Change(Protocol):
 
 
 # --- events and effects --------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class Replied:
+class Replied(Struct):
     """What ``site`` answered to an ``Ask``; None if it could not be reached or timed out."""
 
     site: SiteId
     reply: Reply | None
 
 
-@dataclass(frozen=True, slots=True)
-class Ask:
+class Ask(Struct):
     """Send ``call`` to ``site`` (perhaps this very site) and step with ``Replied``."""
 
     site: SiteId
     call: Prepare | Accept | Read
 
 
-@dataclass(frozen=True, slots=True)
-class Decided:
+class Decided(Struct):
     """``value`` is committed (None, from a Reader only: nothing ever was)."""
 
     value: bytes | None
@@ -94,22 +90,19 @@ class Decided:
     """Highest ballot this took part in; its number is the next proposer's ``after``."""
 
 
-@dataclass(frozen=True, slots=True)
-class ChangeDeclined:
+class ChangeDeclined(Struct):
     """The change refused a committed value; nothing was changed."""
 
     refusal: Refusal
 
 
-@dataclass(frozen=True, slots=True)
-class NoQuorum:
+class NoQuorum(Struct):
     """No majority answered, or it was always pre-empted; this proposer certainly changed nothing."""
 
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class OutcomeUnknown:
+class OutcomeUnknown(Struct):
     """The changed value was sent and may or may not be, or become, committed."""
 
     reason: str

@@ -11,11 +11,12 @@ survivors are asked for what they have accepted, and all must answer.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, Voters
@@ -43,16 +44,14 @@ BALLOTS_PER_RECOVERY = 4 * EPOCH_JUMP
 """A member that is restored twice from one backup finds no trace of its ballots, but the count of recoveries."""
 
 
-@dataclass(frozen=True, slots=True)
-class MemberReplacement:
+class MemberReplacement(Struct):
     """``by`` is to take the place of ``gone``."""
 
     gone: SiteId
     by: SiteId
 
 
-@dataclass(frozen=True, slots=True)
-class Remains:
+class Remains(Struct):
     """What is left of a register."""
 
     values: Sequence[JobValue]

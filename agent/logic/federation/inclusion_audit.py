@@ -7,10 +7,10 @@ can leave an update out, which shows, but it cannot claim to have counted it.
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Literal
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.rounds.participant import Update
 from agent.logic.federation.rounds.update_weighting import made_for
@@ -23,8 +23,7 @@ ROUNDS_MAX = 10_000
 Standing = Literal["counted", "not counted", "open"]
 
 
-@dataclass(frozen=True, slots=True)
-class UpdateOutcome:
+class UpdateOutcome(Struct):
     """The outcome of one update of this site."""
 
     round: int
@@ -40,8 +39,7 @@ class UpdateOutcome:
     """The round that counted it, which may be a later one; 0: none."""
 
 
-@dataclass(frozen=True, slots=True)
-class UpdateAudit:
+class UpdateAudit(Struct):
     """All updates of this site, and what is wrong with the rounds that should have counted them."""
 
     rows: tuple[UpdateOutcome, ...]
@@ -92,8 +90,7 @@ def verify(
     return UpdateAudit(rows, tuple(findings), len(chain))
 
 
-@dataclass(frozen=True, slots=True)
-class RegionAudit:
+class RegionAudit(Struct):
     """Which round of the whole job has counted each round of a region."""
 
     counted_in: Mapping[int, int]

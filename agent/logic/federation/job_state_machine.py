@@ -12,13 +12,14 @@ its committee and its aggregator follow it then.
 """
 
 from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, assert_never
 
 from agent.features.privacy.logic.rounds.sum_contribution import StoredSums, SumContribution
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Put, Scalar
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.logic.election.committee_reconfiguration import CommitteeRoster
@@ -119,8 +120,7 @@ READ_PAUSE_S = 0.05
 """Pause before a read that was requested while another was running, because changes come in bursts."""
 
 
-@dataclass(frozen=True, slots=True)
-class Restored:
+class Restored(Struct):
     """What this site's database holds of a job."""
 
     value: JobValue | None = None
@@ -137,8 +137,7 @@ class Restored:
     """The site is barred because it has forgotten its votes, and not because another process has its key."""
 
 
-@dataclass(frozen=True, slots=True)
-class References:
+class References(Struct):
     """Blobs that matter to a job at one site."""
 
     needed: frozenset[Digest]

@@ -5,9 +5,10 @@ votes alone, and two living sites, its *standbys*, copy each committed value wit
 ``committee_succession`` continues the job from these copies.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from agent.foundation.database_write_requests import Put
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.election.committee_selection import choose_standbys
 from agent.logic.federation.state.blob_pins import KEEP_TIMEOUT_S
@@ -23,8 +24,7 @@ RECOVERY_KEY = "job_recovery "
 """Start of the key of the ``meta`` row with a ``RecoveryState``; the job's id follows."""
 
 
-@dataclass(frozen=True, slots=True)
-class RecoveryState:
+class RecoveryState(Struct):
     """What a site stores so that a job can outlive the loss of a committee member's disk."""
 
     copy: JobValue | None = None

@@ -1,10 +1,10 @@
 """Drift: how the versions found differ from the baseline of the profile."""
 
 import re
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.hardware.facts import Facts
 from agent.logic.hardware.machine_type_profiles import Profile
 
@@ -12,8 +12,7 @@ PART_DIGITS_MAX = 18
 """Longer runs of digits are dates or hashes, cut so that comparing stays cheap."""
 
 
-@dataclass(frozen=True, slots=True)
-class Drift:
+class Drift(Struct):
     """One piece of firmware or software against its baseline."""
 
     name: str

@@ -1,14 +1,15 @@
 """How many GPUs a machine should have: as many as it had before."""
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final, Self
+
+from agent.foundation.frozen_struct import Struct
 
 FORGOTTEN_S: Final = 7 * 86_400.0
 """A missing GPU is reported for this long; it may have been removed on purpose."""
 
 
-@dataclass(frozen=True, slots=True)
-class KnownGpus:
+class KnownGpus(Struct):
     """The number of GPUs that is expected."""
 
     count: int = 0

@@ -1,8 +1,10 @@
 """Facts: what is known about this machine, by dotted names such as ``dmi.product_name``."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import NamedTuple
+
+from agent.foundation.frozen_struct import Struct
 
 FactValue = str | int | float | tuple[str, ...]
 
@@ -40,8 +42,7 @@ class Fact(NamedTuple):
     value: FactValue
 
 
-@dataclass(frozen=True, slots=True)
-class Facts:
+class Facts(Struct):
     """Values of facts by name."""
 
     values: dict[str, FactValue] = field(default_factory=dict)

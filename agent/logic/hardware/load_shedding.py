@@ -5,9 +5,9 @@ Limits are those of the hardware profile (``[thermal]``) and the setting ``hardw
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.hardware.machine_type_profiles import ThermalPart
 
 TRAINING: Final = 2
@@ -83,8 +83,7 @@ class StepLimits:
         return f"{words.past}: {value:.0f} {unit} now (it reached {limit:.0f} {unit} and has to {end})"
 
 
-@dataclass(frozen=True, slots=True)
-class Throttling:
+class Throttling(Struct):
     """How much work the site gives up now."""
 
     step: int = 0

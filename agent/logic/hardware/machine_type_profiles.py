@@ -5,10 +5,11 @@ Each is one TOML file, which ``agent.drivers.hardware.profile_files`` reads.
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from types import MappingProxyType
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, Problem, read_toml
 from agent.foundation.valid_name_patterns import NAME
 
@@ -27,8 +28,7 @@ Texts = Annotated[tuple[str, ...], LengthLimit(64)]
 Celsius = Annotated[float, Between(-40.0, 200.0)]
 
 
-@dataclass(frozen=True, slots=True)
-class MatchPart:
+class MatchPart(Struct):
     """``[match]``: all given conditions must hold. One element of a list is enough, except for ``cpu_flags``.
 
     Texts are shell patterns (``*``, ``?``), compared without case.
@@ -52,8 +52,7 @@ class MatchPart:
     """No machine matches: only the setting ``hardware.profile`` selects the profile."""
 
 
-@dataclass(frozen=True, slots=True)
-class InferencePart:
+class InferencePart(Struct):
     """``[inference]``: what to run models with."""
 
     providers: Annotated[tuple[str, ...], LengthLimit(8), Each(_PROVIDER)] = ("CPUExecutionProvider",)
@@ -64,8 +63,7 @@ class InferencePart:
     """Runs at once, and threads of one run at an idle site. 0: one run less than the usable cores, at least one."""
 
 
-@dataclass(frozen=True, slots=True)
-class TrainingProfile:
+class TrainingProfile(Struct):
     """``[training]``: whether and how this machine trains."""
 
     allowed: bool = True
@@ -73,8 +71,7 @@ class TrainingProfile:
     """0 = half of the usable cores, at least one: serving goes on beside it."""
 
 
-@dataclass(frozen=True, slots=True)
-class ThermalPart:
+class ThermalPart(Struct):
     """``[thermal]``: temperatures from which on the site gives up work (``agent.logic.hardware.load_shedding``)."""
 
     zones: Texts
@@ -94,8 +91,7 @@ class ThermalPart:
     """
 
 
-@dataclass(frozen=True, slots=True)
-class BaselinePart:
+class BaselinePart(Struct):
     """``[baseline.<name>]``: the version of a piece of firmware or software that is expected."""
 
     fact: str
@@ -105,8 +101,7 @@ class BaselinePart:
     """Versions known to be bad (patterns)."""
 
 
-@dataclass(frozen=True, slots=True)
-class Profile:
+class Profile(Struct):
     """One kind of machine."""
 
     schema: Annotated[int, Between(SCHEMA, SCHEMA)]

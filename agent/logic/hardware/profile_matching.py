@@ -7,10 +7,10 @@ both.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 from agent.foundation.errors import ConfigError
+from agent.foundation.frozen_struct import Struct
 from agent.logic.hardware.facts import Facts
 from agent.logic.hardware.machine_type_profiles import GENERIC, MatchPart, Profile
 
@@ -31,8 +31,7 @@ _FLAGS_WEIGHT = 10
 _MEMORY_WEIGHT = 1
 
 
-@dataclass(frozen=True, slots=True)
-class Criterion:
+class Criterion(Struct):
     """One condition of a profile, and whether this machine meets it."""
 
     text: str
@@ -41,8 +40,7 @@ class Criterion:
     holds: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Recognition:
+class Recognition(Struct):
     """The profile that describes this machine, and why."""
 
     profile: Profile

@@ -1,8 +1,9 @@
 """Derives from the hardware how this site runs."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.hardware.baseline_version_comparison import Drift, drift
 from agent.logic.hardware.facts import Facts
 from agent.logic.hardware.machine_type_profiles import Profile, ThermalPart
@@ -25,8 +26,7 @@ VERSIONS = {
 """Facts that sites compare with each other; names are those of baselines."""
 
 
-@dataclass(frozen=True, slots=True)
-class Hardware:
+class Hardware(Struct):
     """What this machine is and how the agent treats it."""
 
     profile: str

@@ -20,7 +20,7 @@ Serial numbers are hashes of what is certified, so that issuing needs no randomn
 import hashlib
 import sys
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from datetime import datetime, timedelta
 from functools import lru_cache
 
@@ -32,6 +32,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorithmOID
 
 from agent.foundation.errors import Malformed, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import ID_BYTES, SiteId, short
 from agent.foundation.randomness import Entropy
 from agent.logic.identity.claims import LIFE_S_MAX, Claims, is_jurisdiction, is_name
@@ -74,24 +75,21 @@ _PARSE_FAULTS = (
 """What ``cryptography`` raises on malicious DER; some warnings are turned into errors."""
 
 
-@dataclass(frozen=True, slots=True)
-class RootKey:
+class RootKey(Struct):
     """The cluster's root key; the operator keeps it offline and uses it only for the trust log."""
 
     private_key: Ed25519PrivateKey = field(repr=False)
     certificate: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class IssuerKey:
+class IssuerKey(Struct):
     """Lets a site admit others and renew their certificates."""
 
     private_key: Ed25519PrivateKey = field(repr=False)
     certificate: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(Struct):
     """A site as described by its verified certificate."""
 
     site: SiteId

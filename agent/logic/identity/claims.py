@@ -5,10 +5,10 @@ change them itself.
 """
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from typing import Annotated, Literal
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.valid_name_patterns import JOB_ID, JURISDICTION, MODEL, NAME
 from agent.wire.limits import ALIASES_MAX
 from agent.wire.membership_records import Counter, Identifier, Name, Site
@@ -25,8 +25,7 @@ LIFE_S_MAX = 14 * 86_400
 """Bounds how long a group of sites that is cut off trusts a key revoked elsewhere."""
 
 
-@dataclass(frozen=True, slots=True)
-class Claims:
+class Claims(Struct):
     """An issuer's statement about one site."""
 
     cluster: Identifier

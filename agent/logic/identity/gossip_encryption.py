@@ -42,6 +42,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from agent.foundation.errors import Malformed, NotFound, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.wire.limits import MEMBERS_MAX, PACKET_BYTES_MAX, PROTOCOL_VERSION
 
@@ -68,8 +69,7 @@ FORWARDS_MAX = 3
 _INFO, _FORWARD_INFO = b"atoll gossip 1", b"atoll forward 1"
 
 
-@dataclass(frozen=True, slots=True)
-class Forwarded:
+class Forwarded(Struct):
     """A packet on its way through homes."""
 
     by: SiteId

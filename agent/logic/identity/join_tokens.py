@@ -21,7 +21,7 @@ import hashlib
 import hmac
 from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Collection
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from datetime import UTC, datetime
 from typing import Annotated, Literal, Protocol, TypeVar
 
@@ -32,6 +32,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from agent.foundation.errors import Malformed, Refused, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.foundation.randomness import Entropy
 from agent.logic.identity.certificates import Identity, IssuerKey, cluster_id, issue_site, site_id, verify_passport
@@ -63,8 +64,7 @@ KEY_IS_GONE = "this key is revoked or retired"
 """A joining site looks for these words, also in the answer of an older issuer."""
 
 
-@dataclass(frozen=True, slots=True)
-class Token:
+class Token(Struct):
     """What the operator copies from the issuer to the new site."""
 
     root: Identifier
@@ -78,8 +78,7 @@ class Token:
     DNS."""
 
 
-@dataclass(frozen=True, slots=True)
-class TokenRow:
+class TokenRow(Struct):
     """What the issuer stores (table ``tokens``): enough to check a token, not enough to recreate it."""
 
     cluster: Identifier
@@ -105,8 +104,7 @@ class TokenRow:
     """It ends when one of those is revoked. Other tokens do not, because scripts revoke a site that they replace."""
 
 
-@dataclass(frozen=True, slots=True)
-class IssuerProof:
+class IssuerProof(Struct):
     """What a seed sends to a new site first (``GET /join/1/chain``)."""
 
     chain: Chain
@@ -114,8 +112,7 @@ class IssuerProof:
     root: Der
 
 
-@dataclass(frozen=True, slots=True)
-class JoinRequest:
+class JoinRequest(Struct):
     """Asks an issuer to certify a new site's key (``POST /join/1``)."""
 
     token_id: TokenId
@@ -130,8 +127,7 @@ class JoinRequest:
     """HMAC-SHA256 with a key derived from the token's secret."""
 
 
-@dataclass(frozen=True, slots=True)
-class JoinReply:
+class JoinReply(Struct):
     """Everything a new member needs."""
 
     chain: Chain

@@ -10,12 +10,12 @@ claims.
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from datetime import datetime
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.logic.identity.certificates import Identity, check_standing, is_signed_with, read_passport, site_id
 from agent.logic.identity.gossip_encryption import SHORT_ID_BYTES
@@ -29,8 +29,7 @@ AUTHORITIES_MAX = 64
 """Issuer certificates shared between passports; far more than a cluster has."""
 
 
-@dataclass(frozen=True, slots=True)
-class _KnownSite:
+class _KnownSite(Struct):
     identity: Identity
     passport: Passport
 

@@ -10,12 +10,12 @@ one site cannot pass it on to another.
 """
 
 import json
-from dataclasses import dataclass
 from typing import Literal, TypeAlias, get_args
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from agent.foundation.errors import Malformed, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.identity.certificates import is_signed_with
 
@@ -26,8 +26,7 @@ PROOF_BYTES_MAX = 1024
 """A proof has about 250 bytes; the rest is for fields of later releases."""
 
 
-@dataclass(frozen=True, slots=True)
-class Proof:
+class Proof(Struct):
     """What a machine has proved."""
 
     key: Ed25519PublicKey

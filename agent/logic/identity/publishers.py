@@ -7,12 +7,13 @@ This module finds out whose a key is. ``publisher_scope`` has the rules for what
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from typing import Protocol, TypeVar
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.logic.identity.reviews import id_of
 from agent.wire.catalog_documents import Body
 from agent.wire.documents.publisher import KEY_CLAIM, PUBLISHER, KeyClaim, Publisher
@@ -29,8 +30,7 @@ class Bodies(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class KeyHolder:
+class KeyHolder(Struct):
     """One key of a publisher: its own, or that of its invitation."""
 
     publisher: Publisher

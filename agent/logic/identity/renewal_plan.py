@@ -16,12 +16,12 @@ updates) decides about validity.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from random import Random
 from typing import assert_never
 
 from agent.foundation.backoff import Backoff
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -43,8 +43,7 @@ OTHERS_MAX = 8
 """Non-issuers tried in one round; each member knows the issuers."""
 
 
-@dataclass(frozen=True, slots=True)
-class RenewalAddress:
+class RenewalAddress(Struct):
     """An address to try."""
 
     endpoint: Endpoint
@@ -56,27 +55,23 @@ class RenewalAddress:
 
 
 # --- events --------------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class ClockMoved:
+class ClockMoved(Struct):
     """Unix time is ``now + offset_s``."""
 
     offset_s: float
 
 
-@dataclass(frozen=True, slots=True)
-class Wanted:
+class Wanted(Struct):
     """The operator asks for a renewal now."""
 
 
-@dataclass(frozen=True, slots=True)
-class Granted:
+class Granted(Struct):
     """The new certificate is verified and on disk."""
 
     identity: Identity
 
 
-@dataclass(frozen=True, slots=True)
-class RenewalRefused:
+class RenewalRefused(Struct):
     """A site did not renew the certificate, but may name issuers."""
 
     candidate: RenewalAddress | None
@@ -89,20 +84,17 @@ PlanEvent = ClockMoved | Wanted | Granted | RenewalRefused | Woke
 
 
 # --- effects -------------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class AskIssuer:
+class AskIssuer(Struct):
     """Send a renewal request; ``Granted`` or ``RenewalRefused`` follows."""
 
     candidate: RenewalAddress
 
 
-@dataclass(frozen=True, slots=True)
-class CertifyMyself:
+class CertifyMyself(Struct):
     """Renew with this site's own issuer key; ``Granted`` or ``RenewalRefused`` follows."""
 
 
-@dataclass(frozen=True, slots=True)
-class RoundEnded:
+class RoundEnded(Struct):
     """All candidates refused, or one granted it (``error`` is empty)."""
 
     error: str

@@ -12,7 +12,7 @@ Replaying a request is harmless: the new certificate is for the same key.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Annotated
 
@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.logic.identity.certificates import (
     EXPIRED_GRACE,
@@ -51,8 +52,7 @@ REPLY_ENTRIES_BYTES_MAX = 128 << 10
 _DOMAIN = b"atoll renewal 1\0"
 
 
-@dataclass(frozen=True, slots=True)
-class RenewalRequest:
+class RenewalRequest(Struct):
     """Asks an issuer for a new certificate (``POST /renew/1``)."""
 
     issuer: Site
@@ -71,16 +71,14 @@ class RenewalRequest:
     """The admin's order that the site is ready to follow. Older issuers ignore it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Referral:
+class Referral(Struct):
     """Address of an issuer, as far as a member knows it."""
 
     site: Site
     endpoint: Endpoint
 
 
-@dataclass(frozen=True, slots=True)
-class RenewalReply:
+class RenewalReply(Struct):
     """The new certificates (site, then issuer; DER), or addresses of issuers."""
 
     chain: Chain

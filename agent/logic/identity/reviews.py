@@ -10,11 +10,11 @@ site could miss a withdrawal, and the signature before it would count again if t
 
 import hashlib
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.foundation.errors import Malformed, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, short
 from agent.logic.identity.certificates import is_signed_with, key_id
 from agent.wire.catalog_documents import Document, Review, Reviewer, Unsigned
@@ -66,8 +66,7 @@ def check_review(document: Document, body: Review) -> Review:
     return body
 
 
-@dataclass(frozen=True, slots=True)
-class ReviewKeys:
+class ReviewKeys(Struct):
     """The keys that the trust log and the catalog know, by their id."""
 
     admins: Collection[bytes]

@@ -28,13 +28,13 @@ The idea is that of a key authority log (Tailscale's tailnet lock), reduced to o
 import hashlib
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from types import MappingProxyType
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Corruption, Refused, RemoteFault, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import short
 from agent.logic.identity.certificates import read_root
 from agent.logic.identity.trust_log_entries import (
@@ -70,8 +70,7 @@ class _Voided(Refused):
     """Signed by a removed admin, on a branch without its removal."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Row:
+class _Row(Struct):
     """A decoded row of table ``trust``."""
 
     number: int
@@ -80,8 +79,7 @@ class _Row:
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class _Conclusion:
+class _Conclusion(Struct):
     """What follows from all entries; computed again after each change."""
 
     trunk: tuple[LogNode, ...]

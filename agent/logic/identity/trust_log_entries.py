@@ -5,13 +5,13 @@ one entry into two when passing it on.
 """
 
 import hashlib
-from dataclasses import dataclass
 from datetime import datetime
 from typing import Annotated
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.identity.certificates import is_signed_with, key_id
 from agent.wire.limits import TRUST_ENTRIES_MAX, TRUST_ENTRY_BYTES_MAX
 from agent.wire.membership_records import Counter, Der, Identifier, Name, Signature, Site
@@ -28,8 +28,7 @@ MEND_REVOKED_MAX = 200
 """With this many repeated revocations a ``MendFork`` still fits ``TRUST_ENTRY_BYTES_MAX``."""
 
 
-@dataclass(frozen=True, slots=True)
-class Genesis:
+class Genesis(Struct):
     """The first entry of a cluster's log."""
 
     root: Der
@@ -40,23 +39,20 @@ class Genesis:
     site: Holder = b""
 
 
-@dataclass(frozen=True, slots=True)
-class AddIssuer:
+class AddIssuer(Struct):
     """The holder of this certificate may admit sites and renew certificates."""
 
     certificate: Der
     site: Holder = b""
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveIssuer:
+class RemoveIssuer(Struct):
     """This issuer (SHA-256 of its SPKI) and all certificates it signed are refused."""
 
     issuer: Identifier
 
 
-@dataclass(frozen=True, slots=True)
-class AddAdmin:
+class AddAdmin(Struct):
     """This key (raw Ed25519) may sign documents and revocations."""
 
     key: Identifier
@@ -64,8 +60,7 @@ class AddAdmin:
     """Its owner, for display. A later entry for the same key changes the name; older sites ignore it."""
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveAdmin:
+class RemoveAdmin(Struct):
     """This admin (SHA-256 of its SPKI) may sign nothing more."""
 
     admin: Identifier
@@ -76,8 +71,7 @@ class RemoveAdmin:
     """
 
 
-@dataclass(frozen=True, slots=True)
-class RevokeSite:
+class RevokeSite(Struct):
     """This site's key is refused, whatever certificate it has."""
 
     site: Site
@@ -86,23 +80,20 @@ class RevokeSite:
     """The site's name, for sites that never saw its certificate."""
 
 
-@dataclass(frozen=True, slots=True)
-class SetJurisdictions:
+class SetJurisdictions(Struct):
     """The jurisdictions that issuers may put into certificates; empty = any."""
 
     jurisdictions: Vocabulary
 
 
-@dataclass(frozen=True, slots=True)
-class SetGroup:
+class SetGroup(Struct):
     """A name for several jurisdictions, for use in labels; without members the group is removed."""
 
     name: Name
     members: Vocabulary
 
 
-@dataclass(frozen=True, slots=True)
-class MendFork:
+class MendFork(Struct):
     """Resolves a fork: the branch with the previous entry is the log, the others are dropped."""
 
     revoked: Annotated[tuple[Identifier, ...], AtMost(MEND_REVOKED_MAX)]
@@ -127,8 +118,7 @@ ACTIONS = Tagged(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class UnsignedEntry:
+class UnsignedEntry(Struct):
     """The signed part of an entry; its hash is the entry's."""
 
     height: Annotated[int, Range(1, TRUST_ENTRIES_MAX)]
@@ -141,8 +131,7 @@ class UnsignedEntry:
     action: Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class TrustEntry:
+class TrustEntry(Struct):
     """A signed entry."""
 
     content: UnsignedEntry

@@ -4,13 +4,14 @@ It never depends on other branches, so that all sites judge an entry in the same
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from types import MappingProxyType
 from typing import TypeVar, assert_never
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.foundation.errors import Malformed, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import short
 from agent.logic.identity.certificates import key_id, read_issuer, read_root
 from agent.logic.identity.claims import is_jurisdiction
@@ -31,8 +32,7 @@ from agent.wire.residency_matching import GROUPS_MAX, Group
 V = TypeVar("V")
 
 
-@dataclass(frozen=True, slots=True)
-class Issuer:
+class Issuer(Struct):
     """An issuer that may admit sites and renew certificates."""
 
     certificate: bytes
@@ -41,8 +41,7 @@ class Issuer:
     """The site that has its key, for display; empty in entries of older versions."""
 
 
-@dataclass(frozen=True, slots=True)
-class State:
+class State(Struct):
     """State after one entry; immutable."""
 
     root: bytes = b""

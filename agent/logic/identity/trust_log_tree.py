@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.identity.trust_log_entries import Action, AddAdmin, Genesis, MendFork, RemoveAdmin
 from agent.logic.identity.trust_log_state import State
 
@@ -36,8 +37,7 @@ class LogNode:
     after: State = field(repr=False)
 
 
-@dataclass(frozen=True, slots=True)
-class Branch:
+class Branch(Struct):
     """One continuation of a forked log."""
 
     first: bytes
@@ -49,8 +49,7 @@ class Branch:
     """Packed, from ``first`` to ``tip``."""
 
 
-@dataclass(frozen=True, slots=True)
-class Fork:
+class Fork(Struct):
     """Two or more continuations of the log, all signed by trusted keys."""
 
     height: int

@@ -18,11 +18,11 @@ measured itself.
 
 import math
 from collections import deque
-from dataclasses import dataclass
 from functools import lru_cache
 from itertools import pairwise
 from typing import Final, Self
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.randomness import Rng
 
 DIMENSIONS: Final = 4
@@ -73,8 +73,7 @@ _MICRO: Final = 1e6
 _ERROR_UNITS: Final = 100
 
 
-@dataclass(frozen=True, slots=True)
-class Coordinate:
+class Coordinate(Struct):
     """Place of one site in the network, in seconds; every part is finite and within ``BOUND_S``."""
 
     place: tuple[float, ...]

@@ -2,10 +2,10 @@
 
 import hashlib
 from collections.abc import Iterable
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.wire.membership_records import SiteRecord
 
@@ -13,8 +13,7 @@ COORDINATORS_MAX: Final = 8
 """Few enough that a site keeps its connections to them, and sends many reports in one call."""
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Candidate:
+class Candidate(Struct, order=True):
     """A site that could coordinate."""
 
     drawbacks: tuple[bool, ...]

@@ -4,9 +4,10 @@ Effects are carried out in list order. None has to be durable before the next, b
 makes no promises.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.logic.membership.member import State
@@ -16,8 +17,7 @@ from agent.wire.membership_records import Address, Endpoint, RolloutProgress, Se
 
 
 # --- events --------------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class Heard:
+class Heard(Struct):
     """An authenticated gossip packet came from ``sender``."""
 
     sender: SiteId
@@ -26,8 +26,7 @@ class Heard:
     """How long it has waited at this machine to be read."""
 
 
-@dataclass(frozen=True, slots=True)
-class Introduced:
+class Introduced(Struct):
     """Statements that came with a join, a state sync or from the peer book; the signer knows their keys."""
 
     signed: tuple[Signed, ...]
@@ -40,36 +39,31 @@ class Introduced:
     before this site has joined, because this site may be everybody's seed."""
 
 
-@dataclass(frozen=True, slots=True)
-class SendFailed:
+class SendFailed(Struct):
     """The operating system refused to send to ``target`` (no route, no permission); not the target's fault."""
 
     target: SiteId
 
 
-@dataclass(frozen=True, slots=True)
-class PortRefused:
+class PortRefused(Struct):
     """ICMP reports that nothing listens at ``target``'s port: its host is up, its process is not."""
 
     target: SiteId
 
 
-@dataclass(frozen=True, slots=True)
-class Doubted:
+class Doubted(Struct):
     """Somebody waits for an answer from ``target``: probe it now and not when its turn comes."""
 
     target: SiteId
 
 
-@dataclass(frozen=True, slots=True)
-class LoopLagged:
+class LoopLagged(Struct):
     """This process was stalled for ``lag_s`` seconds, so missing answers prove nothing."""
 
     lag_s: float
 
 
-@dataclass(frozen=True, slots=True)
-class LocalChanged:
+class LocalChanged(Struct):
     """New values for this site's record and vitals; None means unchanged."""
 
     status: Literal["alive", "draining"] | None = None
@@ -89,32 +83,28 @@ class LocalChanged:
     relay_in: tuple[str, ...] | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class CatalogGrew:
+class CatalogGrew(Struct):
     """The catalog or the trust log has news for other sites; it follows the ``LocalChanged`` with their digest."""
 
     documents: tuple[Document, ...] = ()
     """The new documents; empty if the trust log has changed."""
 
 
-@dataclass(frozen=True, slots=True)
-class LoadHeard:
+class LoadHeard(Struct):
     """A member told its load in a state sync."""
 
     site: SiteId
     load_percent: int
 
 
-@dataclass(frozen=True, slots=True)
-class SyncEnded:
+class SyncEnded(Struct):
     """A sync requested by ``SyncWith`` has ended, after its ``Introduced``."""
 
     target: SiteId
     succeeded: bool
 
 
-@dataclass(frozen=True, slots=True)
-class InventoryTold:
+class InventoryTold(Struct):
     """A member's model list, which its record only names by digest."""
 
     site: SiteId
@@ -123,20 +113,17 @@ class InventoryTold:
     """The member itself sent it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Revoked:
+class Revoked(Struct):
     """These keys were revoked: remove their members."""
 
     sites: tuple[SiteId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Refute:
+class Refute(Struct):
     """Spread a record with a new incarnation, because members may hold one that a copy of this site has made."""
 
 
-@dataclass(frozen=True, slots=True)
-class Leave:
+class Leave(Struct):
     """This site leaves for good: call ``step`` once, carry out the effects, then stop."""
 
 
@@ -160,8 +147,7 @@ SwimEvent = (
 
 
 # --- effects -------------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class SendGossip:
+class SendGossip(Struct):
     """Encrypt ``message`` for ``target`` and send it to ``endpoint``'s mesh port; it fits one packet."""
 
     target: SiteId
@@ -169,8 +155,7 @@ class SendGossip:
     message: GossipMessage
 
 
-@dataclass(frozen=True, slots=True)
-class MemberChanged:
+class MemberChanged(Struct):
     """A member is new (``before`` None) or changed state."""
 
     site: SiteId
@@ -178,8 +163,7 @@ class MemberChanged:
     after: State
 
 
-@dataclass(frozen=True, slots=True)
-class RecordChanged:
+class RecordChanged(Struct):
     """A newer record of ``site``, which may be this site."""
 
     site: SiteId
@@ -188,16 +172,14 @@ class RecordChanged:
     """Its address changed."""
 
 
-@dataclass(frozen=True, slots=True)
-class RememberPeer:
+class RememberPeer(Struct):
     """Store ``site`` in the peer book, because its address or boot epoch changed, or it left or returned."""
 
     site: SiteId
     signed: Signed
 
 
-@dataclass(frozen=True, slots=True)
-class RememberPlace:
+class RememberPlace(Struct):
     """Store this site's coordinate for the next start; at most once a minute."""
 
     coordinate: bytes
@@ -210,8 +192,7 @@ VIEWS_DIFFER = "views differ"
 PERIODIC = "periodic"
 
 
-@dataclass(frozen=True, slots=True)
-class SyncWith:
+class SyncWith(Struct):
     """Run a state sync over TLS and report its end with ``SyncEnded``."""
 
     site: SiteId
@@ -219,15 +200,13 @@ class SyncWith:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class IsolationChanged:
+class IsolationChanged(Struct):
     """Whether this site gets no answer from any member."""
 
     is_isolated: bool
 
 
-@dataclass(frozen=True, slots=True)
-class IdentityCloned:
+class IdentityCloned(Struct):
     """A record signed with our key is newer than ours: a second copy runs, or our state is an old backup."""
 
     sequence: int

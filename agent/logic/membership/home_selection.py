@@ -5,10 +5,10 @@ fails, or until another one has been clearly better for a minute or more, becaus
 """
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from agent.foundation.backoff import Backoff
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import NEVER
@@ -44,8 +44,7 @@ READ_ALL_S, READ_ALL_SOON_S = 0.1, 0.005
 """
 
 
-@dataclass(frozen=True, slots=True)
-class HomeCandidate:
+class HomeCandidate(Struct):
     """A member that can be a home."""
 
     site: SiteId

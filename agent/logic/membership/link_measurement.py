@@ -8,9 +8,9 @@ for it before they have measured it.
 """
 
 from collections import OrderedDict
-from dataclasses import dataclass
 from typing import Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DISTANT_S, ROUND_TRIP_S_MAX
 from agent.logic.membership.events import LocalChanged
@@ -37,8 +37,7 @@ PINGS_MAX: Final = 256
 """Unanswered pings that are remembered: four times the probes that can be open."""
 
 
-@dataclass(frozen=True, slots=True)
-class _SentPing:
+class _SentPing(Struct):
     sent_at: float
     is_repeated: bool
 

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.membership.round_trip import RoundTrip
 from agent.logic.membership.suspicion import Suspicion
@@ -13,8 +14,7 @@ State = Literal["alive", "suspect", "dead", "left"]
 REACHABLE: frozenset[State] = frozenset(("alive", "suspect"))
 
 
-@dataclass(frozen=True, slots=True)
-class Member:
+class Member(Struct):
     """One other site and its state."""
 
     site: SiteId

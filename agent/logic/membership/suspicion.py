@@ -9,6 +9,7 @@ fewer the suspect stays, and this site probes it itself.
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.membership.settings import Settings
 from agent.wire.membership_records import Accusation, Signed
@@ -23,8 +24,7 @@ rumors.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class SignedAccusation:
+class SignedAccusation(Struct):
     """The signed statement of one accuser."""
 
     signed: Signed

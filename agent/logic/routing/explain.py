@@ -1,11 +1,11 @@
 """The routing decision for one request, explained: each site's score, or the reason why it was removed."""
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from agent.foundation.countries import folded
 from agent.foundation.errors import NotFound, Refused, Unreachable
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.logic.routing.policy_residency_labels import (
     RequestOrigin,
@@ -42,8 +42,7 @@ REMOVED_IN_TEXT_MAX = 5
 """Sites named in an error message; ``atoll route explain`` lists all."""
 
 
-@dataclass(frozen=True, slots=True)
-class SiteExplanation:
+class SiteExplanation(Struct):
     """A site that may answer, and its place in the order."""
 
     eligibility: Eligibility
@@ -53,8 +52,7 @@ class SiteExplanation:
     """Seconds for which the site is tried only after all others."""
 
 
-@dataclass(frozen=True, slots=True)
-class Explanation:
+class Explanation(Struct):
     """The routing decision for one request."""
 
     model: KnownModel

@@ -7,10 +7,10 @@ policies.
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.read_only_dataclass import read_only
 from agent.wire.catalog_documents import Policy
 from agent.wire.documents.application import ApplicationEntry
@@ -19,8 +19,7 @@ from agent.wire.residency_matching import Group, covers, is_within
 PATTERNS_CACHED_MAX = 4096
 
 
-@dataclass(frozen=True, slots=True)
-class PolicyLabel:
+class PolicyLabel(Struct):
     """A residency label that a policy puts on a request."""
 
     policy: str

@@ -7,11 +7,11 @@ Pure: randomness is passed in.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import cache
 from operator import attrgetter
 from typing import Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.public_urls import host_of_public_url
 from agent.foundation.randomness import Rng
 from agent.logic.routing.policy_residency_labels import RequestOrigin, applicable_policies, policy_labels
@@ -25,8 +25,7 @@ NEIGHBOURS: Final = 5
 """Those of them that are simply the nearest; a moving client reaches one of these next."""
 
 
-@dataclass(frozen=True, slots=True)
-class EntryRules:
+class EntryRules(Struct):
     """What limits the sites to which an application sends its requests."""
 
     application: str

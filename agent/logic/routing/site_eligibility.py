@@ -6,12 +6,13 @@ says about itself.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from types import MappingProxyType
 from typing import Literal, Self
 
 from agent.foundation.countries import folded, is_country, named
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.read_only_dataclass import copy_with, read_only
 from agent.logic.routing.policy_residency_labels import PolicyLabel, RequestOrigin
@@ -63,8 +64,7 @@ Ground = Literal["", "policy", "absent", "unloaded", "temporary"]
 unloaded the model there, or it cannot answer at the moment."""
 
 
-@dataclass(frozen=True, slots=True)
-class Removal:
+class Removal(Struct):
     """Reason why a site is not eligible; falsy if there is none."""
 
     ground: Ground = ""

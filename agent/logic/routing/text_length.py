@@ -5,12 +5,13 @@ The tokenizer is with the model, perhaps at another site, so lengths are estimat
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Final
 
 import orjson
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.serving.json_size_limits import check_json_size
 from agent.logic.serving.language.token_cost import ANSWER_TOKENS, PROMPT_TOKENS, TokenTimes
@@ -32,8 +33,7 @@ _PROMPTS: Final = ("tools", "messages", "prompt", "input", "query", "documents")
 _ANSWER_LIMITS: Final = ("max_completion_tokens", "max_tokens", "n_predict")
 
 
-@dataclass(frozen=True, slots=True)
-class TextLength:
+class TextLength(Struct):
     """A request to a language model, in tokens."""
 
     prompt: int = PROMPT_TOKENS
@@ -51,8 +51,7 @@ class TextLength:
         return 2 * self.known.get(site, 0) >= self.prompt
 
 
-@dataclass(frozen=True, slots=True)
-class TextOutline:
+class TextOutline(Struct):
     """The parts of a request that concern routing."""
 
     prompt: bytes

@@ -11,8 +11,9 @@ together and four large ones more expensive; on a GPU sixty-four cost as much as
 
 from collections import OrderedDict
 from collections.abc import Hashable, Sequence
-from dataclasses import dataclass
 from math import ceil
+
+from agent.foundation.frozen_struct import Struct
 
 ROWS_MAX = 64
 """Rows of one batch: each request waits for all of them."""
@@ -30,8 +31,7 @@ FORMS_MAX = 64
 _FIRST_TRY_ROWS = 2
 
 
-@dataclass(frozen=True, slots=True)
-class BatchSettings:
+class BatchSettings(Struct):
     """The operator's settings for batches; by default the learned size alone decides.
 
     Source: Triton's ``max_queue_delay_microseconds`` and ``preferred_batch_size``

@@ -5,14 +5,14 @@ Types"; BF16 is Triton's addition (``docs/protocol/extension_binary_data.md``).
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Literal
+
+from agent.foundation.frozen_struct import Struct
 
 Kind = Literal["bool", "integer", "float", "bytes"]
 
 
-@dataclass(frozen=True, slots=True)
-class Datatype:
+class Datatype(Struct):
     """One datatype: its name on the wire and what its elements are."""
 
     name: str

@@ -6,7 +6,6 @@ Source: RFC 7578 (``multipart/form-data``), RFC 2046 section 5.1 (multipart); WH
 
 import logging
 import re
-from dataclasses import dataclass
 from email.message import Message
 from email.parser import HeaderParser
 from email.utils import collapse_rfc2231_value
@@ -16,6 +15,7 @@ from python_multipart import MultipartParser
 from python_multipart.exceptions import FormParserError
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 
 MULTIPART = "multipart/form-data"
 URLENCODED = "application/x-www-form-urlencoded"
@@ -33,8 +33,7 @@ _PARAMETER_ERRORS = (TypeError, ValueError)
 logging.getLogger("python_multipart").setLevel(logging.ERROR)
 
 
-@dataclass(frozen=True, slots=True)
-class FormField:
+class FormField(Struct):
     """One field of a form; a name may occur several times."""
 
     name: str

@@ -10,8 +10,10 @@ change at a time, because only the change shows how much memory it takes or free
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final, NamedTuple
+
+from agent.foundation.frozen_struct import Struct
 
 OVERFLOW: Final = ""
 """The device of a model for which no GPU has room: the CPU, and for llama-server whatever all GPUs have left."""
@@ -38,8 +40,7 @@ class Move(NamedTuple):
     is_load: bool
 
 
-@dataclass(frozen=True, slots=True)
-class DeviceState:
+class DeviceState(Struct):
     """A device, as it will be after the change that is under way."""
 
     free_bytes: int
@@ -55,8 +56,7 @@ class DeviceState:
     """Runs have lately failed for lack of its memory."""
 
 
-@dataclass(frozen=True, slots=True)
-class ModelState:
+class ModelState(Struct):
     """A model version."""
 
     key: bytes

@@ -1,12 +1,12 @@
 """Signature of a model: names, datatypes and shapes of inputs and outputs, and their JSON forms."""
 
-from dataclasses import dataclass
 from math import prod
 from typing import Any
 
 import orjson
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.datatypes import DATATYPES, Datatype
 
 PLATFORM = "onnx_onnxv1"
@@ -29,8 +29,7 @@ HEADER_BYTES = 4096
 _CONFIG_TYPES = {"BYTES": "TYPE_STRING"}
 
 
-@dataclass(frozen=True, slots=True)
-class TensorSpec:
+class TensorSpec(Struct):
     """One input or output of a model."""
 
     name: str
@@ -43,8 +42,7 @@ class TensorSpec:
     """True for an input that the request may leave out. Only for code."""
 
 
-@dataclass(frozen=True, slots=True)
-class Signature:
+class Signature(Struct):
     """The inputs and outputs of one model version."""
 
     name: str

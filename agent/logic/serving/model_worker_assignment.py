@@ -13,6 +13,8 @@ loads are returned, not carried out.
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from agent.foundation.frozen_struct import Struct
+
 WORKERS_MAX = 8
 """Each is a process with ONNX Runtime: 80 MiB before the first model. More GPUs than this still get one each."""
 CORES_EACH = 4
@@ -30,16 +32,14 @@ def worker_count(configured: int, *, accelerators: int, runs: int) -> int:
     return configured or accelerators or min(max(runs // CORES_EACH, 1), WORKERS_MAX)
 
 
-@dataclass(frozen=True, slots=True)
-class LoadInWorker:
+class LoadInWorker(Struct):
     """Effect: send the model to the worker."""
 
     worker: int
     key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class WorkerLoss:
+class WorkerLoss(Struct):
     """Consequences of a worker's end."""
 
     was_loading: bytes | None

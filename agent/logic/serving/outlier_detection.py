@@ -30,6 +30,7 @@ from math import inf
 from typing import Final, Generic, TypeVar
 
 from agent.foundation.backoff import Backoff
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.request_endings import Ending
 
 FAILURES_IN_A_ROW: Final = 3
@@ -105,8 +106,7 @@ class Attempt(Generic[H]):
     """Its host has been answering other requests, so this one may be to blame."""
 
 
-@dataclass(frozen=True, slots=True)
-class Outlier(Generic[H]):
+class Outlier(Struct, Generic[H]):
     """A host that is to be shown as failing."""
 
     host: H

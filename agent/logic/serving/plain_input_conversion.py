@@ -16,12 +16,12 @@ from array import array
 from base64 import b64decode
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
 
 import orjson
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
@@ -51,8 +51,7 @@ _EXPECTED: Mapping[Kind, str] = {
 _NAMES_OF_JSON = {str: "a text", list: "a list", dict: "an object", bool: "true or false", type(None): "null"}
 
 
-@dataclass(frozen=True, slots=True)
-class _Json:
+class _Json(Struct):
     """A value from a JSON body, as opposed to the bytes of a field or file."""
 
     value: Any
@@ -61,8 +60,7 @@ class _Json:
 _Given = bytes | _Json
 
 
-@dataclass(frozen=True, slots=True)
-class _Input:
+class _Input(Struct):
     spec: TensorSpec
     kind: Kind
     is_optional: bool
@@ -78,8 +76,7 @@ class _Input:
         return UsageError(f"{self.name}: expected {expected}, given {given}", mend=mend)
 
 
-@dataclass(frozen=True, slots=True)
-class _Tensor:
+class _Tensor(Struct):
     """One input of the request: JSON ``data``, or else the parts of its binary ``content``."""
 
     shape: Sequence[int]

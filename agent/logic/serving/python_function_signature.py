@@ -12,12 +12,13 @@ import inspect
 import types
 import typing
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Literal, get_args, get_origin
 
 import orjson
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import FREE, PLATFORM, PYTHON, Signature, TensorSpec
 
@@ -56,8 +57,7 @@ _DATATYPES = {
 """Datatypes by the names of numpy's."""
 
 
-@dataclass(frozen=True, slots=True)
-class Kinds:
+class Kinds(Struct):
     """What the inputs and outputs of a model are to a person."""
 
     inputs: Mapping[str, Kind]
@@ -70,8 +70,7 @@ class Kinds:
     """Inputs for which a request may send a list, and then gets a list of answers (``list_length``)."""
 
 
-@dataclass(frozen=True, slots=True)
-class CodeSignature:
+class CodeSignature(Struct):
     """What the function ``answer`` takes and gives."""
 
     signature: Signature

@@ -1,11 +1,11 @@
 """Remembers which of a site's own tokens were revoked, also after new tokens have taken their names."""
 
+import struct
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
-from struct import Struct
 from typing import Final
 
 from agent.foundation.database_write_requests import Put
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.token_store import KeptToken
 
 REVOKED_KEY: Final = "revoked_tokens"
@@ -13,11 +13,10 @@ REVOKED_KEY: Final = "revoked_tokens"
 REVOKED_MAX: Final = 10_000
 """The latest are kept. A site that rotates all its 256 tokens each week reaches back nine months."""
 _START_BYTES: Final = 8
-_ENTRY: Final = Struct(f"!{_START_BYTES}sd")
+_ENTRY: Final = struct.Struct(f"!{_START_BYTES}sd")
 
 
-@dataclass(frozen=True, slots=True)
-class RevokedTokens:
+class RevokedTokens(Struct):
     """The Unix time of each revocation, by the start of the token's hash."""
 
     times: Mapping[bytes, float]

@@ -12,9 +12,9 @@ through the gateway.
 
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.read_only_dataclass import copy_with, read_only
 from agent.logic.serving.called_models import CalledModel
 from agent.logic.serving.fair_queue import Priority, QueueTurn
@@ -208,8 +208,7 @@ class MoreRing:
         return _MORE.pack(_MORE_TAG, self.number, self.deadline)
 
 
-@dataclass(frozen=True, slots=True)
-class CallRing:
+class CallRing(Struct):
     """The code of a model to the gateway: it calls another model. The gateway answers with ``AnswerRing``."""
 
     number: int

@@ -9,12 +9,12 @@ import hashlib
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, TypeAlias
 
 import orjson
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.cell_values import OTHERS
 from agent.logic.serving.model_signature import PLATFORM, Signature
 from agent.logic.serving.named.model_names import ModelNames, Term, names_of
@@ -30,8 +30,7 @@ Fingerprint: TypeAlias = Mapping[str, str]
 _Facts: TypeAlias = Iterator[tuple[str, str]]
 
 
-@dataclass(frozen=True, slots=True)
-class TensorMeaning:
+class TensorMeaning(Struct):
     """The meaning of one version's tensors."""
 
     shapes: str

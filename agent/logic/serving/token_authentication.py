@@ -19,12 +19,12 @@ import hmac
 import re
 from base64 import urlsafe_b64encode
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from typing import Final
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.valid_name_patterns import SCOPE
 from agent.logic.serving.error_responses import ScopeLacking, TokenOutsideResidency, Unauthenticated, witnesses_awaited
 from agent.wire.gateway_control_messages import ApplicationToken
@@ -93,8 +93,7 @@ def _hash(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()
 
 
-@dataclass(frozen=True, slots=True)
-class Application:
+class Application(Struct):
     """The application that sends a request; ``scopes`` is None if it needs no token."""
 
     name: str

@@ -5,11 +5,12 @@ kept for the operator until the space or the name is needed.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Literal
 
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.token_authentication import LOCAL
 from agent.wire.gateway_control_messages import ApplicationToken
 
@@ -21,8 +22,7 @@ RESERVED = frozenset({LOCAL, "others"})
 State = Literal["valid", "ended", "revoked"]
 
 
-@dataclass(frozen=True, slots=True)
-class KeptToken:
+class KeptToken(Struct):
     """One token as stored in the database; times are Unix seconds."""
 
     name: str
@@ -58,8 +58,7 @@ class KeptToken:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class TokenChange:
+class TokenChange(Struct):
     """A new or changed token, and the name of an old one that is deleted to make room."""
 
     token: KeptToken

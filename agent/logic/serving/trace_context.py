@@ -13,8 +13,10 @@ Source: W3C Recommendation Trace Context (Level 1), sections 3.2 and 3.3; the ra
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final, Protocol
+
+from agent.foundation.frozen_struct import Struct
 
 PARENT: Final = "traceparent"
 STATE: Final = "tracestate"
@@ -41,8 +43,7 @@ class Headers(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class Trace:
+class Trace(Struct):
     """Position of a request in its caller's trace."""
 
     id: str

@@ -5,11 +5,11 @@ for the whole model. Residency is never overridden.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.errors import Busy, NotFound, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.residency_matching import Group, is_within
 
@@ -24,8 +24,7 @@ NameAndVersion = tuple[str, str]
 """Model name and version."""
 
 
-@dataclass(frozen=True, slots=True)
-class ModelOverride:
+class ModelOverride(Struct):
     """One load or unload."""
 
     name: str

@@ -6,10 +6,10 @@ every site checks.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.logic.catalog.catalog import Catalog
 from agent.logic.catalog.document_lifetime import is_in_use
 from agent.logic.catalog.hybrid_clock import AHEAD_MS_MAX
@@ -37,8 +37,7 @@ SIGNED_MAX: Final = DOCUMENTS_MAX // 10
 """One key's share of the catalog, so that a pipeline in a loop leaves room for everybody else."""
 
 
-@dataclass(frozen=True, slots=True)
-class PublisherRules:
+class PublisherRules(Struct):
     """What one site knows at one time."""
 
     catalog: Catalog
@@ -182,8 +181,7 @@ class PublisherRules:
             )
 
 
-@dataclass(frozen=True, slots=True)
-class _User:
+class _User(Struct):
     """A version or job with its files."""
 
     name: str

@@ -1,11 +1,12 @@
 """What a site reads from its database at start."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from packaging.tags import Tag
 
 from agent.foundation.database_write_requests import Put
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId
 from agent.logic.catalog.deployment_site_matching import Abilities
 from agent.logic.catalog.own_versions import OwnVersion
@@ -39,8 +40,7 @@ def lost_at(wall_s: float) -> Put:
     return Put("meta", {"key": LOST_AT_KEY, "value": str(wall_s)})
 
 
-@dataclass(frozen=True, slots=True)
-class StoredState:
+class StoredState(Struct):
     """Everything durable, decoded; empty for a new site."""
 
     peers: tuple[Introduction, ...] = ()
@@ -88,8 +88,7 @@ class StoredState:
     """
 
 
-@dataclass(frozen=True, slots=True)
-class Program:
+class Program(Struct):
     """The agent that runs here."""
 
     version: str = ""
@@ -99,8 +98,7 @@ class Program:
     """Why it cannot be replaced by another version; empty if it can."""
 
 
-@dataclass(frozen=True, slots=True)
-class SiteCapabilities:
+class SiteCapabilities(Struct):
     """What configuration and hardware say about this site."""
 
     datasets: dict[str, tuple[str, ...]]
@@ -147,7 +145,7 @@ class SiteCapabilities:
     """Gives the local time of the day for a Unix time and the name of a time zone."""
     jobs_kept: int = JOBS_KEPT
     """Ended jobs whose rounds and updates are kept."""
-    abilities: Abilities = Abilities()  # noqa: RUF009 - immutable
+    abilities: Abilities = Abilities()
     model_memory_bytes: int = 1 << 30
     """For all loaded models together."""
     spare_bytes: int = 1 << 30

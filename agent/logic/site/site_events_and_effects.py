@@ -5,8 +5,9 @@ Those of its parts (membership, federation) that pass through unchanged are defi
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.logic.catalog.rollout_gates import RequestCounts
@@ -32,8 +33,7 @@ SendReply = job.SendReply
 
 
 # --- events --------------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class CallReceived:
+class CallReceived(Struct):
     """A member calls over TLS; answer with ``SendReply(call, ...)``."""
 
     call: int
@@ -41,8 +41,7 @@ class CallReceived:
     message: Call
 
 
-@dataclass(frozen=True, slots=True)
-class CallEnded:
+class CallEnded(Struct):
     """Result of an ``Ask``; ``site`` is the site that answered, even if ``Ask`` named none."""
 
     call: int
@@ -59,8 +58,7 @@ AskSite = Callable[[SiteId | None, Endpoint, Call, float, Then], None]
 """Calls a site; see ``membership_discovery_and_sync.MembersHost.ask``."""
 
 
-@dataclass(frozen=True, slots=True)
-class Discovered:
+class Discovered(Struct):
     """A member may be at ``endpoint``; ``mechanism``: mdns, seed, token or book."""
 
     endpoint: Endpoint
@@ -72,8 +70,7 @@ class Discovered:
     """Sequence of the announced site's record; a higher one means that something changed."""
 
 
-@dataclass(frozen=True, slots=True)
-class NetworkChanged:
+class NetworkChanged(Struct):
     """Interfaces or addresses of this machine have changed; this site is at ``endpoint`` now."""
 
     endpoint: Endpoint
@@ -81,73 +78,63 @@ class NetworkChanged:
     """See ``SiteRecord``; None: unchanged."""
 
 
-@dataclass(frozen=True, slots=True)
-class HomesChanged:
+class HomesChanged(Struct):
     """This site is connected to these homes now."""
 
     homes: tuple[SiteId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class WallClock:
+class WallClock(Struct):
     """Unix time is ``now + offset_s``; only display, stamps and certificates use it."""
 
     offset_s: float
 
 
-@dataclass(frozen=True, slots=True)
-class Submitted:
+class Submitted(Struct):
     """An admin's documents arrived at this site; ``Resolved(token, ...)`` answers."""
 
     token: int
     documents: tuple[Document, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class TrustSubmitted:
+class TrustSubmitted(Struct):
     """An operator's entries of the trust log arrived at this site; ``Resolved(token, ...)`` answers."""
 
     token: int
     entries: tuple[bytes, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class TrustFetched:
+class TrustFetched(Struct):
     """Trust log entries that came with a renewed certificate."""
 
     entries: tuple[bytes, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class BlobDamaged:
+class BlobDamaged(Struct):
     """The blob on this site's disk is damaged or gone."""
 
     digest: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class BlobsFull:
+class BlobsFull(Struct):
     """A blob was too large for the remaining space for blobs."""
 
 
-@dataclass(frozen=True, slots=True)
-class CollectRequested:
+class CollectRequested(Struct):
     """The operator removes blobs that nothing refers to; ``Resolved(token, ...)`` lists them in hex."""
 
     token: int
     spared: frozenset[Digest] = frozenset()
 
 
-@dataclass(frozen=True, slots=True)
-class JobEventReceived:
+class JobEventReceived(Struct):
     """An event for one job's machine, such as the result of its training."""
 
     job: JobId
     event: JobEvent
 
 
-@dataclass(frozen=True, slots=True)
-class ModelReady:
+class ModelReady(Struct):
     """A model worker has loaded the model and run it once. It is repeated if the device changes."""
 
     key: bytes
@@ -159,8 +146,7 @@ class ModelReady:
     """Why it does not run on the GPU, or only in part."""
 
 
-@dataclass(frozen=True, slots=True)
-class ModelFailed:
+class ModelFailed(Struct):
     """A model worker refused the model, or crashed because of it (``is_crash``)."""
 
     key: bytes
@@ -173,8 +159,7 @@ class ModelFailed:
     """With ``is_temporary``: the model's, if it is known already."""
 
 
-@dataclass(frozen=True, slots=True)
-class AccuracyChecked:
+class AccuracyChecked(Struct):
     """What has become of the test of accuracy that ``LoadModel`` asks for. A failure is a ``ModelFailed``."""
 
     key: bytes
@@ -182,15 +167,13 @@ class AccuracyChecked:
     """Empty: the version has passed, or its worker reports it as ready only if it passes."""
 
 
-@dataclass(frozen=True, slots=True)
-class ModelReleased:
+class ModelReleased(Struct):
     """The operator asks this site to try a refused or quarantined model version again."""
 
     key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class ModelOverridden:
+class ModelOverridden(Struct):
     """Load or unload a model here whatever the catalog says; ``Resolved(token, ...)`` answers.
 
     ``SiteBlobs.check_loadable`` or ``check_unloadable`` has accepted it.
@@ -204,8 +187,7 @@ class ModelOverridden:
     who: str
 
 
-@dataclass(frozen=True, slots=True)
-class CodeDecided:
+class CodeDecided(Struct):
     """The operator approves a job's code for this site, or revokes that; ``Resolved(token, ...)`` answers."""
 
     token: int
@@ -213,13 +195,11 @@ class CodeDecided:
     is_approved: bool
 
 
-@dataclass(frozen=True, slots=True)
-class WitnessesHeard:
+class WitnessesHeard(Struct):
     """A restored site has got back its revocations, or goes on without them."""
 
 
-@dataclass(frozen=True, slots=True)
-class Reconfigured:
+class Reconfigured(Struct):
     """Settings that can change while the site runs have changed."""
 
     settings: SiteCapabilities
@@ -227,13 +207,11 @@ class Reconfigured:
     """Data sets whose settings or limits have changed, so that training that has failed may work now."""
 
 
-@dataclass(frozen=True, slots=True)
-class WorkerUp:
+class WorkerUp(Struct):
     """A new model worker waits for models; there may be others."""
 
 
-@dataclass(frozen=True, slots=True)
-class WorkerDown:
+class WorkerDown(Struct):
     """A model worker has ended, and its loaded models are gone."""
 
     reason: str
@@ -243,8 +221,7 @@ class WorkerDown:
     """Whether another worker can load them."""
 
 
-@dataclass(frozen=True, slots=True)
-class LoadMeasured:
+class LoadMeasured(Struct):
     """How busy inference is (0 idle, 1 full) and the run time of each model, microseconds."""
 
     load: float
@@ -259,15 +236,13 @@ class LoadMeasured:
     """Those of them with ``FailingModel.fails_check``."""
 
 
-@dataclass(frozen=True, slots=True)
-class MemoryMeasured:
+class MemoryMeasured(Struct):
     """What the processes of models take, bytes by key. Models in shared workers are left out."""
 
     by_model: Mapping[bytes, int]
 
 
-@dataclass(frozen=True, slots=True)
-class GatewayViewInUse:
+class GatewayViewInUse(Struct):
     """The gateway has started to use a new view, so other sites may send it requests."""
 
     models: frozenset[bytes]
@@ -275,15 +250,13 @@ class GatewayViewInUse:
     is_draining: bool
 
 
-@dataclass(frozen=True, slots=True)
-class PowerMeasured:
+class PowerMeasured(Struct):
     """Free power of this machine's supply in watts, smoothed; None: unknown."""
 
     free_w: float | None
 
 
-@dataclass(frozen=True, slots=True)
-class Throttled:
+class Throttled(Struct):
     """The machine is too hot or draws too much power, or no longer so."""
 
     step: int
@@ -291,20 +264,17 @@ class Throttled:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class InstallerReported:
+class InstallerReported(Struct):
     """The journal of the installer (``agent.installer``), at the start and after each change."""
 
     journal: Journal
 
 
-@dataclass(frozen=True, slots=True)
-class SettingsRead:
+class SettingsRead(Struct):
     """This site runs with all that the catalog's settings tighten; the answer to ``DocumentsChanged``."""
 
 
-@dataclass(frozen=True, slots=True)
-class SettingsProgressed:
+class SettingsProgressed(Struct):
     """This site has come further with settings from the catalog."""
 
     progress: bytes
@@ -313,8 +283,7 @@ class SettingsProgressed:
     """Whether the requests to all models are to be counted."""
 
 
-@dataclass(frozen=True, slots=True)
-class Compared:
+class Compared(Struct):
     """This site has come further in comparing a rollout's version with its own."""
 
     model: str
@@ -323,8 +292,7 @@ class Compared:
     reason: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class LookedBack:
+class LookedBack(Struct):
     """This site has ended its comparison with the version that it left in a rollout."""
 
     model: str
@@ -332,37 +300,32 @@ class LookedBack:
     is_previous_better: bool
 
 
-@dataclass(frozen=True, slots=True)
-class DrainRequested:
+class DrainRequested(Struct):
     """The operator asks this site to take no new work from others, or to take it again."""
 
     is_draining: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Recertified:
+class Recertified(Struct):
     """This site's certificate was renewed; the new one is on disk."""
 
     identity: Identity
     passport: Passport
 
 
-@dataclass(frozen=True, slots=True)
-class SyncRequested:
+class SyncRequested(Struct):
     """This site should exchange all that it knows with a member now, passports included."""
 
     member: SiteId
 
 
-@dataclass(frozen=True, slots=True)
-class StopAnnounced:
+class StopAnnounced(Struct):
     """This site stops after its running requests, so others should send it no new ones."""
 
     is_restarting: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class LeaveRequested:
+class LeaveRequested(Struct):
     """The operator asks this site to leave the mesh."""
 
 
@@ -420,8 +383,7 @@ SiteEvent = (
 
 
 # --- effects -------------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class Ask:
+class Ask(Struct):
     """Call the site at ``endpoint``; ``site`` None: any site that answers there."""
 
     call: int
@@ -433,8 +395,7 @@ class Ask:
     """See ``ConnectionPlanner.ways``."""
 
 
-@dataclass(frozen=True, slots=True)
-class FetchBlob:
+class FetchBlob(Struct):
     """Fetch a blob from these members, in this order."""
 
     digest: Digest
@@ -444,15 +405,13 @@ class FetchBlob:
     """The sources that pay for their traffic."""
 
 
-@dataclass(frozen=True, slots=True)
-class PauseFetch:
+class PauseFetch(Struct):
     """Stop fetching a blob, and keep its chunks for the next fetch; ``BlobFailed`` follows."""
 
     digest: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class Judged:
+class Judged(Struct):
     """The accuracy that a model version must reach on one of this site's hold-out data sets."""
 
     holdout: str
@@ -472,8 +431,7 @@ class Judged:
     answer_field: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class LoadModel:
+class LoadModel(Struct):
     """Load this version in the model workers; its blob is complete here."""
 
     key: bytes
@@ -481,8 +439,7 @@ class LoadModel:
     judged: Judged | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class UnloadModel:
+class UnloadModel(Struct):
     """Unload this version from the model workers."""
 
     key: bytes
@@ -492,24 +449,21 @@ class UnloadModel:
     """It has only moved to another site, so even its longest answers are awaited."""
 
 
-@dataclass(frozen=True, slots=True)
-class GatewayChanged:
+class GatewayChanged(Struct):
     """The gateway's view is outdated: send it the changes (``gateway_view_changes``)."""
 
     member: SiteId | None = None
     """The member whose state or record has changed; None for anything else."""
 
 
-@dataclass(frozen=True, slots=True)
-class MemberMoved:
+class MemberMoved(Struct):
     """A site's address changed: abort calls to the former one."""
 
     site: SiteId
     host: str
 
 
-@dataclass(frozen=True, slots=True)
-class Resolved:
+class Resolved(Struct):
     """Answers the event with this ``token``."""
 
     token: int
@@ -518,33 +472,28 @@ class Resolved:
     ``CollectRequested`` the digests of the removed blobs."""
 
 
-@dataclass(frozen=True, slots=True)
-class TrustChanged:
+class TrustChanged(Struct):
     """New trust log entries are on disk: close connections with revoked sites, at both ports."""
 
 
-@dataclass(frozen=True, slots=True)
-class DocumentsChanged:
+class DocumentsChanged(Struct):
     """New documents are on disk, or those of a removed key have ended; for ``Feature.documents``."""
 
     kinds: frozenset[type[Body]]
 
 
-@dataclass(frozen=True, slots=True)
-class ReviewsChanged:
+class ReviewsChanged(Struct):
     """The signatures that approve code here may have changed: write that to the audit log."""
 
 
-@dataclass(frozen=True, slots=True)
-class Noted:
+class Noted(Struct):
     """A line for the operator's log."""
 
     text: str
     is_warning: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class OrderInstaller:
+class OrderInstaller(Struct):
     """Ask the installer to carry out a ``Release``."""
 
     document: Document
@@ -554,8 +503,7 @@ class OrderInstaller:
     """Why the version installed by this release must be rolled back; empty: install it."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReportHealth:
+class ReportHealth(Struct):
     """Tell the installer whether the site is healthy with the new version."""
 
     attempt: bytes
@@ -563,8 +511,7 @@ class ReportHealth:
     """Why it is not healthy yet; empty: it is."""
 
 
-@dataclass(frozen=True, slots=True)
-class MeshLeft:
+class MeshLeft(Struct):
     """Call no other site and answer none from now on: another process uses this site's key."""
 
     reason: str

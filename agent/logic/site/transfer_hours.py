@@ -2,7 +2,8 @@
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+
+from agent.foundation.frozen_struct import Struct
 
 DAY_S = 86_400
 _HOURS = re.compile(r"([01]\d|2[0-3]):([0-5]\d)-([01]\d|2[0-3]):([0-5]\d)")
@@ -16,8 +17,7 @@ def read_hours(text: str) -> tuple[int, int] | None:
     return begin_h * 3600 + begin_min * 60, end_h * 3600 + end_min * 60
 
 
-@dataclass(frozen=True, slots=True)
-class TransferHours:
+class TransferHours(Struct):
     """A part of each day, perhaps across midnight."""
 
     text: str = ""

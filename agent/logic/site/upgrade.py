@@ -8,11 +8,12 @@ back.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Annotated, Literal
 
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.catalog.catalog import Catalog
@@ -66,8 +67,7 @@ _KEY = Key(RELEASE, PROGRAM)
 _BEGUN = (Stage.TRYING, Stage.PASSED, Stage.ENDED, Stage.FAILED)
 
 
-@dataclass(frozen=True, slots=True)
-class UpgradeState:
+class UpgradeState(Struct):
     """What the next version has to know of this site."""
 
     attempt: Annotated[bytes, AtMost(8)] = b""

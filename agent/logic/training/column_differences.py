@@ -11,14 +11,13 @@ the code has evidently coped with, because it has trained parameters of the same
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.column_kinds import DATES, DEEP, EMPTY, IMAGES, NUMBERS, TEXT, listed_columns, toml_key
 from agent.wire.data_report import ColumnInfo
 
 
-@dataclass(frozen=True, slots=True)
-class Difference:
+class Difference(Struct):
     """How a site's columns differ from the usual ones."""
 
     text: str

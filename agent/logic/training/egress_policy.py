@@ -18,9 +18,9 @@ the check of an export     with the site's figures                    yes or no 
 """
 
 from collections.abc import Container, Sequence
-from dataclasses import dataclass
 from typing import Self
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.column_kinds import DATES, EMPTY, NUMBERS, TEXT
 from agent.logic.bundles.error_summary import summary_of
 from agent.logic.training.export_verdict import Verdict
@@ -38,8 +38,7 @@ folder of images, or from the job's ``classes``.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class EgressPolicy:
+class EgressPolicy(Struct):
     """The rules for one use of one data set."""
 
     is_guarded: bool = True

@@ -1,16 +1,14 @@
 """Messages between the control process and a gate (``agent.workers.gate``), in the manner of ``trainer_messages``."""
 
-from dataclasses import dataclass
-
 from agent.features.privacy.logic.secure_sums.worker_messages import MaskUpdate
+from agent.foundation.frozen_struct import Struct
 from agent.logic.training.trainer_messages import RequestFailed, TrainerReady
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import Tagged
 
 
-@dataclass(frozen=True, slots=True)
-class ReleaseUpdate:
+class ReleaseUpdate(Struct):
     """Make the update that may leave the site; answered by ``Released``.
 
     Descriptors: what the trainer has written, the round's parameters, and the file for the update. With ``update_bits``
@@ -23,8 +21,7 @@ class ReleaseUpdate:
     """As in ``TrainRequest``."""
 
 
-@dataclass(frozen=True, slots=True)
-class Released:
+class Released(Struct):
     """The update is written."""
 
 

@@ -18,9 +18,9 @@ A site that moves may keep what the residency allows at its new place (``may_be_
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import Job
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, is_within
@@ -33,8 +33,7 @@ has proved better on the samples, which a floor allows too."""
 WITHHELD: Final = "withheld because of a residency or a minimum privacy level"
 
 
-@dataclass(frozen=True, slots=True)
-class Recipient:
+class Recipient(Struct):
     """Who is about to get something from this site."""
 
     kind: Literal["operator", "admin", "alert receiver", "viewer", "elsewhere"]

@@ -1,8 +1,8 @@
 """The least protection that a job must have to use a data set: ``[datasets.NAME.privacy]``."""
 
-from dataclasses import dataclass
 from typing import Annotated, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import DELEGATED, setting
 from agent.foundation.toml_reading import Between
 from agent.logic.bundles.column_kinds import column_name
@@ -30,8 +30,7 @@ def _trusts_fewer(old: int, new: int) -> bool:
     return new > old or new == 0 < old
 
 
-@dataclass(frozen=True, slots=True)
-class PrivacyFloor:
+class PrivacyFloor(Struct):
     """The minimum privacy level that a job must have to use the dataset. See docs/train/private-training.md."""
 
     secure_sum: bool = setting(False, DELEGATED, stricter=_demands_more)

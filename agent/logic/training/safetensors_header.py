@@ -7,11 +7,11 @@ Source: https://github.com/huggingface/safetensors, README "Format".
 
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from math import prod
 from typing import Any, Final
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.training.parameter_header import LABEL, LENGTH_BYTES
 
 FILE_BYTES_MAX: Final = 8 << 30
@@ -25,8 +25,7 @@ GUARD_TENSOR: Final = "atoll.moved_classes_need_release_0_5"
 """One byte in such a ``start``. Older releases ignore ``FORMER_NUMBERS``, but refuse a tensor that the model lacks."""
 
 
-@dataclass(frozen=True, slots=True)
-class StoredTensor:
+class StoredTensor(Struct):
     """Type, shape and place of a tensor."""
 
     dtype: str
@@ -41,8 +40,7 @@ class StoredTensor:
         return self.start + TYPE_BYTES[self.dtype] * prod(self.shape)
 
 
-@dataclass(frozen=True, slots=True)
-class TensorFile:
+class TensorFile(Struct):
     """What the header says."""
 
     is_from_a_job: bool

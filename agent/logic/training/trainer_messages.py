@@ -5,12 +5,13 @@ fails, and a crash closes the channel. Input files are passed as read-only descr
 needs no paths; a trainer writes its results under the given name in its job's folder.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Annotated, Literal
 
 from agent.features.privacy.logic.budget.plan import Plan
 from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.answer_checks import AnswerForm, CheckedRows, Reaction
 from agent.logic.bundles.code_bundle import RANKS_MAX, Classes
 from agent.logic.bundles.code_failure_location import CodeFault
@@ -48,8 +49,7 @@ SILENCE_S_MIN = 60.0
 """Shortest time-out of a trainer: it loads and evaluates the parameters before its first progress report."""
 
 
-@dataclass(frozen=True, slots=True)
-class LocalData:
+class LocalData(Struct):
     """A site's data set, as its operator has bound it in ``[datasets.NAME]``."""
 
     path: PathText
@@ -87,8 +87,7 @@ class LocalData:
         return (self.path, self.samples) if self.samples else (self.path,)
 
 
-@dataclass(frozen=True, slots=True)
-class InputSpec:
+class InputSpec(Struct):
     """An input of a model, without its values."""
 
     name: FileName
@@ -101,8 +100,7 @@ class InputSpec:
 InputSpecs = Annotated[tuple[InputSpec, ...], AtMost(COLUMNS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class DataOutline:
+class DataOutline(Struct):
     """All that a process without access to rows is told about a site's data, so that it can generate rows."""
 
     columns: AllColumns
@@ -171,8 +169,7 @@ class UpdatesRejected(AttemptFailed):
 
 
 # --- control -> trainer --------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class PrepareRequest:
+class PrepareRequest(Struct):
     """Read the data, if any, before any code of the job runs; answered by ``PrepareReply``.
 
     Optional descriptors: the job's own code (``agent.logic.bundles.code_bundle``), and the fixed part of its model
@@ -193,13 +190,11 @@ class PrepareRequest:
     """The learning worker's answer at ``ALARMS_PATH``, if the job is to keep the served version's alarms."""
 
 
-@dataclass(frozen=True, slots=True)
-class LoadRequest:
+class LoadRequest(Struct):
     """Run the job's code or recipe: build the model and convert the data; answered by ``LoadReply``."""
 
 
-@dataclass(frozen=True, slots=True)
-class InitialiseRequest:
+class InitialiseRequest(Struct):
     """Write the initial parameters; answered by ``Written``.
 
     They come from the safetensors file in the descriptor if there is one, and otherwise from the job's seed.
@@ -213,8 +208,7 @@ class InitialiseRequest:
     cycle: Counter = omitted(0)
 
 
-@dataclass(frozen=True, slots=True)
-class TrainRequest:
+class TrainRequest(Struct):
     """Train from the parameters in the descriptor; answered by ``TrainReply``.
 
     Second descriptor, for jobs with SCAFFOLD: the state after the previous round.
@@ -237,8 +231,7 @@ class TrainRequest:
     """With ``epsilon``: what the ledger has charged."""
 
 
-@dataclass(frozen=True, slots=True)
-class ShardRequest:
+class ShardRequest(Struct):
     """Instead of ``LoadRequest``: write the rows of one of the job's shards; ``PrepareReply`` has their number."""
 
     number: Annotated[int, Range(0, SHARDS_MAX - 1)]
@@ -247,13 +240,11 @@ class ShardRequest:
     file: FileName
 
 
-@dataclass(frozen=True, slots=True)
-class EvaluateRequest:
+class EvaluateRequest(Struct):
     """Evaluate the parameters in the descriptor on the hold-out; answered by ``EvaluateReply``."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExportRequest:
+class ExportRequest(Struct):
     """Export the parameters in the descriptor as ONNX; answered by ``Written``."""
 
     file: FileName
@@ -267,8 +258,7 @@ class ExportRequest:
     """One of ``FALLBACKS``."""
 
 
-@dataclass(frozen=True, slots=True)
-class ServeRequest:
+class ServeRequest(Struct):
     """Write the answers that requests to the exported model in the descriptor would get.
 
     It is sent instead of ``LoadRequest``, and answered by ``Written``.
@@ -277,8 +267,7 @@ class ServeRequest:
     file: FileName
 
 
-@dataclass(frozen=True, slots=True)
-class CheckRequest:
+class CheckRequest(Struct):
     """Evaluate an export on the hold-out; answered by ``CheckReply``. Descriptors: the parameters, the ONNX file.
 
     If a third descriptor holds the file written for a ``ServeRequest``, the answers in that file are checked too.
@@ -286,33 +275,28 @@ class CheckRequest:
     """
 
 
-@dataclass(frozen=True, slots=True)
-class UseRequest:
+class UseRequest(Struct):
     """Tell what the job's code has used so far, also if it has failed; answered by ``UseReply``."""
 
     has_gpu: bool = False
     """The site has given it a GPU."""
 
 
-@dataclass(frozen=True, slots=True)
-class InputsRequest:
+class InputsRequest(Struct):
     """Tell the types and shapes of what the model gets for a row; answered by ``InputsReply``."""
 
 
-@dataclass(frozen=True, slots=True)
-class RowCheckRequest:
+class RowCheckRequest(Struct):
     """Instead of ``LoadRequest``: fail if the code cannot use some row, and name it; answered by ``Written``."""
 
 
-@dataclass(frozen=True, slots=True)
-class RowTrialRequest:
+class RowTrialRequest(Struct):
     """Instead of ``LoadRequest``: count the rows on which the code fails; answered by ``RowTrialReply``."""
 
     rows_max: Counter
 
 
-@dataclass(frozen=True, slots=True)
-class InputOrderRequest:
+class InputOrderRequest(Struct):
     """Write what the layers get for made-up rows, with the ``start`` in the descriptor; answered by ``Written``.
 
     A second descriptor has that file of the earlier code. The reply is then ``InputOrderReply``.
@@ -323,8 +307,7 @@ class InputOrderRequest:
     """Those of the earlier code, so that both get the same rows."""
 
 
-@dataclass(frozen=True, slots=True)
-class LoadCheckRequest:
+class LoadCheckRequest(Struct):
     """Instead of ``LoadRequest``: find out if ``load`` computes across rows; answered by ``LoadCheckReply``."""
 
     is_made_up: bool = False
@@ -332,8 +315,7 @@ class LoadCheckRequest:
 
 
 # --- trainer -> control --------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class TrainerReady:
+class TrainerReady(Struct):
     """The libraries are loaded and the process is confined."""
 
     runtime: Text
@@ -346,8 +328,7 @@ class TrainerReady:
     """Why a trainer does not use the GPU that the site has given it."""
 
 
-@dataclass(frozen=True, slots=True)
-class PrepareReply:
+class PrepareReply(Struct):
     """The data is read; 0 samples without a dataset. With ``Privacy.group_column``, all numbers count persons."""
 
     samples: Counter
@@ -361,15 +342,13 @@ class PrepareReply:
     """Rows that no earlier cycle of a standing job has had."""
 
 
-@dataclass(frozen=True, slots=True)
-class InputsReply:
+class InputsReply(Struct):
     """What the model takes; empty if the code has ``example``, or if that cannot be found out."""
 
     inputs: InputSpecs = ()
 
 
-@dataclass(frozen=True, slots=True)
-class LoadReply:
+class LoadReply(Struct):
     """The job's code can be used."""
 
     has_folder: bool = False
@@ -378,8 +357,7 @@ class LoadReply:
     """The kind of model that such a folder is published as."""
 
 
-@dataclass(frozen=True, slots=True)
-class UseReply:
+class UseReply(Struct):
     """The columns that the code has read, by their places in ``PrepareReply.columns``."""
 
     read: ColumnNumbers
@@ -392,8 +370,7 @@ class UseReply:
     """It has taken all columns at once, as ``dict(table)`` does."""
 
 
-@dataclass(frozen=True, slots=True)
-class RowTrialReply:
+class RowTrialReply(Struct):
     """Exact numbers about the training rows, for this site's operator alone."""
 
     rows: Counter
@@ -410,23 +387,20 @@ class RowTrialReply:
     """Names the columns of ``unlisted_cells``."""
 
 
-@dataclass(frozen=True, slots=True)
-class InputOrderReply:
+class InputOrderReply(Struct):
     """Whether the model answers as with the earlier code; ``has_moved``: with the ``start`` that was written."""
 
     is_alike: bool
     has_moved: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class LoadCheckReply:
+class LoadCheckReply(Struct):
     """Whether the result of ``load`` for a row, or else the model's input in ``evaluate``, depends on other rows."""
 
     verdict: Literal["independent", "dependent", "in evaluate", "unknown"]
 
 
-@dataclass(frozen=True, slots=True)
-class Written:
+class Written(Struct):
     """The file is complete. ``error_max``: largest difference of an export from PyTorch, relative to the outputs."""
 
     error_max: Annotated[float, Range(0.0, 1e9)] = 0.0
@@ -436,8 +410,7 @@ class Written:
     reaction: Reaction = ""
 
 
-@dataclass(frozen=True, slots=True)
-class TrainReply:
+class TrainReply(Struct):
     """The update (the parameters after local training) is complete in the job's folder."""
 
     metrics: Metrics
@@ -446,8 +419,7 @@ class TrainReply:
     counts: MetricCounts | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class EvaluateReply:
+class EvaluateReply(Struct):
     """Results on the hold-out, such as accuracy, loss and chance."""
 
     metrics: Metrics
@@ -457,8 +429,7 @@ class EvaluateReply:
     """The results are different without the tensors that stay at this site."""
 
 
-@dataclass(frozen=True, slots=True)
-class CheckReply:
+class CheckReply(Struct):
     """How an export does on the hold-out."""
 
     agrees: bool
@@ -473,8 +444,7 @@ class CheckReply:
     rows: CheckedRows = ""
 
 
-@dataclass(frozen=True, slots=True)
-class TrainProgress:
+class TrainProgress(Struct):
     """Progress of training; ``TrainReply`` or ``RequestFailed`` follows."""
 
     done: Annotated[float, Range(0.0, 1.0)]
@@ -486,8 +456,7 @@ class TrainProgress:
     """The site waits for its engine to provide hosts."""
 
 
-@dataclass(frozen=True, slots=True)
-class RequestFailed:
+class RequestFailed(Struct):
     """The request failed; the process continues."""
 
     reason: Text
@@ -499,8 +468,7 @@ class RequestFailed:
 
 
 # --- control -> aggregation ----------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class BeginMean:
+class BeginMean(Struct):
     """Begin a mean. Optional descriptor: the parameters whose layout all updates must have."""
 
     job: Job
@@ -510,8 +478,7 @@ class BeginMean:
     """If not 0, the file is cut into this many parts, and mean and updates are this part only."""
 
 
-@dataclass(frozen=True, slots=True)
-class IncludeUpdate:
+class IncludeUpdate(Struct):
     """Include the update in the descriptor; answered by ``Included`` or ``RequestFailed`` (not included).
 
     Second descriptor: the parameters from which it was trained, if not the round's own.
@@ -520,8 +487,7 @@ class IncludeUpdate:
     samples: Samples
 
 
-@dataclass(frozen=True, slots=True)
-class FinishMean:
+class FinishMean(Struct):
     """Write the mean to the descriptor; answered by ``Averaged``.
 
     The job's ``outer`` is applied to the parameters given in ``BeginMean``. With an optimizer or control variates, the
@@ -529,29 +495,24 @@ class FinishMean:
     """
 
 
-@dataclass(frozen=True, slots=True)
-class FinishRange:
+class FinishRange(Struct):
     """Write this part of the mean to the descriptor; answered by ``Averaged``."""
 
 
-@dataclass(frozen=True, slots=True)
-class JoinRanges:
+class JoinRanges(Struct):
     """As ``FinishMean``, for a mean whose ranges were sent as ``IncludeRange`` before."""
 
 
-@dataclass(frozen=True, slots=True)
-class IncludeRange:
+class IncludeRange(Struct):
     """The next range of the mean, written by ``FinishRange``, as descriptor; answered by ``Included``."""
 
 
 # --- aggregation -> control ----------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class Included:
+class Included(Struct):
     """The request succeeded."""
 
 
-@dataclass(frozen=True, slots=True)
-class Averaged:
+class Averaged(Struct):
     """The mean is written, or some updates are invalid."""
 
     bytes: Counter
@@ -562,8 +523,7 @@ class Averaged:
     """Indices of the updates that a robust rule found far from most others."""
 
 
-@dataclass(frozen=True, slots=True)
-class Rank:
+class Rank(Struct):
     """The place of a trainer among the processes that train one model together (``torch.distributed``)."""
 
     number: Annotated[int, Range(0, RANKS_MAX - 1)] = 0
@@ -577,8 +537,7 @@ class Rank:
 
 
 # --- control -> fork server ----------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class ForkRequest:
+class ForkRequest(Struct):
     """Start a worker; answered by ``ForkReply``. Descriptors: its channel and its log."""
 
     kind: Literal["trainer", "aggregation", "gate"]
@@ -607,23 +566,20 @@ class ForkRequest:
     """As in ``LocalData``."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReapRequest:
+class ReapRequest(Struct):
     """Ask for a worker's exit status and reap it; answered at once by ``ReapReply``."""
 
     pid: Annotated[int, Range(1, 2**31 - 1)]
 
 
 # --- fork server -> control ----------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class ForkReply:
+class ForkReply(Struct):
     """The worker has started; it sends ``TrainerReady`` on its own channel."""
 
     pid: Annotated[int, Range(1, 2**31 - 1)]
 
 
-@dataclass(frozen=True, slots=True)
-class ReapReply:
+class ReapReply(Struct):
     """The worker's exit status, or the signal that killed it as a negative number."""
 
     status: Annotated[int, Range(-128, 255)] | None

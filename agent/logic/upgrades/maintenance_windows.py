@@ -1,9 +1,10 @@
 """The hours of the week in which a site may restart, by the clock on its wall."""
 
 import re
-from dataclasses import dataclass
 from datetime import datetime, time, timedelta
 from zoneinfo import ZoneInfo
+
+from agent.foundation.frozen_struct import Struct
 
 _DAYS = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 _DAY_RANGE = "(?:{0})(?:-(?:{0}))?".format("|".join(_DAYS))
@@ -11,8 +12,7 @@ _TIME = "(?:[01][0-9]|2[0-3]):[0-5][0-9]"
 WINDOW = re.compile(rf"(?:({_DAY_RANGE}(?:, ?{_DAY_RANGE})*) )?({_TIME})-({_TIME}|24:00)", re.IGNORECASE | re.ASCII)
 
 
-@dataclass(frozen=True, slots=True)
-class ClosedUntil:
+class ClosedUntil(Struct):
     """The beginning of the next window."""
 
     at_s: int
@@ -21,8 +21,7 @@ class ClosedUntil:
     """The same for a person, in the site's time zone."""
 
 
-@dataclass(frozen=True, slots=True)
-class MaintenanceWindows:
+class MaintenanceWindows(Struct):
     """Without any window, a site may always restart."""
 
     windows: tuple[str, ...] = ()

@@ -1,15 +1,15 @@
 """The requests by which a change of settings or an upgrade is judged: those to models that worked before it."""
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import reduce
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.catalog.rollout import NAMES_SHOWN
 from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
 
 
-@dataclass(frozen=True, slots=True)
-class RequestsByModel:
+class RequestsByModel(Struct):
     """The requests at this site since the agent started. Models are named ``MODEL:VERSION``."""
 
     counts: Mapping[str, RequestCounts] = field(default_factory=dict)

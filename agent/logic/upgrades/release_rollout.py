@@ -9,11 +9,12 @@ A site outside its maintenance window is in no wave, so the waves are formed of 
 
 import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Literal
 
 from packaging.version import InvalidVersion, Version
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.rollout import LocalVersion, RolloutPeer, RolloutState, SiteRollout
 from agent.logic.catalog.rollout_gates import ERRORS_OF_MIN, RequestCounts, evaluate_gates
@@ -171,8 +172,7 @@ def limits(terms: Rollout, tried: RequestCounts, former: RequestCounts) -> Rollo
     return replace(terms, error_rate_max=min(1.0, terms.error_rate_max + share), p99_ratio_max=ratio)
 
 
-@dataclass(frozen=True, slots=True)
-class Neighbour:
+class Neighbour(Struct):
     """Another site, as the one that wants to restart sees it."""
 
     name: str

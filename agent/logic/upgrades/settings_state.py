@@ -5,11 +5,12 @@ starting, or makes it crash, is taken back without any help from the running age
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import lru_cache
 from typing import Annotated
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.catalog.rollout import GONE_ON, REASON_CHARS_MAX, RolloutState
 from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation
@@ -36,8 +37,7 @@ _MEASURED = {
 """The flags of a site that has passed. Enough requests for one condition are enough for those before it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Outcome:
+class Outcome(Struct):
     """How far this site is with one attempt.
 
     ``Stage.UNABLE`` with ``Gate.REFUSED``: it refuses the document; without a gate: that changes nothing here.
@@ -56,8 +56,7 @@ class Outcome:
         return RolloutState(self.stage, self.gate, self.reason, observation=self.observation)
 
 
-@dataclass(frozen=True, slots=True)
-class Baseline:
+class Baseline(Struct):
     """How the site was when a change began."""
 
     problems: tuple[str, ...] = ()
@@ -69,8 +68,7 @@ class Baseline:
     """The models whose requests count neither here nor against the change."""
 
 
-@dataclass(frozen=True, slots=True)
-class Trial:
+class Trial(Struct):
     """The one change that is in effect and has not passed yet."""
 
     name: str
@@ -83,8 +81,7 @@ class Trial:
     starts: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class SettingsState:
+class SettingsState(Struct):
     """All that is on disk."""
 
     kept: tuple[Document, ...] = ()

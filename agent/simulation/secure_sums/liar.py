@@ -21,7 +21,7 @@ from agent.wire.secure_sum_messages import (
     SurvivorsSigned,
 )
 
-_WAITS_FOR = {
+_WAITS_FOR: dict[str, type[SignatureWanted | SharesReleased]] = {
     "cohort": SignatureWanted,
     "split": SignatureWanted,
     "few": SignatureWanted,

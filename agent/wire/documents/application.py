@@ -1,10 +1,10 @@
 """An application's entry in the catalog: what it may use, how much of it, and how quickly it is to be answered."""
 
 import re
-from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 from zoneinfo import available_timezones
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches
 from agent.foundation.valid_name_patterns import NAME
 from agent.wire.catalog_documents import Body, Pattern
@@ -23,7 +23,6 @@ TARGET_MS_MAX: Final = 86_400_000.0
 TARGET_SHARE: Final = 0.95
 
 
-@dataclass(frozen=True, slots=True)
 class ApplicationEntry(Body):
     """The terms for all requests whose token has this name. A limit or a target of 0 means that there is none.
 
@@ -73,7 +72,6 @@ class ApplicationEntry(Body):
         return bool(self.models or self.residency or self.has_limits or not self.is_active)
 
 
-@dataclass(frozen=True, slots=True)
 class EntryToken(Body):
     """One token of an application that has an entry.
 
@@ -117,8 +115,7 @@ _Limit = Annotated[int, Between(1, LIMIT_MAX)]
 _Target = Annotated[float, Between(1.0, TARGET_MS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class ApplicationTable:
+class ApplicationTable(Struct):
     """``[application.NAME]``."""
 
     models: Annotated[tuple[str, ...], LengthLimit(MODELS_MAX), Each(IS_PATTERN), _not_empty] = ()

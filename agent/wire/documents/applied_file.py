@@ -1,9 +1,9 @@
 """The document that records which entries of the catalog have come from one named file."""
 
 import hashlib
-from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.catalog_documents import Body, Key
 from agent.wire.membership_records import Name
 from agent.wire.messagepack_codec import AtMost, Length, omitted
@@ -14,8 +14,7 @@ FILE_ENTRIES_MAX = 30_000
 """As many as fit into one document."""
 
 
-@dataclass(frozen=True, slots=True)
-class AppliedEntry:
+class AppliedEntry(Struct):
     """Hashes of an entry's key, and of the content that the file gave it."""
 
     key: Annotated[bytes, Length(HASH_BYTES)]
@@ -24,7 +23,6 @@ class AppliedEntry:
     """False: it has left the file, and was not pruned yet."""
 
 
-@dataclass(frozen=True, slots=True)
 class AppliedFile(Body):
     """Only ``atoll apply`` and ``diff`` read it (``catalog/pruning.py``); the entries themselves have no mark."""
 

@@ -4,9 +4,9 @@ It is no part of the deployment, which every push signs again, also with a relea
 """
 
 import hashlib
-from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.toml_reading import Between
 from agent.wire.catalog_documents import Body, ModelVersion
 from agent.wire.documents.file_tables import IS_MODEL
@@ -21,7 +21,6 @@ FALLBACKS_MAX: Final = 3
 """Models that a request tries after the first; the request itself may be what makes them fail."""
 
 
-@dataclass(frozen=True, slots=True)
 class Fallback(Body):
     """The fallback of one model, for all its versions."""
 
@@ -38,8 +37,7 @@ class Fallback(Body):
     """False withdraws it; documents are never deleted."""
 
 
-@dataclass(frozen=True, slots=True)
-class FallbackTable:
+class FallbackTable(Struct):
     """``[fallback.MODEL]``."""
 
     model: Annotated[str, IS_MODEL]

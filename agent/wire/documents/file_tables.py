@@ -2,9 +2,9 @@
 
 import json
 import re
-from dataclasses import dataclass
 from typing import Annotated, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME, SCOPE
 from agent.wire.catalog_documents import (
@@ -67,8 +67,7 @@ def ascending(value: object) -> str | None:
     return f"is {list(value)}; each must be larger than the one before"
 
 
-@dataclass(frozen=True, slots=True)
-class ModelTable:
+class ModelTable(Struct):
     """``[model."NAME:VERSION"]``."""
 
     digest: Annotated[str, IS_DIGEST]
@@ -89,8 +88,7 @@ IS_TEXT = Matches(re.compile(rf".{{1,{COLUMN_CHARS_MAX}}}"), f"it must have 1 to
 _Texts = Annotated[tuple[str, ...], LengthLimit(COLUMNS_MAX), Each(IS_TEXT)]
 
 
-@dataclass(frozen=True, slots=True)
-class RolloutTable:
+class RolloutTable(Struct):
     """``[deployment.MODEL.rollout]``: a ``Rollout`` without the fields that the command line fills in."""
 
     waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (5.0, 25.0, 100.0)
@@ -112,8 +110,7 @@ class RolloutTable:
     loss_budget: Annotated[float, Between(0.0, 100.0)] = 0.0
 
 
-@dataclass(frozen=True, slots=True)
-class DeploymentTable:
+class DeploymentTable(Struct):
     """``[deployment.MODEL]``."""
 
     version: Annotated[str, IS_MODEL]
@@ -132,8 +129,7 @@ class DeploymentTable:
     rollout: RolloutTable | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class PolicyTable:
+class PolicyTable(Struct):
     """``[policy.NAME]``."""
 
     answer_in: Places = ()
@@ -144,8 +140,7 @@ class PolicyTable:
     is_active: bool = True
 
 
-@dataclass(frozen=True, slots=True)
-class ScopeTable:
+class ScopeTable(Struct):
     """``[scope.APPLICATION]``; first created by ``atoll app token create --fleet``."""
 
     tokens: Annotated[tuple[str, ...], LengthLimit(4), Each(IS_DIGEST)]
@@ -155,16 +150,14 @@ class ScopeTable:
     is_active: bool = True
 
 
-@dataclass(frozen=True, slots=True)
-class SubmitterTable:
+class SubmitterTable(Struct):
     """``[submitter.NAME]``; first created by ``atoll submitter add``."""
 
     key: Annotated[str, IS_DIGEST]
     is_active: bool = True
 
 
-@dataclass(frozen=True, slots=True)
-class SettingsRolloutTable:
+class SettingsRolloutTable(Struct):
     """``[settings.NAME.rollout]``, with the gates that upgrades have."""
 
     waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (5.0, 25.0, 100.0)
@@ -177,8 +170,7 @@ class SettingsRolloutTable:
     is_paused: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class SettingsTable:
+class SettingsTable(Struct):
     """``[settings.NAME]`` without its sections, which are those of ``atoll.toml``."""
 
     sites: Annotated[tuple[str, ...], LengthLimit(MEMBERS_MAX), Each(IS_NAME)] = ()

@@ -1,6 +1,5 @@
 """The documents that let a team's or a pipeline's key publish some models (``identity/publishers.py``)."""
 
-from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
 from agent.wire.catalog_documents import Body, Pattern, SiteNames
@@ -16,7 +15,6 @@ UnixTime = Annotated[int, Range(0, 2**37)]
 """In seconds."""
 
 
-@dataclass(frozen=True, slots=True)
 class Publisher(Body):
     """What one key may publish, and where. A new kind of limit needs a new kind, or older sites would ignore it."""
 
@@ -45,7 +43,6 @@ class Publisher(Body):
     """False revokes it; documents are never deleted."""
 
 
-@dataclass(frozen=True, slots=True)
 class KeyClaim(Body):
     """Names the key of whoever has accepted an invitation. It is signed with the invitation's key."""
 

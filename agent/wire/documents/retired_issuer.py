@@ -1,6 +1,5 @@
 """The document with which an admin retires an issuer."""
 
-from dataclasses import dataclass
 from typing import Final, Literal
 
 from agent.wire.catalog_documents import Body
@@ -11,7 +10,6 @@ ID_DIGITS: Final = 32
 """Older sites check the name of an unknown document like that of a site, for which a whole id is too long."""
 
 
-@dataclass(frozen=True, slots=True)
 class RetiredIssuer(Body):
     """An issuer that signs no more certificates, while those that it has signed stay valid.
 

@@ -1,6 +1,5 @@
 """The document with which an admin renames or moves a site."""
 
-from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
 from agent.wire.catalog_documents import Body
@@ -12,7 +11,6 @@ from agent.wire.messagepack_codec import AtMost, omitted
 MOVE: Final = "move"
 
 
-@dataclass(frozen=True, slots=True)
 class SiteMove(Body):
     """What issuers may put into a site's certificate when that site asks for it."""
 

@@ -1,10 +1,10 @@
 """The ``stream`` document: which model watches which sources, and where its events go."""
 
 import re
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Annotated, Final, Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches
 from agent.foundation.valid_name_patterns import MODEL
 from agent.wire.catalog_documents import Body, Pattern
@@ -29,7 +29,6 @@ _IS_SOURCE = Matches(
 _IS_MODEL = Matches(re.compile(f"{MODEL.pattern}(:{MODEL.pattern})?"), "it must be a model's NAME or NAME:VERSION")
 
 
-@dataclass(frozen=True, slots=True)
 class Stream(Body):
     """Runs at every site that has a matching source. It holds no address, password or geometry."""
 
@@ -64,8 +63,7 @@ class Stream(Body):
         return self.is_active and fnmatchcase(source, self.source)
 
 
-@dataclass(frozen=True, slots=True)
-class StreamTable:
+class StreamTable(Struct):
     """``[stream.NAME]``."""
 
     source: Annotated[str, _IS_SOURCE]

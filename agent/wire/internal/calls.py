@@ -4,15 +4,14 @@ A connection to the gateway's private Unix socket is a process channel with one 
 shared memory with one slot, which holds each body and then its answer. Closing the connection cancels the call.
 """
 
-from dataclasses import dataclass
 from typing import Literal
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Counter, Jurisdictions
 
 
-@dataclass(frozen=True, slots=True)
-class Caller:
+class Caller(Struct):
     """Who asks, and on which terms. The calls that a model's code makes for the request have the same terms."""
 
     application: str
@@ -49,8 +48,7 @@ class Caller:
         return next((pin for pin in self.pins if pin.partition(":")[0] == model), model)
 
 
-@dataclass(frozen=True, slots=True)
-class InternalCall:
+class InternalCall(Struct):
     """A request whose body is in the slot."""
 
     route: Literal["metadata", "infer", "ask"]
@@ -64,8 +62,7 @@ class InternalCall:
     """For ``ask``."""
 
 
-@dataclass(frozen=True, slots=True)
-class InternalReply:
+class InternalReply(Struct):
     """A response whose body is in the slot."""
 
     status: int

@@ -1,8 +1,8 @@
 """What settings, jobs and trainers know of a data set that collects."""
 
-from dataclasses import dataclass
 from typing import Any
 
+from agent.foundation.frozen_struct import Struct
 from agent.wire.membership_records import Counter
 
 LABELLED = "labelled"
@@ -13,8 +13,7 @@ TAUGHT_BYTES_MAX = 4 << 20
 """Of the alarms that one trainer gets, as JSON: about 400 of a model with 20 columns."""
 
 
-@dataclass(frozen=True, slots=True)
-class CollectionTerms:
+class CollectionTerms(Struct):
     """What the operator allows one data set to keep; ``agent.config.sections.datasets`` explains the fields."""
 
     name: str
@@ -38,8 +37,7 @@ class CollectionTerms:
     delete_waiting: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class TaughtAlarm:
+class TaughtAlarm(Struct):
     """Made-up readings with one symptom at which the served version alarms. Columns have the names that jobs see."""
 
     rows: list[dict[str, Any]]

@@ -22,6 +22,7 @@ from pathlib import Path
 from agent.drivers.hardware.sysfs_facts import memory_cgroup
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.batch_selection import ROWS_MAX, BatchSizes
 from agent.logic.serving.onnx.map_and_sequence_rewriting import with_tensors_only
 from agent.wire.membership_records import Device
@@ -50,8 +51,7 @@ LOADING_FACTOR = 4
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
-@dataclass(frozen=True, slots=True)
-class Opened:
+class Opened(Struct):
     """A loaded model."""
 
     session: ModelSession

@@ -2,11 +2,11 @@
 
 import contextlib
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from agent.foundation.errors import AtollError
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.onnx.operator_fusion import with_fused_operators
 from agent.workers.onnx.providers import open_session
 from agent.workers.onnx.rounding_check import agrees
@@ -18,8 +18,7 @@ from agent.workers.runtime.onnx_extensions import NeedsOwnProcess, extensions_li
 from agent.workers.runtime.session import CPU_PROVIDER, ModelSession
 
 
-@dataclass(frozen=True, slots=True)
-class SessionOpener:
+class SessionOpener(Struct):
     """The settings of a worker's sessions. ``content`` is always the graph of ``source``, with tensors only."""
 
     gpu_memory_bytes: int = 0

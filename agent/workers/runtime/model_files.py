@@ -5,27 +5,25 @@ import hashlib
 import mmap
 import os
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from typing import Self
 
 from agent.drivers.model_files.joined_files import is_joined, split
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.wire.worker_messages import LoadModel
 
 MODEL_BYTES_MAX = 2 << 30
 """Size limit of protobuf files."""
 
 
-@dataclass(frozen=True, slots=True)
-class Weights:
+class Weights(Struct):
     """The external data file of a model."""
 
     descriptor: int
     sha256: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Source:
+class Source(Struct):
     """A model's files and how to load it."""
 
     descriptor: int

@@ -32,11 +32,11 @@ import struct
 import sys
 import sysconfig
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from agent.drivers.processes.landlock_version import CREATE_RULESET, landlock_abi
 from agent.foundation.errors import ConfigError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.package_folder import PACKAGE_FOLDER
 from agent.workers.sandbox import gpu_files, mount_namespace
 from agent.workers.sandbox.mount_namespace import Access
@@ -116,8 +116,7 @@ _PINNED_MAX = 256
 """Several times the paths of the system, which come first. A data set may add thousands of images."""
 
 
-@dataclass(frozen=True, slots=True)
-class Confinement:
+class Confinement(Struct):
     """The protections in force for this process."""
 
     files: str

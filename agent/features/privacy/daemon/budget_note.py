@@ -6,7 +6,6 @@ backups makes the promise. It holds until a witness has a note without it.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Annotated, Final
 
 from agent.config.sections.datasets import DATASETS_MAX
@@ -18,6 +17,7 @@ from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.features.privacy.logic.budget.ledger import NotWitnessed
 from agent.features.privacy.logic.budget.summary import LedgerSummary
 from agent.foundation.database_write_requests import Put
+from agent.foundation.frozen_struct import Struct
 from agent.logic.site.site import Site
 from agent.wire import membership_records
 from agent.wire.messagepack_codec import AtMost, pack, unpack
@@ -29,8 +29,7 @@ WITNESS_S: Final = 20.0
 """A release waits this long for a witness; a request for statistics must not time out meanwhile."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Budgets:
+class _Budgets(Struct):
     site: membership_records.Site
     is_binding: bool
     ledgers: Annotated[tuple[LedgerSummary, ...], AtMost(4 * DATASETS_MAX)]

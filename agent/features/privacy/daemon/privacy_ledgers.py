@@ -9,7 +9,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from math import ceil, inf
 from random import Random
 from typing import Any
@@ -29,6 +29,7 @@ from agent.features.privacy.logic.budget.summary import RELATED_MAX, LedgerSumma
 from agent.features.privacy.logic.data_statistics.request import StatisticsRequest
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed, StoreFault
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId, SiteId
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.restored_state import VOTING_BARRED_KEY
@@ -64,8 +65,7 @@ Spendings = dict[str, tuple[str, float]]
 """The site's name and the spent epsilon of other ledgers. A key is ``MACHINE/DATASET``, as names can be reused."""
 
 
-@dataclass(frozen=True, slots=True)
-class Succession:
+class Succession(Struct):
     """How a ledger relates to those of other machines, by the keys of ``Spendings``."""
 
     unanswered: Spendings = field(default_factory=dict)

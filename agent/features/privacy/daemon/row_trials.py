@@ -7,7 +7,6 @@ job, whatever the result is.
 
 import asyncio
 from collections.abc import Iterator
-from dataclasses import dataclass
 
 from aiohttp import web
 
@@ -20,6 +19,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.features.privacy.logic.budget.ledger import CYCLE
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId
 from agent.logic.federation.state.events import LookAgain
 from agent.logic.site.code_permission import SHOWN_CHARS
@@ -46,8 +46,7 @@ NOTICE = "the job waits for training.notice_minutes before it spends privacy bud
 NOT_BESIDE_SHARDS = "the code may train here already, and a process with all rows must not run beside its shards"
 
 
-@dataclass(frozen=True, slots=True)
-class _Report:
+class _Report(Struct):
     """What is kept of a trial. It has no cell, so that erasing a person need not look here."""
 
     result: CheckResult

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import os
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
@@ -23,6 +23,7 @@ from agent.features.privacy.logic.data_statistics.sums import CELL_ROWS_MIN
 from agent.features.privacy.logic.data_statistics.worker_messages import SumsFailed, SumsRequest
 from agent.features.privacy.logic.secure_sums.site_secret import SECRET_BYTES
 from agent.foundation.errors import AtollError, Busy, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.audit.egress_report import STATISTICS_OF
 from agent.logic.audit.hash_chain import Decision
@@ -54,8 +55,7 @@ REASON_CHARS_MAX = 400
 _log = logging.getLogger("atoll.statistics")
 
 
-@dataclass(frozen=True, slots=True)
-class _Offered:
+class _Offered(Struct):
     """Sums that wait for their cohort.
 
     They are only in memory, so a restarted site cannot use them in a second cohort.

@@ -12,12 +12,13 @@ import secrets
 import shutil
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import end_of, shorten
 from agent.drivers.training.trainer_client import PREPARE_S_MAX, JobTrainer
+from agent.foundation.frozen_struct import Struct
 from agent.logic.training.parameter_header import LENGTH_BYTES
 from agent.logic.training.trainer_messages import (
     SILENCE_S_MIN,
@@ -48,8 +49,7 @@ WEIGHT = 1
 """The weight of each site's update, because the noise is calibrated for equal weights."""
 
 
-@dataclass(frozen=True, slots=True)
-class IsolatedRound:
+class IsolatedRound(Struct):
     """One round at this site."""
 
     job: Job

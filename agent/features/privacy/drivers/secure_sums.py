@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import shutil
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from hashlib import sha256
 from itertools import count
 from pathlib import Path
@@ -32,6 +32,7 @@ from agent.features.privacy.logic.secure_sums.masks import Stream, masked
 from agent.features.privacy.logic.secure_sums.site_secret import SiteSecret, usable_keys
 from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, Mask, MaskUpdate, UnmaskSum
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.training.gate_messages import Released
 from agent.logic.training.trainer_messages import AttemptFailed, Metrics, UpdatesRejected
@@ -43,8 +44,7 @@ from agent.wire.secure_sum_messages import SumCohort
 OTHER_SIZE = "its masked update has another size than most"
 
 
-@dataclass(frozen=True, slots=True)
-class MaskedFiles:
+class MaskedFiles(Struct):
     """What leaves a site."""
 
     envelope: bytes
@@ -52,8 +52,7 @@ class MaskedFiles:
     """None if only metrics are summed."""
 
 
-@dataclass(frozen=True, slots=True)
-class Opened:
+class Opened(Struct):
     """The result of a secure sum."""
 
     mean: Aggregated | None

@@ -7,7 +7,7 @@ the same masks on other numbers would give away their difference.
 
 import os
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from hashlib import sha256
 from pathlib import Path
 from typing import Annotated, Final, Literal
@@ -17,6 +17,7 @@ from agent.drivers.system.state_files import move_into_place, replace_file
 from agent.features.privacy.logic.secure_sums.figures import round_key
 from agent.features.privacy.logic.secure_sums.site_secret import SECRET_BYTES, public_key
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.training.job_terms import sum_terms_digest
 from agent.logic.training.trainer_messages import AttemptFailed, Metrics
 from agent.wire.catalog_documents import BlobDigest, Job
@@ -29,8 +30,7 @@ UNUSED_MAX: Final = 4
 KEY_IS_GONE: Final = "the site no longer has its key for this sum"
 
 
-@dataclass(frozen=True, slots=True)
-class Kept:
+class Kept(Struct):
     """What a site needs to take part in one sum."""
 
     secret: Annotated[bytes, Length(SECRET_BYTES)] = field(repr=False)

@@ -8,8 +8,9 @@ What differences matter is decided in ``agent.logic.training.column_differences`
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.bundles.column_kinds import IDLE_GPU, ROWS_CHANGED, caveat_warnings, gpu_warning
 from agent.logic.bundles.notation import unite_notations
@@ -30,8 +31,7 @@ STILL_UNFIT = "had other columns than other sites, and has sent no report since"
 NOT_COMPARED = "its columns were not compared: it runs an older version, or its trainer ended too early"
 
 
-@dataclass(frozen=True, slots=True)
-class _Reported:
+class _Reported(Struct):
     columns: int | None
     """Number of its list of columns; None without a report."""
     report: DataReport

@@ -10,7 +10,7 @@ model without ``predict`` are wrong, it is exported again without them.
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from heapq import heappop, heappush
 from typing import Annotated
 
@@ -18,6 +18,7 @@ from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
 from agent.features.privacy.logic.rounds.sum_outcome import SumOutcome
 from agent.features.privacy.logic.secure_sums.agreement import OwnVector, is_signed_key
 from agent.foundation.backoff import Backoff
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.answer_checks import FALLBACKS, checked_together
@@ -76,16 +77,14 @@ NOT_PREDICTED = (
 _UNDER_WAY = NoticeReply(participates=True, is_evaluating=True)
 
 
-@dataclass(frozen=True, slots=True)
-class SiteEvaluation:
+class SiteEvaluation(Struct):
     """The metrics of one site on its hold-out."""
 
     site: Site
     metrics: SentMetrics
 
 
-@dataclass(frozen=True, slots=True)
-class SiteEvaluations:
+class SiteEvaluations(Struct):
     """Every site's metrics of a job's last parameters; a blob that the register names."""
 
     job: JobName

@@ -8,12 +8,13 @@ next one.
 import json
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
 from agent.features.privacy.logic.secure_sums.agreement import OwnVector
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.error_summary import DISK_FULL
@@ -59,8 +60,7 @@ TRAINER_IDLE_S = 60.0
 """In a sampled job, the trainer ends this long after its work, and frees its memory until the site is sampled again."""
 
 
-@dataclass(frozen=True, slots=True)
-class Update:
+class Update(Struct):
     """This site's update for one round."""
 
     round: int

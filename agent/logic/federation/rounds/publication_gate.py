@@ -6,12 +6,13 @@ have left the sites already are read, so this costs no privacy.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from math import sqrt
 from typing import Final
 
 from agent.features.privacy.logic.budget.plan import metrics_noise
 from agent.foundation.check_result import CheckResult
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.bundles.answer_checks import CONSTANT, FAINT, NAMES
 from agent.logic.federation.state.job_register_transitions import (
@@ -59,8 +60,7 @@ ONLY_NOISE: Final = "it is probably noise, because the code has used next to non
 IGNORES_INPUT: Final = "its answers hardly depend on the input (look at weight decay and the learning rate)"
 
 
-@dataclass(frozen=True, slots=True)
-class Measurement:
+class Measurement(Struct):
     """The metrics of some parameters."""
 
     metrics: Metrics = ()
@@ -68,8 +68,7 @@ class Measurement:
     """Empty if only their sum is known."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Change:
+class _Change(Struct):
     """One metric before and after training."""
 
     text: str

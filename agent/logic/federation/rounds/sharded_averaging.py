@@ -25,6 +25,7 @@ from dataclasses import dataclass, field, replace
 from math import isqrt
 from typing import Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.aggregator_watch import ENDED_HERE
@@ -255,8 +256,7 @@ class RangeWorker:
             then(reply, now)
 
 
-@dataclass(frozen=True, slots=True)
-class RangesEnded:
+class RangesEnded(Struct):
     """The outcome of a mean that is made in ranges."""
 
     ranges: tuple[Digest, ...]

@@ -1,9 +1,9 @@
 """What a job's machine gives to each of its aggregators."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
+from agent.foundation.frozen_struct import Struct
 from agent.logic.federation.rounds.evaluation import Evaluator
 from agent.logic.federation.rounds.region_job_bridge import WholeJobLink
 from agent.logic.federation.rounds.sharded_averaging import RangeWorker
@@ -12,8 +12,7 @@ from agent.logic.federation.state.history import RoundHistory
 from agent.logic.federation.state.job_register import Register
 
 
-@dataclass(frozen=True, slots=True)
-class SharedParts:
+class SharedParts(Struct):
     """The parts of a job's machine that outlive an aggregator, and that it uses."""
 
     register: Register

@@ -17,6 +17,7 @@ from typing import Literal
 from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS, terms_of
 from agent.features.privacy.logic.secure_sums.agreement import OTHER_TERMS, is_signed_key
 from agent.foundation.backoff import Backoff
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.link_limits import TRANSFER_ROUND_TRIPS, link_limit_s
 from agent.foundation.state_machine_interface import NEVER
@@ -108,8 +109,7 @@ class CohortMember:
         return (self.offer.update, self.offer.base) if self.late_by else (self.offer.update,)
 
 
-@dataclass(frozen=True, slots=True)
-class CohortStatus:
+class CohortStatus(Struct):
     """How far a round is."""
 
     fetched: tuple[SiteId, ...]

@@ -6,9 +6,9 @@ has moved.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from agent.foundation.backoff import Backoff
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.effect_queue import Outbox
@@ -19,8 +19,7 @@ OFFER_TIMEOUT_S = 5.0
 RETRY = Backoff(first_s=0.5, max_s=8.0)
 
 
-@dataclass(frozen=True, slots=True)
-class OfferListener:
+class OfferListener(Struct):
     """Callbacks of ``UpdateOffer``."""
 
     collect: Callable[[SiteId, Offer, float], OfferReply]

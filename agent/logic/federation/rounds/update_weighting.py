@@ -11,16 +11,15 @@ Source: Nguyen et al. 2022, "Federated Learning with Buffered Asynchronous Aggre
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from math import isqrt
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.state.job_register_transitions import Contribution, Contributions
 from agent.wire.mesh_calls import Metrics, Offer, Summand
 
 
-@dataclass(frozen=True, slots=True)
-class CountedUpdate:
+class CountedUpdate(Struct):
     """An update that the open round counts; fixed when the averaging starts."""
 
     offer: Offer

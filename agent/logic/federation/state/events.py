@@ -1,9 +1,9 @@
 """Events and effects of a job's state machine."""
 
-from dataclasses import dataclass
 from typing import Literal
 
 from agent.foundation.database_write_requests import Write
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import Woke
 from agent.logic.bundles.answer_checks import AnswerForm, CheckedRows, Reaction
@@ -19,8 +19,7 @@ Metrics = tuple[tuple[str, float], ...]
 
 
 # --- events --------------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class Called:
+class Called(Struct):
     """Another site calls about this job; answer with ``SendReply(call, ...)``."""
 
     call: int
@@ -28,44 +27,38 @@ class Called:
     message: Call
 
 
-@dataclass(frozen=True, slots=True)
-class Replied:
+class Replied(Struct):
     """The reply to our ``Ask``; None if none came (the other site may have acted on the call all the same)."""
 
     call: int
     reply: Reply | None
 
 
-@dataclass(frozen=True, slots=True)
-class ViewChanged:
+class ViewChanged(Struct):
     """The set of sites that seem alive has changed."""
 
 
-@dataclass(frozen=True, slots=True)
-class BlobStored:
+class BlobStored(Struct):
     """The blob is complete on this site's disk."""
 
     digest: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class BlobFailed:
+class BlobFailed(Struct):
     """The blob could not be fetched or read."""
 
     digest: Digest
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class BlobLoaded:
+class BlobLoaded(Struct):
     """The bytes of a small blob asked for with ``ReadBlob``."""
 
     digest: Digest
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Trained:
+class Trained(Struct):
     """The attempt for ``round`` ended with an update (stored as a blob)."""
 
     round: int
@@ -82,8 +75,7 @@ class Trained:
     ``update`` and ``parts`` are then ignored."""
 
 
-@dataclass(frozen=True, slots=True)
-class Advanced:
+class Advanced(Struct):
     """Progress of the attempt for ``round``."""
 
     round: int
@@ -97,8 +89,7 @@ class Advanced:
     """The site waits for its engine to provide hosts."""
 
 
-@dataclass(frozen=True, slots=True)
-class AttemptEnded:
+class AttemptEnded(Struct):
     """The attempt for ``round`` ended without an update."""
 
     round: int
@@ -112,8 +103,7 @@ class AttemptEnded:
     data: DataReport | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Evaluated:
+class Evaluated(Struct):
     """The parameters were evaluated on this site's hold-out; without metrics if that was not possible."""
 
     parameters: Digest
@@ -128,8 +118,7 @@ class Evaluated:
 Verdict = Literal["", "agrees", "differs", "failed"]
 
 
-@dataclass(frozen=True, slots=True)
-class Checked:
+class Checked(Struct):
     """The exported model was evaluated on this site's hold-out, or that has failed."""
 
     model: Digest
@@ -141,8 +130,7 @@ class Checked:
     """``fallback`` and ``rows`` are as in ``NoticeReply``."""
 
 
-@dataclass(frozen=True, slots=True)
-class WorkDone:
+class WorkDone(Struct):
     """The result (stored as a blob) of Initialise, Aggregate, AggregateRange, Join or Export with this token.
 
     Also that of AddMasked, JoinMasked and AddEnvelopes.
@@ -163,8 +151,7 @@ class WorkDone:
     """How an exported model reacts to its input."""
 
 
-@dataclass(frozen=True, slots=True)
-class WorkFailed:
+class WorkFailed(Struct):
     """The work with this token gave no result; ``culprits``: the updates, or parts, that made it fail."""
 
     token: int
@@ -176,24 +163,21 @@ class WorkFailed:
     """Full text, for people at this site."""
 
 
-@dataclass(frozen=True, slots=True)
-class Masked:
+class Masked(Struct):
     """The result of ``Mask``; its blobs are stored."""
 
     token: int
     vector: MaskedVector
 
 
-@dataclass(frozen=True, slots=True)
-class SharesOpened:
+class SharesOpened(Struct):
     """The result of ``OpenShares``."""
 
     token: int
     shares: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Unmasked:
+class Unmasked(Struct):
     """The result of ``Unmask``."""
 
     token: int
@@ -209,8 +193,7 @@ class Unmasked:
     counts: MetricCounts | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class RowsCounted:
+class RowsCounted(Struct):
     """The result of ``CountRows``."""
 
     cycle: int
@@ -223,20 +206,17 @@ class RowsCounted:
     """What is wrong with the data; for this site's operator only."""
 
 
-@dataclass(frozen=True, slots=True)
-class Persisted:
+class Persisted(Struct):
     """The rows of the ``Persist`` with this token are durable."""
 
     token: int
 
 
-@dataclass(frozen=True, slots=True)
-class Cancelled:
+class Cancelled(Struct):
     """The job's document says it is cancelled."""
 
 
-@dataclass(frozen=True, slots=True)
-class Paused:
+class Paused(Struct):
     """The job's document says that it is paused, or that it goes on."""
 
     is_paused: bool
@@ -244,24 +224,21 @@ class Paused:
     """The document's date by which the job has to begin; it may be later after a pause."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReplaceMember:
+class ReplaceMember(Struct):
     """An operator replaces the committee member ``gone``, which does not come back, by ``by``."""
 
     gone: SiteId
     by: SiteId
 
 
-@dataclass(frozen=True, slots=True)
-class RecoverRegister:
+class RecoverRegister(Struct):
     """An operator says that only ``survivors`` of the committee are left; ``members`` are the new one."""
 
     survivors: tuple[SiteId, ...]
     members: tuple[SiteId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class FromWhole:
+class FromWhole(Struct):
     """Tells a region's machine the state of the whole job, as far as the region's delegate knows it."""
 
     value: JobValue | None
@@ -275,8 +252,7 @@ class FromWhole:
     is_over: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class FromRegion:
+class FromRegion(Struct):
     """Tells the whole job's machine what this site's region has made."""
 
     value: JobValue | None
@@ -293,16 +269,14 @@ class FromRegion:
     """Why the region's round cannot succeed; empty if it can."""
 
 
-@dataclass(frozen=True, slots=True)
-class LookAgain:
+class LookAgain(Struct):
     """Makes the whole job's machine read the register: the region has lost its aggregator, and the job may be over."""
 
     has_new_settings: bool = False
     """The operator has changed what the job may use here, so training that has failed is tried again."""
 
 
-@dataclass(frozen=True, slots=True)
-class Observed:
+class Observed(Struct):
     """An operator at this site looks at the job, which this site may not follow."""
 
     age_s: float = 0.0
@@ -345,16 +319,14 @@ JobEvent = (
 
 
 # --- effects -------------------------------------------------------------------------------------
-@dataclass(frozen=True, slots=True)
-class Persist:
+class Persist(Struct):
     """Make these rows durable before any later effect; ``Persisted(token)`` follows if one is given."""
 
     writes: tuple[Write, ...]
     token: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Ask:
+class Ask(Struct):
     """Call another site; the outcome comes back as ``Replied(call, ...)``."""
 
     call: int
@@ -363,16 +335,14 @@ class Ask:
     timeout_s: float
 
 
-@dataclass(frozen=True, slots=True)
-class SendReply:
+class SendReply(Struct):
     """Answer the call with this number."""
 
     call: int
     reply: Reply
 
 
-@dataclass(frozen=True, slots=True)
-class FetchBlob:
+class FetchBlob(Struct):
     """Fetch the blob to this site: ``BlobStored`` or ``BlobFailed`` follows."""
 
     digest: Digest
@@ -382,8 +352,7 @@ class FetchBlob:
     """If the blob came with this job, the site looks for it itself, also beyond ``sources``."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReadBlob:
+class ReadBlob(Struct):
     """Read a small held blob: ``BlobLoaded`` or ``BlobFailed`` follows."""
 
     digest: Digest
@@ -391,16 +360,14 @@ class ReadBlob:
     """The blob may be large, and its start is enough."""
 
 
-@dataclass(frozen=True, slots=True)
-class StoreBytes:
+class StoreBytes(Struct):
     """Store these bytes as a blob; ``digest`` is the blob's."""
 
     digest: Digest
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Label:
+class Label(Struct):
     """Let members that the job's residency allows fetch the blob."""
 
     digest: Digest
@@ -415,15 +382,13 @@ class Label:
     """
 
 
-@dataclass(frozen=True, slots=True)
-class ForgetBlob:
+class ForgetBlob(Struct):
     """The job no longer needs the blob: it may be removed."""
 
     digest: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class Train:
+class Train(Struct):
     """Start an attempt: ``Trained`` or ``AttemptEnded`` follows."""
 
     job: Job
@@ -435,24 +400,21 @@ class Train:
     """In a region, which counts its own rounds: the whole job's round that the update is for."""
 
 
-@dataclass(frozen=True, slots=True)
-class CountRows:
+class CountRows(Struct):
     """Count the rows that would be new in this cycle of a standing job: ``RowsCounted`` follows."""
 
     job: Job
     cycle: int
 
 
-@dataclass(frozen=True, slots=True)
-class CarryRemainder:
+class CarryRemainder(Struct):
     """This site's quantized update for ``round`` was counted: add what its rounding left over to the next one."""
 
     job: Job
     round: int
 
 
-@dataclass(frozen=True, slots=True)
-class Evaluate:
+class Evaluate(Struct):
     """Evaluate the parameters on this site's hold-out: ``Evaluated`` follows."""
 
     job: Job
@@ -463,8 +425,7 @@ class Evaluate:
     """In a job with secure sums: the round of the sum that these metrics are for, which follows the last one."""
 
 
-@dataclass(frozen=True, slots=True)
-class Check:
+class Check(Struct):
     """Evaluate the export of the parameters on this site's hold-out: ``Checked`` follows."""
 
     job: Job
@@ -474,16 +435,14 @@ class Check:
     """As in ``Evaluate``."""
 
 
-@dataclass(frozen=True, slots=True)
-class Initialise:
+class Initialise(Struct):
     """Make the first parameters: ``WorkDone`` or ``WorkFailed`` follows."""
 
     token: int
     job: Job
 
 
-@dataclass(frozen=True, slots=True)
-class Aggregate:
+class Aggregate(Struct):
     """Average whole updates in proportion to their weights; each needs the same tensors as ``base``."""
 
     token: int
@@ -495,8 +454,7 @@ class Aggregate:
     """State of the outer optimizer after the round before; None in the first round, or without one."""
 
 
-@dataclass(frozen=True, slots=True)
-class AggregateRange:
+class AggregateRange(Struct):
     """Average one part of each update, without the outer optimizer."""
 
     token: int
@@ -508,8 +466,7 @@ class AggregateRange:
     """Index of the part, and number of parts."""
 
 
-@dataclass(frozen=True, slots=True)
-class Join:
+class Join(Struct):
     """Join the ranges of a mean, in their order, into what ``Aggregate`` would have made."""
 
     token: int
@@ -520,8 +477,7 @@ class Join:
     carried: Digest | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Export:
+class Export(Struct):
     """Export the parameters to ONNX and check the result against PyTorch."""
 
     token: int
@@ -533,8 +489,7 @@ class Export:
     """What the model is limited to, because sites have refuted the names of an earlier export."""
 
 
-@dataclass(frozen=True, slots=True)
-class Mask:
+class Mask(Struct):
     """Mask the vector that was kept with ``key``: ``Masked`` or ``WorkFailed`` follows.
 
     If this is repeated, also after a restart, the bytes are the same.
@@ -547,8 +502,7 @@ class Mask:
     key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class AddMasked:
+class AddMasked(Struct):
     """Add the same part of several masked vectors."""
 
     token: int
@@ -557,8 +511,7 @@ class AddMasked:
     parts: tuple[Digest, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class JoinMasked:
+class JoinMasked(Struct):
     """Join the sums of several parts, in their order, into the masked sum."""
 
     token: int
@@ -567,8 +520,7 @@ class JoinMasked:
     ranges: tuple[Digest, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class AddEnvelopes:
+class AddEnvelopes(Struct):
     """Make the tally: the sum of the masked values in the survivors' envelopes, and all their sealed shares."""
 
     token: int
@@ -578,8 +530,7 @@ class AddEnvelopes:
     """In the order of the sites' ids."""
 
 
-@dataclass(frozen=True, slots=True)
-class OpenShares:
+class OpenShares(Struct):
     """Open this site's shares in ``tally`` that unmask the survivors' sum: ``SharesOpened`` or ``WorkFailed`` follows.
 
     This site is in the cohort, but it need not be a survivor, nor have masked.
@@ -593,8 +544,7 @@ class OpenShares:
     tally: Digest
 
 
-@dataclass(frozen=True, slots=True)
-class Unmask:
+class Unmask(Struct):
     """Unmask the survivors' sum, and apply it to the cohort's base: ``Unmasked`` or ``WorkFailed`` follows."""
 
     token: int
@@ -610,16 +560,14 @@ class Unmask:
     """As in ``Aggregate``."""
 
 
-@dataclass(frozen=True, slots=True)
-class ForgetSecrets:
+class ForgetSecrets(Struct):
     """Delete the secret keys and plain vectors of the job's rounds up to ``until``."""
 
     job: Job
     until: int
 
 
-@dataclass(frozen=True, slots=True)
-class ReleaseTrainer:
+class ReleaseTrainer(Struct):
     """End the job's trainer."""
 
     job: Job
@@ -627,41 +575,35 @@ class ReleaseTrainer:
     """The trainer's folder stays, as the job will go on."""
 
 
-@dataclass(frozen=True, slots=True)
-class Progressed:
+class Progressed(Struct):
     """The job's state as shown to operators has changed."""
 
 
-@dataclass(frozen=True, slots=True)
-class Doubt:
+class Doubt(Struct):
     """Probe the site at once: a round waits for it, and goes on if it is gone."""
 
     site: SiteId
 
 
-@dataclass(frozen=True, slots=True)
-class Tell:
+class Tell(Struct):
     """Give ``event`` to the machine of another job at this site: a region's, or the whole job's."""
 
     job: JobId
     event: FromWhole | FromRegion | LookAgain
 
 
-@dataclass(frozen=True, slots=True)
-class Recovered:
+class Recovered(Struct):
     """This site has set up the job's register anew, by itself or for an operator."""
 
     job: JobId
     round: int
 
 
-@dataclass(frozen=True, slots=True)
-class VersionsChanged:
+class VersionsChanged(Struct):
     """A standing job has published a version."""
 
 
-@dataclass(frozen=True, slots=True)
-class Finished:
+class Finished(Struct):
     """The job is over (finished, failed or cancelled); ``exported`` is published if given."""
 
     job: Job

@@ -13,6 +13,7 @@ from typing import Any
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -67,8 +68,7 @@ class CommittedRound:
         return self.content.previous
 
 
-@dataclass(frozen=True, slots=True)
-class RoundSummary:
+class RoundSummary(Struct):
     """One committed round without its list of updates, which is on disk."""
 
     round: int

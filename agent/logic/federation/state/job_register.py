@@ -7,11 +7,12 @@ site's own acceptor do not go through the network; its vote counts once it is du
 import contextlib
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from random import Random
 
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.errors import Corruption, Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER, Machine, Woke
 from agent.logic.election.acceptor import Acceptor, PersistThenReply
@@ -70,16 +71,14 @@ CONVERSATIONS_MAX = 8
 replaced."""
 
 
-@dataclass(frozen=True, slots=True)
-class Committed:
+class Committed(Struct):
     """``value`` is committed; ``is_ours``: our change is in it (always true of a plain read)."""
 
     value: JobValue | None
     is_ours: bool
 
 
-@dataclass(frozen=True, slots=True)
-class NoMajority:
+class NoMajority(Struct):
     """No majority answered; a change may or may not have happened."""
 
     reason: str

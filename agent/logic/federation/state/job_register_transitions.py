@@ -8,7 +8,7 @@ A value moves only forward: ``progress`` is a total order along any register's h
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import lru_cache
 from itertools import accumulate
 from math import inf, isclose, sqrt
@@ -16,6 +16,7 @@ from sys import float_info
 from typing import Annotated, Final, Literal
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.bundles.answer_checks import AnswerForm, CheckedRows
 from agent.logic.distribution.manifest import build, digest_of, encode
@@ -57,8 +58,7 @@ SAME_ROWS = 0.02
 """Hold-outs that differ by at most this share count as the same: in a large fleet some site is always missing."""
 
 
-@dataclass(frozen=True, slots=True)
-class Above:
+class Above(Struct):
     """In the register of a region: which parameters of the whole job its rounds started from."""
 
     recoveries: Counter
@@ -85,8 +85,7 @@ METRIC_BYTES_MAX = 400
 evaluations."""
 
 
-@dataclass(frozen=True, slots=True)
-class Findings:
+class Findings(Struct):
     """What is known of the last parameters besides their metrics."""
 
     is_pooled: bool = False
@@ -108,8 +107,7 @@ class Findings:
 NO_FINDINGS: Final = Findings()
 
 
-@dataclass(frozen=True, slots=True)
-class ModelCheck:
+class ModelCheck(Struct):
     """The outcome of one check of a job's model."""
 
     result: Annotated[str, AtMost(16)]
@@ -117,8 +115,7 @@ class ModelCheck:
     reason: Annotated[str, AtMost(160)]
 
 
-@dataclass(frozen=True, slots=True)
-class Evaluation:
+class Evaluation(Struct):
     """Metrics of some parameters over the hold-outs of all sites that have evaluated them."""
 
     round: Counter
@@ -164,8 +161,7 @@ def evaluation(round_: int, parameters: Digest, metrics: Metrics) -> Evaluation:
     return Evaluation(round_, parameters, kept[:METRICS_READ], kept[METRICS_READ : 2 * METRICS_READ])
 
 
-@dataclass(frozen=True, slots=True)
-class OpenSum:
+class OpenSum(Struct):
     """How far the secure sum of the open round is; after the last round, that of the final metrics."""
 
     cohort: BlobDigest
@@ -183,8 +179,7 @@ class OpenSum:
         return tuple(digest for digest in (self.cohort, self.tally, self.masked) if digest is not None)
 
 
-@dataclass(frozen=True, slots=True)
-class CycleVersion:
+class CycleVersion(Struct):
     """The model that one cycle has published."""
 
     cycle: Counter
@@ -196,8 +191,7 @@ class CycleVersion:
     """As in ``Findings``. An older site that writes drops it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Cycle:
+class Cycle(Struct):
     """How far a standing job is. Its rounds are numbered through all cycles."""
 
     number: Counter = 0
@@ -224,8 +218,7 @@ class Cycle:
 NO_CYCLE: Final = Cycle()
 
 
-@dataclass(frozen=True, slots=True)
-class JobValue:
+class JobValue(Struct):
     """The register's value: who aggregates, how far the job is, and digests of what was decided."""
 
     job: JobName
@@ -326,8 +319,7 @@ class JobValue:
         return self.blobs | {digest for digest in (self.best.parameters if self.best else None, fallback) if digest}
 
 
-@dataclass(frozen=True, slots=True)
-class Contribution:
+class Contribution(Struct):
     """One site's update as it was counted."""
 
     site: Site
@@ -354,8 +346,7 @@ LEFT_OUT_MAX = 1000
 """Most sites that a round names as left out; only jobs of thousands of sites can have more."""
 
 
-@dataclass(frozen=True, slots=True)
-class LeftOut:
+class LeftOut(Struct):
     """A site, or region, that took part in a round and was not counted."""
 
     site: Site
@@ -363,8 +354,7 @@ class LeftOut:
     region: Name = omitted("")
 
 
-@dataclass(frozen=True, slots=True)
-class Contributions:
+class Contributions(Struct):
     """The exact set of updates counted in a round; a blob, named by the register by digest.
 
     ``previous`` links to the round before, so the whole history can be checked from its last link.
@@ -404,8 +394,7 @@ def blob_digest(data: bytes) -> Digest:
     return digest_of(encode(build(chunks)))
 
 
-@dataclass(frozen=True, slots=True)
-class _Moved:
+class _Moved(Struct):
     """Wraps a value that names a roster, so that its bytes do not begin like a ``JobValue``.
 
     A version that knows only the committee in the job's document cannot read it, and so does not overwrite it.

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from math import isfinite, nan
 from typing import Any
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.federation.state.job_register_transitions import Contributions, Metrics
 from agent.logic.training.built_in_metrics import CountsPool
 from agent.logic.training.code_report_filter import METRICS_MAX
@@ -21,8 +22,7 @@ NOT_MEASURED = ("holdout", "chance", "train_s", "sites")
 """Reported values that are not metrics: samples held out, accuracy of guesses, training time, and sites in a mean."""
 
 
-@dataclass(frozen=True, slots=True)
-class RoundMetrics:
+class RoundMetrics(Struct):
     """Totals and metrics of the updates that a round counted."""
 
     participants: int

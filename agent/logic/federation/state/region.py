@@ -15,9 +15,10 @@ back (``update_weighting``). An update is counted once, because each names the r
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from hashlib import sha256
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.election.committee_selection import Seat
 from agent.logic.federation.state.effect_queue import JobContext, LivingSites
@@ -32,8 +33,7 @@ ROUNDS_MAX = 10_000
 """Most rounds of a region: as many as any job may have, since the region ends with the whole job."""
 
 
-@dataclass(frozen=True, slots=True)
-class RegionPlace:
+class RegionPlace(Struct):
     """The role of a machine in a job with regions."""
 
     region: str = ""

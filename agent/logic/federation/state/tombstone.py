@@ -9,7 +9,7 @@ revive old values.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from hashlib import sha256
 from typing import Final
 
@@ -17,6 +17,7 @@ import msgpack
 
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import ID_BYTES, Digest, JobId, SiteId
 from agent.logic.federation.state.job_register_transitions import ENDED, JobValue
 from agent.wire.mesh_calls import Buried, End
@@ -28,8 +29,7 @@ BYTES_MAX: Final = 64
 ENDS: Final[tuple[End, ...]] = ("finished", "failed", "cancelled")
 
 
-@dataclass(frozen=True, slots=True)
-class Tombstone:
+class Tombstone(Struct):
     """How a job ended."""
 
     end: End

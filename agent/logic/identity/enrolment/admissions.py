@@ -7,12 +7,13 @@ admissions behind that outlive its removal.
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from typing import Annotated, Self
 
 from agent.foundation.errors import Busy, Refused, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.identity.certificates import Identity
 from agent.logic.identity.claims import Claims, is_name
@@ -27,8 +28,7 @@ COLLECT_S = 7 * 86_400.0
 AUTOMATIC_DIGITS = 8
 
 
-@dataclass(frozen=True, slots=True)
-class Terms:
+class Terms(Struct):
     """What a machine becomes if it is admitted."""
 
     key: bytes
@@ -109,8 +109,7 @@ def check_pattern(names: str) -> None:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class Admission:
+class Admission(Struct):
     """One machine that may have a certificate."""
 
     key: Identifier

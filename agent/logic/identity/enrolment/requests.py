@@ -9,13 +9,14 @@ Unlike a token, a key names no issuer. The machine accepts any site of the clust
 tells that site no secret, is valid nowhere else, and only an issuer can answer it with a certificate.
 """
 
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import Annotated, Literal
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.errors import Refused
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.identity.certificates import is_signed_with, site_id
 from agent.logic.identity.join_tokens import Host, JoinReply, compacted, decode_checked, encode_checked
@@ -35,8 +36,7 @@ Addresses = Annotated[tuple[tuple[Host, Port], ...], AtMost(ADDRESSES_MAX)]
 Fact = Annotated[str, AtMost(FACT_CHARS_MAX)]
 
 
-@dataclass(frozen=True, slots=True)
-class PrivateEnrolmentKey:
+class PrivateEnrolmentKey(Struct):
     """What an image holds."""
 
     root: Identifier
@@ -52,8 +52,7 @@ class PrivateEnrolmentKey:
         return Ed25519PrivateKey.from_private_bytes(self.secret)
 
 
-@dataclass(frozen=True, slots=True)
-class MachineDescription:
+class MachineDescription(Struct):
     """What a machine says about itself. Nobody has checked it."""
 
     serial: Fact = ""
@@ -69,8 +68,7 @@ class MachineDescription:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class EnrolRequest:
+class EnrolRequest(Struct):
     """Asks for a certificate; the machine repeats it until an admin has decided."""
 
     asked: Site
@@ -89,8 +87,7 @@ class EnrolRequest:
     proof: Signature
 
 
-@dataclass(frozen=True, slots=True)
-class EnrolReply:
+class EnrolReply(Struct):
     """``elsewhere``: this site is no issuer. ``runs`` and ``silent`` answer a probe."""
 
     state: Literal["admitted", "waiting", "rejected", "elsewhere", "runs", "silent"]

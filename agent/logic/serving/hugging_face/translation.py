@@ -1,16 +1,15 @@
 """The result of translating a request."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 from agent.foundation.errors import AtollError
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.json_with_nan import read_json, write_json
 from agent.logic.serving.plain_output_conversion import JSON, Converted
 
 
-@dataclass(frozen=True, slots=True)
-class Translation:
+class Translation(Struct):
     """A body for ``ask``, and how its answer gets the form that the client reads."""
 
     body: bytes

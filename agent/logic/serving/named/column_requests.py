@@ -5,13 +5,14 @@ Rule: inputs that all have names of the model's own inputs are tensors, unless o
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import chain, islice
 from typing import Any, Final
 
 import orjson
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.model_signature import Signature
@@ -35,8 +36,7 @@ CELLS_MAX: Final = 2 * VALUES_MAX
 _NAME: Final = re.compile(rb'"name"\s*:\s*"([^"]*)"')
 
 
-@dataclass(frozen=True, slots=True)
-class ColumnRequest:
+class ColumnRequest(Struct):
     """The checked rows, and the form in which the client wants their answers."""
 
     question: Question

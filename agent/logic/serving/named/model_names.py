@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 import orjson
 
 from agent.foundation.errors import Malformed
+from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.cell_values import ClassNumbers, composed
 from agent.logic.serving.model_signature import Signature, signature_of_metadata
 from agent.logic.serving.named.spelling import UNKNOWN_SPELLING, Spelling, read_spelling
@@ -88,8 +89,7 @@ class Column:
         return ClassNumbers(self.classes)
 
 
-@dataclass(frozen=True, slots=True)
-class Term:
+class Term(Struct):
     """One element of an input: a constant, a multiple of a column plus a constant, or a value for each class."""
 
     column: str = ""
@@ -114,8 +114,7 @@ class Term:
         return cell if is_unchanged else self.scale * cell + self.offset
 
 
-@dataclass(frozen=True, slots=True)
-class Prediction:
+class Prediction(Struct):
     """What one output of the model means: scores of ``classes``, or ``values``."""
 
     output: int
@@ -134,8 +133,7 @@ class Prediction:
     """
 
 
-@dataclass(frozen=True, slots=True)
-class Entry:
+class Entry(Struct):
     """One part of what a job's ``predict`` returns."""
 
     path: tuple[str, ...]

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import orjson
 
 from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.read_only_dataclass import read_only
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.error_responses import TooLarge
@@ -88,8 +89,7 @@ that version's bytes, or a request for the model, and receives the response.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class ByColumn:
+class ByColumn(Struct):
     """Rows that were sent as a list of values for each column."""
 
     columns: Columns

@@ -1,16 +1,16 @@
 """How the rows of a push wrote a column, so that a request's cell reaches the model's library in the same form."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any, Final
+
+from agent.foundation.frozen_struct import Struct
 
 WITHOUT_ZONE: Final = "without"
 WITH_ZONE: Final = "with"
 TIME_FORMATS: Final = ("%Y-%m-%d", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%d %H:%M", "%Y-%m-%dT%H:%M")
 
 
-@dataclass(frozen=True, slots=True)
-class Spelling:
+class Spelling(Struct):
     """All but the last three fields describe categories that the library gets as texts."""
 
     is_trimmed: bool = False

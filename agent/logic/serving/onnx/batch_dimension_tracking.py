@@ -13,9 +13,11 @@ Anything else is ``Unproven``.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from math import prod
 from typing import Final
+
+from agent.foundation.frozen_struct import Struct
 
 DIMENSIONS_MAX = 32
 """More than any runtime supports; bounds the work for one operator."""
@@ -30,8 +32,7 @@ class Unproven(Exception):
     """The graph does not prove that rows are independent; the text says why."""
 
 
-@dataclass(frozen=True, slots=True)
-class Size:
+class Size(Struct):
     """``factor`` times all ``unknowns``, and times the number of rows if it ``has_rows``."""
 
     factor: int
@@ -73,8 +74,7 @@ Element = Size | float | None
 Shape = tuple[Size, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Value:
+class Value(Struct):
     """What is known about a tensor."""
 
     shape: Shape | None

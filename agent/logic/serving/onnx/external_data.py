@@ -16,10 +16,10 @@ SparseTensorProto, FunctionProto, TrainingInfoProto); Protocol Buffers "Encoding
 import mmap
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Final
 
 from agent.foundation.errors import Malformed, Refused
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields
 
 DEPTH_MAX = 100
@@ -53,8 +53,7 @@ _ONE_FILE: Final = (
 _MEND: Final = "name the .onnx file itself; if this is it, copy, download or export it again"
 
 
-@dataclass(frozen=True, slots=True)
-class WeightsFile:
+class WeightsFile(Struct):
     """The external data file of a model."""
 
     name: str

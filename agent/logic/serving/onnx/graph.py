@@ -13,6 +13,7 @@ from itertools import islice
 from math import prod
 from typing import Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields, integers, signed, within
 
 NODES_MAX = 20_000
@@ -44,8 +45,7 @@ class Unreadable(ValueError):
     """The graph cannot be read; the text says why."""
 
 
-@dataclass(frozen=True, slots=True)
-class Constant:
+class Constant(Struct):
     """A tensor that is part of the model."""
 
     shape: tuple[int, ...]
@@ -59,8 +59,7 @@ Attribute = int | float | str | tuple[int, ...] | tuple[float, ...] | Constant |
 """None: a graph, a long list, or a kind that is not needed here."""
 
 
-@dataclass(frozen=True, slots=True)
-class Node:
+class Node(Struct):
     """One use of an operator."""
 
     operator: str

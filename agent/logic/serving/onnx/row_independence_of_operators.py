@@ -8,12 +8,12 @@ Source: onnx/onnx ``docs/Operators.md`` and ``docs/Changelog.md`` for how defaul
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import product
 from math import prod
 from operator import mul
 from typing import Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.serving.onnx.batch_dimension_tracking import (
     ELEMENTS_MAX,
     ONE,
@@ -36,8 +36,7 @@ END = 10**9
 """A slice end from here on means "to the end"; exporters write this or the largest integer."""
 
 
-@dataclass(frozen=True, slots=True)
-class OperatorUse:
+class OperatorUse(Struct):
     """One node of the graph, with what is known about its inputs."""
 
     node: Node

@@ -5,8 +5,8 @@ the two works.
 """
 
 from collections import OrderedDict
-from dataclasses import dataclass
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.membership.member import Member
 from agent.logic.site.unreachable_reason_codes import NO_ANSWER, REACHED, UnreachableReason
@@ -17,8 +17,7 @@ UDP_EXPECTED_S = 15.0
 replies do not arrive."""
 
 
-@dataclass(frozen=True, slots=True)
-class LastCall:
+class LastCall(Struct):
     """Result of the last call to a member."""
 
     at: float

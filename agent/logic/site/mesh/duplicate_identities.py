@@ -19,6 +19,7 @@ second process answers, so it stays a member.
 from dataclasses import dataclass
 from typing import Literal
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId, short
 from agent.foundation.randomness import Entropy
 from agent.wire.limits import MEMBERS_MAX
@@ -62,8 +63,7 @@ def make_mark(moves: int, started_s: float, entropy: Entropy) -> bytes:
     return bytes([moves]) + (int(started_s) % 2**32).to_bytes(4) + entropy(RANDOM_BYTES)
 
 
-@dataclass(frozen=True, slots=True)
-class DuplicateFinding:
+class DuplicateFinding(Struct):
     """What to do about a record of this site's key that another process made."""
 
     text: str

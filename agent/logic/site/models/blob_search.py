@@ -16,6 +16,7 @@ from functools import partial
 from itertools import filterfalse, islice
 from random import Random
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.identity.known_identities import KnownIdentities
@@ -41,8 +42,7 @@ RESUMED_MAX = 1000
 """Missing blobs for which the last asked member is remembered; the search for any other blob starts over."""
 
 
-@dataclass(frozen=True, slots=True)
-class Leads:
+class Leads(Struct):
     """What is known about the places of a file."""
 
     residency: tuple[str, ...]

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.distribution.retention import COPIES_MIN
@@ -55,8 +56,7 @@ METERED_RECHECK_S: Final = 24 * 3600.0
 """A confirmation is renewed after this time, because ``FilesLost`` may not arrive, and older sites send none."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Confirmation:
+class _Confirmation(Struct):
     boot_epoch: int
     until: float
 

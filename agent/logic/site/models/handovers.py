@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.catalog.deployment_site_matching import Placement, SiteProperties, selects
@@ -34,8 +35,7 @@ LOOK_S_MAX: Final = 10.0
 """A handover that takes long is looked at more rarely."""
 
 
-@dataclass(frozen=True, slots=True)
-class Move:
+class Move(Struct):
     """A model that this site has served, and that its deployment now places elsewhere."""
 
     placement: Placement

@@ -2,9 +2,9 @@
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
 from typing import TypeVar
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.identity.certificates import Identity
 from agent.logic.identity.known_identities import KnownIdentities
@@ -19,8 +19,7 @@ K = TypeVar("K")
 _NO_KEYS = frozenset[bytes]()
 
 
-@dataclass(frozen=True, slots=True)
-class _Entry:
+class _Entry(Struct):
     ready: frozenset[bytes] = _NO_KEYS
     trials: tuple[RolloutProgress, ...] = ()
     is_older: bool = False
@@ -41,8 +40,7 @@ class _Entry:
 _NOBODY = _Entry()
 
 
-@dataclass(frozen=True, slots=True)
-class MemberNews:
+class MemberNews(Struct):
     """What the changed members mean for this site."""
 
     is_for_rollouts: bool

@@ -7,11 +7,12 @@ what has happened and promises nothing.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Literal
 from zlib import crc32
 
 from agent.foundation.database_write_requests import Delete, Put, Write
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.catalog.deployment_site_matching import Copies, Placement, SiteProperties, place_of, selects
@@ -65,8 +66,7 @@ _SETTLED = (*GONE_BACK, Stage.ENDED)
 _Peers = dict[SiteId, RolloutPeer]
 
 
-@dataclass(frozen=True, slots=True)
-class RolloutCatalog:
+class RolloutCatalog(Struct):
     """The catalog with each deployment's version replaced by the one that this site serves at present."""
 
     catalog: DeployedCatalog

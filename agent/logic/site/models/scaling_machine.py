@@ -3,9 +3,9 @@
 # ruff: noqa: ARG002 - the subclass uses the arguments
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
 from typing import NamedTuple
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.logic.identity.claims import Claims
@@ -25,8 +25,7 @@ from agent.wire.mesh_calls import Declined
 from agent.wire.placement_messages import DemandCounted, PlacementCall
 
 
-@dataclass(frozen=True, slots=True)
-class Offered:
+class Offered(Struct):
     """A model that follows demand."""
 
     deployment: Deployment
@@ -48,8 +47,7 @@ class Loadable(NamedTuple):
     """See ``FormerVersions.find``."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScalingHost:
+class ScalingHost(Struct, kw_only=True):
     """What the machine reads of its site, and how it acts."""
 
     claims: Claims

@@ -11,7 +11,7 @@ the request fails instead.
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from hashlib import sha256
 from itertools import islice, starmap
 from typing import Final
@@ -28,6 +28,7 @@ from agent.features.privacy.logic.secure_sums.cohort import Cohort
 from agent.features.privacy.logic.secure_sums.masks import Stream, masked, numbers_of, row_of
 from agent.features.privacy.logic.secure_sums.site_secret import SiteSecret, public_key
 from agent.foundation.errors import Malformed, Refused, UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.signer_interface import Signer
 from agent.logic.bundles.column_kinds import EMPTY
@@ -66,8 +67,7 @@ def mark_of(request: str, name: str, kind: str) -> bytes:
     return sha256(request_digest(request) + f"{kind}\0{name}".encode()).digest()[:MARK_BYTES]
 
 
-@dataclass(frozen=True, slots=True)
-class _Column:
+class _Column(Struct):
     """A column that some sites of a cohort have."""
 
     shape: ColumnShape

@@ -7,10 +7,11 @@ describe the few rows in which they differ.
 import json
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Annotated, Any, Final
 
 from agent.foundation.errors import UsageError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches, keys_of, read_table
 from agent.foundation.valid_name_patterns import JURISDICTION, NAME
 from agent.logic.bundles.column_kinds import TYPES, column_name
@@ -35,8 +36,7 @@ IS_COLUMN_OR_STAR: Final = Matches(
 Columns = Annotated[tuple[str, ...], LengthLimit(DESCRIBED_COLUMNS_MAX), Each(IS_COLUMN_OR_STAR)]
 
 
-@dataclass(frozen=True, slots=True)
-class StatisticsRequest:
+class StatisticsRequest(Struct):
     """The keys of the JSON object."""
 
     dataset: Annotated[str, Matches(NAME, "it must be lower-case letters, digits and . _ -")]

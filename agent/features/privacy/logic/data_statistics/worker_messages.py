@@ -3,17 +3,16 @@
 The process is ``agent.features.privacy.workers.dataset_sums``.
 """
 
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.logic.training.trainer_messages import LocalData, Text
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost, Tagged
 from agent.wire.statistics_messages import REQUEST_CHARS_MAX, DataSums
 
 
-@dataclass(frozen=True, slots=True)
-class SumsRequest:
+class SumsRequest(Struct):
     """Read the data, and add up its columns."""
 
     data: LocalData
@@ -25,8 +24,7 @@ class SumsRequest:
     """Limit of the process's private memory; 0: none."""
 
 
-@dataclass(frozen=True, slots=True)
-class SumsFailed:
+class SumsFailed(Struct):
     """There are no sums."""
 
     reason: Text

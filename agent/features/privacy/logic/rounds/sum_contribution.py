@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from agent.features.privacy.logic.rounds.participant_count import ParticipantCount
 from agent.features.privacy.logic.secure_sums.agreement import OwnVector, SumMember, SumMemory, Terms
 from agent.foundation.database_write_requests import Put
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
 from agent.logic.federation.rounds.sampling import sample_round
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -60,8 +61,7 @@ FORGOTTEN_SUMS = (
 Then = Callable[[Reply, float], None]
 
 
-@dataclass(frozen=True, slots=True)
-class StoredSums:
+class StoredSums(Struct):
     """What this site's database holds of a job's sums."""
 
     memory: SumMemory

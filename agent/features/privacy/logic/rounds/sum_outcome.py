@@ -1,8 +1,8 @@
 """What a secure sum tells the round that it is for: its cohort, and how it has ended."""
 
-from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.federation.state.events import Unmasked
 from agent.logic.federation.state.job_register_transitions import (
@@ -23,8 +23,7 @@ METRICS_MAX = 16
 """As ``agent.wire.mesh_calls.Metrics``."""
 
 
-@dataclass(frozen=True, slots=True)
-class CohortRecord:
+class CohortRecord(Struct):
     """A cohort, and what else its aggregator knew of the round; a blob that the register names."""
 
     cohort: SumCohort
@@ -34,8 +33,7 @@ class CohortRecord:
     """The final metrics depend on tensors that stay at the sites."""
 
 
-@dataclass(frozen=True, slots=True)
-class SumOutcome:
+class SumOutcome(Struct):
     """A sum that is opened, or one that is given up and has no survivors."""
 
     record: CohortRecord
@@ -67,8 +65,7 @@ class SumOutcome:
         return found[:METRICS_MAX]
 
 
-@dataclass(frozen=True, slots=True)
-class Stall:
+class Stall(Struct):
     """A sum lacks sites, and has waited for them."""
 
     reason: str
