@@ -63,9 +63,9 @@ def main() -> int:
 
 def build(model: Path, folder: Path) -> dict[str, Path]:
     """Convert the model as ``atoll model push --precision int4`` does, and with onnxruntime-genai's builder."""
-    from agent.cli.models.language_conversion import EXPORTER
     from agent.drivers.processes.converter_process import run_converter
-    from agent.workers.convert.model_builder import OPTIONS
+    from agent.features.language.cli.language_conversion import EXPORTER
+    from agent.features.language.workers.convert.model_builder import OPTIONS
 
     found = {ATOLL: folder / "atoll", GENAI: folder / "genai"}
     # onnxruntime-genai wants the scores of every prompt token.
@@ -140,8 +140,8 @@ def late_round(begin: Callable[[list[int]], tuple[int, Step]], prompts: list[lis
 def own(folder: Path) -> Callable[[list[int]], tuple[int, Step]]:
     import mmap
 
-    from agent.workers.language.generation.decoder import Decoder
-    from agent.workers.language.generation.text_generation import TextGeneration
+    from agent.features.language.workers.generation.decoder import Decoder
+    from agent.features.language.workers.generation.text_generation import TextGeneration
 
     with (folder / "model.onnx.data").open("rb") as file:
         weights = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)

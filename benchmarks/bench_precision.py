@@ -29,8 +29,8 @@ from smollm import download
 from tokenizers import Tokenizer
 from transformers import AutoModelForCausalLM
 
-from agent.cli.models.language_conversion import PRECISION, converted
-from agent.workers.convert.weight_rounding import BITS
+from agent.features.language.cli.language_conversion import PRECISION, converted
+from agent.features.language.workers.convert.weight_rounding import BITS
 
 PIECE = 256
 PREDICTED = slice(PIECE // 2, PIECE - 1)

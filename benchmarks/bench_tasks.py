@@ -45,7 +45,7 @@ from report import Row, publish, record_settings, row
 from sentence_transformers import SentenceTransformer
 from training_processes import environment
 
-from agent.workers.pipelines.recordings import read_recording
+from agent.features.pipelines.workers.recordings import read_recording
 
 MOOD = "distilbert/distilbert-base-uncased-finetuned-sst-2-english"
 PICTURES, SPEECH = "microsoft/resnet-50", "openai/whisper-tiny"

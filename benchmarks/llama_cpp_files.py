@@ -15,7 +15,7 @@ import gguf
 import harness
 from smollm import download
 
-from agent.workers.convert.decoder_weights import read_folder
+from agent.features.language.workers.convert.decoder_weights import read_folder
 from tests.llama_cpp_programs import program
 
 FOLDER = harness.ROOT / ".cache" / "gguf"

@@ -14,7 +14,7 @@ import onnx
 from gguf import GGUFWriter
 from tokenizers import pre_tokenizers
 
-from agent.workers.convert import decoder_export
+from agent.features.language.workers.convert import decoder_export
 
 FOLDER = Path(__file__).parents[1] / "agent" / "cli" / "doctor" / "gpu" / "models"
 WIDTH, LAYERS = 64, 2

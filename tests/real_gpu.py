@@ -9,17 +9,17 @@ import torch
 
 from agent.cli.doctor.gpu.trial_site import MODELS
 from agent.daemon.models.late_driver import Probe, try_driver
+from agent.features.language.workers.generation.decoder import Decoder
+from agent.features.language.workers.gpu_memory import GpuMemory
+from agent.features.language.workers.providers import decoders_differ
+from agent.features.pipelines.workers.torch_pipelines.torch_gpu import TorchGpu
 from agent.foundation.memory_shortage import Shortage, shortage_of
 from agent.wire.worker_messages import EXIT_GPU_FAULT
-from agent.workers.language.generation.decoder import Decoder
-from agent.workers.language.gpu_memory import GpuMemory
-from agent.workers.language.providers import decoders_differ
 from agent.workers.onnx.device_start import compute
 from agent.workers.runtime.control_channel import ControlChannel
 from agent.workers.runtime.cuda_context import CudaContext
 from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.session import CUDA_PROVIDER
-from agent.workers.torch_pipelines.torch_gpu import TorchGpu
 
 pytestmark = pytest.mark.timeout(600)
 

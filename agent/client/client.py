@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 from urllib.parse import quote
 
 from agent.cli.models.catalog_changes import ApplyOptions, CatalogChanges
-from agent.cli.models.encoder_requests import RERANK_PATH, embed_in_batches, vectors_in
 from agent.cli.shared.context_choice import chosen_context
 from agent.client import frames
 from agent.client.commands import STANDARD_INPUT, Commands, explaining_errors
@@ -22,6 +21,7 @@ from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.client.progress import Progress, warn
 from agent.client.values import is_a
 from agent.drivers.system.extras import require
+from agent.features.language.cli.encoder_requests import RERANK_PATH, embed_in_batches, vectors_in
 from agent.features.streams.cli.counts import count_rows
 from agent.features.streams.cli.watch import newest_id, read_events
 from agent.foundation.errors import Unreachable, UsageError

@@ -6,6 +6,9 @@ The core imports none of them: ``agent.drivers.system.feature_registry`` finds t
 # fmt: off
 NAMES = (
     "demo",
+    "language",
+    "pipelines",
+    "model_servers",
     "tables",
     "demand",
     "launcher",

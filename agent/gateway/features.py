@@ -3,7 +3,7 @@
 from typing import Final
 
 from agent.drivers.system.feature_registry import load_all
-from agent.gateway.openai.api import openai_routes
+from agent.features.language.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_routes import open_inference_routes

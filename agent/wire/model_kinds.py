@@ -101,7 +101,7 @@ CODE: Final = ModelKind(
 )
 LANGUAGE: Final = ModelKind(
     name="language",
-    worker="agent.workers.language.language_worker",
+    worker="agent.features.language.workers.language_worker",
     settings="language",
     is_concurrent=True,
     tries_gpu=True,
@@ -111,7 +111,7 @@ LANGUAGE: Final = ModelKind(
 )
 UPSTREAM: Final = ModelKind(
     name="upstream",
-    worker="agent.workers.upstream.model_server_proxy",
+    worker="agent.features.model_servers.workers.model_server_proxy",
     settings="upstream",
     is_concurrent=True,
     keeps_trying=True,
@@ -124,7 +124,7 @@ UPSTREAM: Final = ModelKind(
 GGUF: Final = ModelKind(
     name="gguf",
     mark="@gguf",
-    worker="agent.workers.upstream.llama_server_worker",
+    worker="agent.features.model_servers.workers.llama_server_worker",
     settings="llama_server",
     is_concurrent=True,
     tries_gpu=True,
@@ -139,7 +139,7 @@ GGUF: Final = ModelKind(
 PIPELINE: Final = ModelKind(
     name="pipeline",
     mark="@pipeline",
-    worker="agent.workers.pipelines.pipeline_worker",
+    worker="agent.features.pipelines.workers.pipeline_worker",
     settings="pipeline",
     is_concurrent=True,
     tries_gpu=True,
@@ -151,7 +151,7 @@ TRANSFORMERS: Final = replace(
     PIPELINE,
     name="transformers",
     mark="@transformers",
-    worker="agent.workers.torch_pipelines.torch_worker",
+    worker="agent.features.pipelines.workers.torch_pipelines.torch_worker",
     packages=("torch", "transformers", "pillow"),
 )
 MODEL_PACKAGES: Final = (*TRANSFORMERS.packages, "av", "pandas", "timm", "torchvision")

@@ -18,8 +18,8 @@ try:
     from safetensors.torch import save_file
     from torch.nn import functional
 
+    from agent.features.pipelines.workers.export.timm_backbone import load_without_timm
     from agent.logic.serving.onnx.metadata_props import encoded_notes
-    from agent.workers.pipelines.export.timm_backbone import load_without_timm
 except ModuleNotFoundError as error:
     sys.exit(f"{error}: run `make install EXTRAS=train,language`, and use .venv/bin/python")
 

@@ -23,7 +23,7 @@ AREAS = {
         "training",
         "trees",
     },
-    "language": {"language", "openai", "upstream"},
+    "language": {"language", "model_servers"},
     "learning": {"erasure", "learning"},
     "mesh": {"cluster", "membership", "mesh", "network", "wire"},
     "models": {

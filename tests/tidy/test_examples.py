@@ -15,10 +15,10 @@ from agent.config.read import parse
 from agent.config.settings import SiteSettings
 from agent.daemon.core import site_questions
 from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.features.language.gateway.openai.document import openai_document
 from agent.features.privacy.logic.job_keys import PrivacyTable
 from agent.features.trees.logic.job_keys import TreesTable
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.gateway.openai.document import openai_document
 from agent.gateway.rest.openapi import document
 from agent.logic.catalog.toml_format import read as read_catalog
 from agent.logic.federation.job_spec import JobSpec, parse_job_spec

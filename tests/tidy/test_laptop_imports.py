@@ -31,8 +31,9 @@ NEED_LINUX = {
 }
 STARTERS = (
     "cli/models",
+    "features/language/cli",
     "features/tables/cli",
-    "cli/jobs/detector_recipe.py",
+    "features/pipelines/cli",
     "drivers/processes/converter_process.py",
 )
 """Where commands name the modules that they run as processes."""
@@ -61,7 +62,7 @@ def test_the_converters_import(tmp_path):
     }
     assert "agent.features.tables.workers.push_check" in modules
     modules |= {"agent.workers.bundles.wheel_unpacking", "agent.workers.training.module_conversion"}
-    modules |= {f"agent.workers.language.comparison.{kind}_comparison" for kind in ("decoder", "encoder")}
+    modules |= {f"agent.features.language.workers.comparison.{kind}_comparison" for kind in ("decoder", "encoder")}
     done = run_without_linux("".join(f"import {name}\n" for name in sorted(modules)), tmp_path)
     assert done.returncode == 0, done.stderr
 

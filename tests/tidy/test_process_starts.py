@@ -20,7 +20,7 @@ SUPERVISED = {
     "drivers/processes/child_process.py": 1,  # the gateway and the workers of models
     "drivers/training/worker_process.py": 1,
     "features/streams/workers/sources/children.py": 1,  # connectors and decoders
-    "workers/upstream/llama_server_process.py": 1,
+    "features/model_servers/workers/llama_server_process.py": 1,
 }
 """The number of places in each file that start a process which keeps running."""
 

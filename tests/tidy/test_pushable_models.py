@@ -5,7 +5,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PUBLISHING = "process/models/test_publishing_process.py"
-PIPELINES = "unit/workers/pipelines"
+PIPELINES = "unit/features/pipelines/workers"
 TESTS = {
     "a single `.onnx` file": f"{PUBLISHING}::test_a_classifier_with_dictionaries_answers_with_tensors",
     "a YOLO model": "process/streams/test_stream_models_process.py::test_an_ultralytics_file_finds_people_in_a_stream",
@@ -34,7 +34,7 @@ TESTS = {
     "any other model": "process/models/test_torch_pipelines_process.py::test_clip_answers_as_its_pipeline",
     "a GGUF model of any": "process/language/test_gguf_process.py::test_a_model_in_parts_reads_pictures_for_every_site",
     "for other sites, a GGUF": (
-        "unit/workers/convert/test_decoder_export.py::test_a_gguf_file_gives_the_scores_of_its_original"
+        "unit/features/language/workers/convert/test_decoder_export.py::test_a_gguf_file_gives_the_scores_of_its_original"
     ),
     "a model on a vLLM": (
         "process/language/test_upstreams_process.py::test_any_site_answers_with_the_nearest_server_that_works"

@@ -26,7 +26,7 @@ OTHER_RENAMES = {
     "daemon/storage/database_copy.py": 1,
     "drivers/training/aggregation_process.py": 2,
     "features/launcher/drivers/launched_round.py": 1,
-    "workers/convert/model_builder.py": 1,
+    "features/language/workers/convert/model_builder.py": 1,
     "workers/training/hugging_face/publishing.py": 1,
     "drivers/blobs/file_writing.py": 2,  # from here on: the new name is the change
     "features/streams/drivers/outbox.py": 1,

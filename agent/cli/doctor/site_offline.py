@@ -14,7 +14,6 @@ from agent.cli.doctor.addresses import address_finding, ports_finding, proxy_fin
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.doctor.state_files import find_damage
-from agent.cli.doctor.upstreams import upstream_finding
 from agent.cli.shared.output import size
 from agent.config.settings import SiteSettings
 from agent.drivers.network.gateway_certificate import SERVED_DAYS_MIN, ServedCertificate
@@ -22,6 +21,7 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.training_extensions import load_launcher
+from agent.features.model_servers.cli.upstream_checks import upstream_finding
 from agent.foundation.disk_space import FREE_BYTES_MIN, fills_up
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.text_file_encoding import plain_pem

@@ -6,10 +6,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from agent.cli.jobs.base_folder_packing import pack_weights, with_settings
-from agent.cli.jobs.detector_recipe import detector_base
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.shared.text_files import unreadable, unwritable
+from agent.features.pipelines.cli.detector_recipe import detector_base
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.base_folder import WEIGHTS
 from agent.logic.bundles.code_bundle import CodeBundle

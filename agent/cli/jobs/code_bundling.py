@@ -9,8 +9,8 @@ from pathlib import Path
 
 from agent.cli.bundles.predict_detection import has_predict
 from agent.cli.bundles.source_files import Advice, compile_sources, main_file, pack_sources, read_sources
-from agent.cli.jobs.detector_recipe import detector_bundle
 from agent.cli.shared.reporting import note
+from agent.features.pipelines.cli.detector_recipe import detector_bundle
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile, parse_bundle, words
 from agent.logic.federation.job_spec import JobSpec

@@ -4,17 +4,17 @@ from contextlib import ExitStack
 from dataclasses import fields, replace
 from functools import partial
 
-from agent.cli.models.formats.gguf import GgufOptions, would_convert
 from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push, check_no_wheels
 from agent.cli.models.formats.registry import list_formats
-from agent.cli.models.formats.tasks import TaskOptions, check_task_option
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
-from agent.cli.models.language_conversion import NotConverted
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.repeated_options import check_options_repeated, list_lasting_options
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.reporting import note
+from agent.features.language.cli.language_conversion import NotConverted
+from agent.features.model_servers.cli.gguf_format import GgufOptions, would_convert
+from agent.features.pipelines.cli.task_choice import TaskOptions, check_task_option
 from agent.foundation.errors import UsageError
 
 

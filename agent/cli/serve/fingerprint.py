@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from agent import __version__
-from agent.cli.models.gguf_files import is_gguf, open_gguf
+from agent.features.model_servers.cli.gguf_files import is_gguf, open_gguf
 from agent.foundation.errors import AtollError, Malformed
 from agent.logic.serving.onnx.external_data import weights_file
 

@@ -11,7 +11,7 @@ from agent.foundation.feature_manifest import Verb
 GROUPS = {
     "Get started": "serve init run token join",
     "Work from a laptop or a pipeline": "invite login logout context",
-    "Serve models": "model infer chat embed rerank rollout route app",
+    "Serve models": "model infer rollout route app",
     "Train models": "job dataset",
     "Watch cameras and sensors": "",
     "Configure the cluster": "apply diff get history rollback",

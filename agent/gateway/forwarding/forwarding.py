@@ -14,6 +14,7 @@ from aiohttp.hdrs import RETRY_AFTER
 from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.network.connection_pool import PooledConnection
 from agent.drivers.system.clock import monotonic_s
+from agent.features.language.gateway.unreported_answers import UnreportedAnswers
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s
@@ -46,7 +47,6 @@ from agent.gateway.core.peer_calls import (
 from agent.gateway.core.request_outcomes import Declined, RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
 from agent.logic.routing.decisions.attempt_log import Attempt, Forward, Reason
 from agent.logic.routing.policy_residency_labels import forwarded_label
 from agent.logic.routing.site_eligibility import Eligibility

@@ -7,6 +7,7 @@ The stages before it are authorization, the application's limits and the choice 
 from collections.abc import Awaitable
 
 from agent.drivers.system.feature_registry import load_part
+from agent.features.language.gateway.prefix_aware_routing import PrefixAwareRouting
 from agent.foundation.errors import UsageError
 from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.control_channel import ControlChannel
@@ -17,7 +18,6 @@ from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.stopped_work_observer import StoppedWorkObserver
 from agent.gateway.forwarding.forwarding import Forwarding
-from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
 from agent.gateway.requests.health_trials import HealthTrials
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.gateway.requests.local_runs import LocalRuns

@@ -22,6 +22,9 @@ from aiohttp.typedefs import Handler
 from multidict import MultiMapping
 
 from agent.drivers.system.clock import monotonic_s
+from agent.features.language.logic.transcription_request import is_transcriber
+from agent.features.pipelines.logic.hugging_face.tasks import translate
+from agent.features.pipelines.logic.hugging_face.translation import Translation
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.foundation.read_only_dataclass import copy_with
@@ -83,9 +86,6 @@ from agent.logic.serving.error_responses import (
     error_body,
     status_of,
 )
-from agent.logic.serving.hugging_face.tasks import translate
-from agent.logic.serving.hugging_face.translation import Translation
-from agent.logic.serving.language.transcription_request import is_transcriber
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.column_tensors import TAKES_COLUMNS
 from agent.logic.serving.named.model_names import NOTE, PERSON_FIELDS

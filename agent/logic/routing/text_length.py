@@ -70,7 +70,7 @@ def outline(body: bytes, header_bytes: int | None) -> TextOutline:
     """Read the request in an inference request; one that is not valid has no limit, and the worker says what is wrong.
 
     Args:
-        body: with one tensor, a JSON text (``agent.workers.language.language_worker``).
+        body: with one tensor, a JSON text (``agent.features.language.workers.language_worker``).
         header_bytes: length of the JSON part; None if it is all JSON.
     """
     try:

@@ -20,6 +20,7 @@ import numpy as np
 import orjson
 
 from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
+from agent.features.language.workers.language_calls import LanguageCall
 from agent.foundation.errors import Malformed
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.error_responses import error_message
@@ -29,7 +30,6 @@ from agent.logic.serving.python_function_signature import Kinds, kinds_of
 from agent.logic.serving.request import InputTensor
 from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 from agent.workers.python_models.cancellation import CHECK_EVERY_S
-from agent.workers.python_models.language_calls import LanguageCall
 from agent.workers.runtime.code_values import NotAsDeclared, numbers_of_bfloat16, read_value, write_tensor, write_value
 from agent.workers.runtime.tensors import Array, array_of, binary_form, elements_of
 

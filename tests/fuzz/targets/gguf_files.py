@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 from gguf import GGUFWriter
 
-from agent.drivers.model_files.gguf_header import read_header, task_of
+from agent.features.model_servers.drivers.gguf_header import read_header, task_of
 from agent.foundation.errors import Malformed
 from tests.fuzz.mutations import mutate_in_place
 

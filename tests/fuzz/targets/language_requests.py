@@ -2,11 +2,11 @@
 
 import json
 
+from agent.features.language.logic.encoder_request import read_embedding_request, read_rerank_request
+from agent.features.language.logic.text_request import read_text_request
+from agent.features.language.logic.translation.routes import ROUTES, site_request
+from agent.features.language.workers.request_json import read_content
 from agent.foundation.errors import UsageError
-from agent.logic.serving.language.encoder_request import read_embedding_request, read_rerank_request
-from agent.logic.serving.language.text_request import read_text_request
-from agent.logic.serving.language.translation.routes import ROUTES, site_request
-from agent.workers.language.request_json import read_content
 from tests.fuzz.mutations import mutate_text
 
 REFUSALS = (UsageError,)

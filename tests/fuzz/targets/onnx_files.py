@@ -8,8 +8,8 @@ from google.protobuf.message import DecodeError as Unparsed
 
 from agent.drivers.model_files.joined_files import split
 from agent.drivers.model_files.non_onnx_file_detection import wrong_file_type
+from agent.features.language.logic.attention_window import attention_window
 from agent.foundation.errors import Malformed, Refused
-from agent.logic.serving.onnx.attention_window import attention_window
 from agent.logic.serving.onnx.class_labels import labels_in
 from agent.logic.serving.onnx.external_data import weights_file
 from agent.logic.serving.onnx.graph import Unreadable

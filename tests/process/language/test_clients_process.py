@@ -24,7 +24,7 @@ from scripted_model import ANSWER, THOUGHTS, scripted_folder, scripted_gguf
 from tests import llama_cpp_programs
 from tests.npm_packages import run_module
 from tests.unit.drivers.small_model_server import SmallModelServer
-from tests.unit.logic.serving.language.makers_types import events_in, strictly
+from tests.unit.features.language.logic.makers_types import events_in, strictly
 from tests.unit.workers.small_encoder import encoder_folder
 from tests.unit.workers.tiny_gguf_models import TOKENS as GGUF_TOKENS
 from tests.unit.workers.tiny_gguf_models import encoder

@@ -16,10 +16,10 @@ import pytest
 from smollm import smollm
 
 import agent
-from agent.cli.models.encoder_conversion import converted_encoder, golden_of
-from agent.cli.models.language_conversion import GOLDEN, converted
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
+from agent.features.language.cli.encoder_conversion import converted_encoder, golden_of
+from agent.features.language.cli.language_conversion import GOLDEN, converted
 from agent.logic.serving.fair_queue import Priority, QueueTurn
 from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
 from agent.wire.worker_messages import (
@@ -96,7 +96,13 @@ class Connection:
 class Worker:
     def __init__(self, log: Path, cache_mib: int = 32) -> None:
         ours, theirs = pair()
-        command = [sys.executable, "-m", "agent.workers.language.language_worker", "--channel-fd", str(theirs.fileno())]
+        command = [
+            sys.executable,
+            "-m",
+            "agent.features.language.workers.language_worker",
+            "--channel-fd",
+            str(theirs.fileno()),
+        ]
         environment = {"PYTHONPATH": str(Path(agent.__file__).parent.parent)}
         with log.open("wb") as output:
             self.child = subprocess.Popen(

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from released_sites import released_program
 
-from agent.workers.convert.decoder_export import main
-from agent.workers.convert.weight_rounding import BITS
+from agent.features.language.workers.convert.decoder_export import main
+from agent.features.language.workers.convert.weight_rounding import BITS
 from tests.unit.workers.small_gguf import small_gguf
 
 pytestmark = pytest.mark.process
@@ -26,7 +26,7 @@ for folder in map(pathlib.Path, sys.argv[2:]):
     print(*decoder.run(np.array([[2, 3, 4, 5]]), 0, [0])[0])
 """  # noqa: E501 - embedded source keeps its own lines
 CONFINED = """
-from agent.workers.language import idle_cores, language_worker
+from agent.features.language.workers import idle_cores, language_worker
 language_worker.enter_sandbox(0)
 print(idle_cores.runnable_threads())
 """
@@ -42,7 +42,7 @@ def test_the_released_decoder_gives_the_same_scores_at_every_precision(tmp_path:
         np.loadtxt(subprocess.check_output([*program, "-c", SCORES, module, *folders], text=True).splitlines())
         for program, module in (
             (python, "agent.workers.decoder"),
-            ([sys.executable], "agent.workers.language.generation.decoder"),
+            ([sys.executable], "agent.features.language.workers.generation.decoder"),
         )
     )
     assert now.shape == (len(BITS), 12)

@@ -13,7 +13,7 @@ import httpx
 import pytest
 from daemon_cluster import Daemon, that_met, wait_for
 
-from agent.drivers.network.model_server_client import ModelServer
+from agent.features.model_servers.drivers.model_server_client import ModelServer
 from agent.foundation.errors import AtollError
 from tests.llama_cpp_programs import program
 from tests.unit.workers.tiny_gguf_models import generator

@@ -23,7 +23,7 @@ from preloaded import preloaded
 from released_sites import released_program
 from tritonclient import grpc
 
-from agent.workers.pipelines.recordings import RATE, read_recording
+from agent.features.pipelines.workers.recordings import RATE, read_recording
 from tests.effort import PROVES
 from tests.unit.workers.small_pipelines import like
 

@@ -14,7 +14,7 @@ from PIL import Image
 from released_sites import released_program
 from streams.stream_sites import apply_stream, stop_stream, table
 
-from agent.workers.pipelines.recordings import read_recording
+from agent.features.pipelines.workers.recordings import read_recording
 from tests.effort import PROVES
 from tests.mosquitto import Mosquitto
 from tests.small_torch_models import TEXT, clip, saved, segformer, tokenizer

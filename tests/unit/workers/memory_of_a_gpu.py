@@ -2,7 +2,7 @@
 
 import ctypes
 
-from agent.workers.language.gpu_memory import GpuMemory
+from agent.features.language.workers.gpu_memory import GpuMemory
 from agent.workers.runtime.session import CPU_PROVIDER
 
 

@@ -19,13 +19,13 @@ from sklearn.datasets import load_sample_image
 from agent.features.learning.logic.labels import label_of
 from agent.features.learning.logic.learning_messages import TappedRequest
 from agent.features.learning.workers.observations import read_observations
+from agent.features.pipelines.workers.export.conversion import compare, convert, load_converted
+from agent.features.pipelines.workers.pipeline import Pipeline
+from agent.features.pipelines.workers.request_loop import PipelineRequests
 from agent.logic.serving.model_signature import signature_of_metadata
 from agent.logic.serving.plain_input_conversion import infer_request
 from agent.logic.serving.python_function_signature import with_lists
 from agent.logic.serving.request import parse_request
-from agent.workers.pipelines.export.conversion import compare, convert, load_converted
-from agent.workers.pipelines.pipeline import Pipeline
-from agent.workers.pipelines.request_loop import PipelineRequests
 
 CONTEXT = 48
 WORDS = ("the", "truck", "brings", "parcel", "##s", "to", "who", "on", "thursday", ".", "?", ",")

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 from PIL import ImageOps
 
+from agent.features.pipelines.workers.images import pixel_values
 from agent.foundation.errors import UsageError
 from agent.workers.data.images.image_files import COLOUR, decode
-from agent.workers.pipelines.images import pixel_values
 from agent.workers.runtime.code_values import read_value, write_value
 from tests.unit.workers.picture_files import FILES, FLOATS, PIXELS
 

@@ -10,7 +10,7 @@ from safetensors.torch import load_file, save_file
 from tokenizers import Tokenizer, decoders, models, normalizers, pre_tokenizers, processors
 from transformers import AutoConfig
 
-from agent.workers.language.comparison.decoder_comparison import model_class
+from agent.features.language.workers.comparison.decoder_comparison import model_class
 
 SIZES = {
     "vocab_size": 288,

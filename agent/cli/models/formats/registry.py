@@ -6,10 +6,15 @@ from dataclasses import fields
 from functools import cache
 from typing import Any, Final
 
-from agent.cli.models.formats import encoder, gguf, language, onnx, pipeline, python_code, transformers, upstream
+from agent.cli.models.formats import onnx, python_code, upstream
 from agent.cli.models.formats.model_format import ModelFormat
 from agent.cli.models.push_options import PushOptions
 from agent.drivers.system.feature_registry import load_all
+from agent.features.language.cli import encoder_format as encoder
+from agent.features.language.cli import language_format as language
+from agent.features.model_servers.cli import gguf_format as gguf
+from agent.features.pipelines.cli import pipeline_format as pipeline
+from agent.features.pipelines.cli import transformers_format as transformers
 
 FILE_FORMATS: Final = (
     gguf.FORMAT,

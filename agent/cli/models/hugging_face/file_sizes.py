@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from agent.cli.models.encoder_conversion import OWN_GRAPH, encoder_task
 from agent.cli.models.folder_files import config_if_any
-from agent.cli.models.gguf_files import SPLIT
-from agent.cli.models.hugging_face.pipeline_conversion import PACKAGES, pipeline_task
-from agent.cli.models.hugging_face.torch_files import torch_task
-from agent.cli.models.language_conversion import is_generator, require_converter
 from agent.cli.models.model_files import GRAPH_BYTES_MAX
 from agent.cli.shared.output import size
+from agent.features.language.cli.encoder_conversion import OWN_GRAPH, encoder_task
+from agent.features.language.cli.language_conversion import is_generator, require_converter
+from agent.features.model_servers.cli.gguf_files import SPLIT
+from agent.features.pipelines.cli.pipeline_conversion import PACKAGES, pipeline_task
+from agent.features.pipelines.cli.torch_files import torch_task
 from agent.foundation.errors import UsageError
 from agent.logic.training.safetensors_header import FILE_BYTES_MAX
 from agent.wire.limits import BLOB_BYTES_MAX, MODEL_FILES_MAX

@@ -7,13 +7,13 @@ from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from agent.cli.models.encoder_conversion import OWN_GRAPH, encoder_task
-from agent.cli.models.encoder_settings import read_modules
 from agent.cli.models.folder_files import architecture_of, config_if_any, read_json
-from agent.cli.models.hugging_face.pipeline_conversion import pipeline_task
-from agent.cli.models.hugging_face.torch_files import SETTINGS, torch_task
-from agent.cli.models.language_conversion import is_generator
 from agent.cli.shared.output import abridged, clean
+from agent.features.language.cli.encoder_conversion import OWN_GRAPH, encoder_task
+from agent.features.language.cli.encoder_settings import read_modules
+from agent.features.language.cli.language_conversion import is_generator
+from agent.features.pipelines.cli.pipeline_conversion import pipeline_task
+from agent.features.pipelines.cli.torch_files import SETTINGS, torch_task
 from agent.foundation.errors import UsageError
 
 NAMES_SHOWN_MAX: Final = 30

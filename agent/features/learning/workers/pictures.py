@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import UsageError
-from agent.workers.upstream.picture_conversion import converted
+from agent.workers.picture_conversion import converted
 
 LOSSLESS_PIXELS_MAX: Final = 1_000_000
 """JPEG would erase the little that a dark frame shows. Larger pictures take too much space as PNG."""

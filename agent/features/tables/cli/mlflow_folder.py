@@ -14,19 +14,19 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from agent.cli.models.formats.tasks import TaskOptions
 from agent.cli.models.push_options import PushOptions
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import read_text
 from agent.drivers.model_files.table_file_detection import table_library
 from agent.drivers.system.extras import require
+from agent.features.pipelines.cli.task_choice import TaskOptions
+from agent.features.pipelines.logic.pipeline_tasks import TASKS
+from agent.features.pipelines.logic.torch_tasks import TORCH_TASKS
 from agent.features.tables.cli.mlflow_inputs import list_types, write_sample
 from agent.features.tables.cli.table_files import read_provenance
 from agent.features.tables.cli.table_options import TablePushOptions
 from agent.foundation.errors import UsageError
-from agent.logic.serving.hugging_face.torch_tasks import TORCH_TASKS
-from agent.logic.serving.pipeline_tasks import TASKS
 
 DESCRIPTION: Final = "MLmodel"
 DESCRIPTION_BYTES_MAX: Final = 4 << 20

@@ -1,4 +1,1 @@
-"""Requests and answers of language models, in the forms of OpenAI's API.
-
-Parsing, limits and cost belong here; running a model belongs in ``agent.workers.language``.
-"""
+"""What every site knows about language models, in order to route their requests: interface, tasks and cost."""

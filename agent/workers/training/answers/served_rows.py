@@ -21,6 +21,7 @@ import orjson
 from torch import Tensor
 
 from agent.drivers.model_files.joined_files import split
+from agent.features.pipelines.workers.pipeline import open_pipeline, softmax
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import column_name
@@ -32,7 +33,6 @@ from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.logic.serving.plain_output_conversion import JSON
 from agent.logic.serving.request import parse_request
 from agent.workers.data.column_table import ColumnTable
-from agent.workers.pipelines.pipeline import open_pipeline, softmax
 from agent.workers.runtime.session import ModelSession, run_options
 from agent.workers.runtime.tensors import array_of, write_answer
 from agent.workers.training.answers import served_code

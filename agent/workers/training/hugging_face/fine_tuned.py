@@ -17,12 +17,12 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from agent.features.language.workers.convert.decoder_shape import ARCHITECTURES, NotSupported, read_shape
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.base_folder import FOLDER
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.training.code_report_filter import NOT_MERGED, NOT_PUBLISHED
 from agent.logic.training.trainer_messages import AttemptFailed, PublishedKind
-from agent.workers.convert.decoder_shape import ARCHITECTURES, NotSupported, read_shape
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.training.model_outputs import named_tensors
 

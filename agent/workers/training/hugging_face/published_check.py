@@ -14,14 +14,14 @@ import torch
 from torch import Tensor, nn
 
 from agent.drivers.model_files.joined_files import split
+from agent.features.language.workers.comparison import decoder_comparison as decoder
+from agent.features.language.workers.comparison.conversion_findings import Order, Wrong
+from agent.features.pipelines.workers.pipeline import Pipeline, open_pipeline
 from agent.foundation.errors import AtollError
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.logic.training.built_in_metrics import all_metrics
 from agent.logic.training.code_report_filter import NOT_RUN
 from agent.logic.training.trainer_messages import CheckReply, EvaluateReply
-from agent.workers.language.comparison import decoder_comparison as decoder
-from agent.workers.language.comparison.conversion_findings import Order, Wrong
-from agent.workers.pipelines.pipeline import Pipeline, open_pipeline
 from agent.workers.runtime.session import ModelSession
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, difference, explained
 from agent.workers.training.metrics_validation import compared
@@ -90,8 +90,8 @@ class _Called(AtollError):
 
 def _check_detector(model: FineTuned, pipeline: Pipeline, evaluate: Evaluate) -> CheckReply:
     """Compare the classes, and the scores and boxes for the first held-out frames."""
-    from agent.workers.pipelines.export.image_models import made_up_picture, output_pairs  # noqa: PLC0415 - Pillow
-    from agent.workers.pipelines.images import pixel_values  # noqa: PLC0415
+    from agent.features.pipelines.workers.export.image_models import made_up_picture, output_pairs  # noqa: PLC0415 - Pillow
+    from agent.features.pipelines.workers.images import pixel_values  # noqa: PLC0415
 
     frames: list[Any] = []
 

@@ -15,11 +15,11 @@ from types import MappingProxyType
 from typing import Any
 
 from agent.drivers.model_files.joined_files import append_graph
-from agent.logic.serving.language.decoder_notes import TokenizerFiles, decoder_notes
+from agent.features.language.logic.decoder_notes import TokenizerFiles, decoder_notes
+from agent.features.language.workers.convert import decoder_export, tokenizer_export
+from agent.features.language.workers.convert.graph_writer import DATA
 from agent.logic.serving.onnx.metadata_props import encoded_notes
 from agent.logic.training.code_report_filter import NOT_EXPORTED
-from agent.workers.convert import decoder_export, tokenizer_export
-from agent.workers.convert.graph_writer import DATA
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained
 
 
@@ -42,7 +42,7 @@ def write_published(model: FineTuned, kind: str, file: Path, notes: Mapping[str,
 def _generator(merged: Path, converted: Path) -> bytes:
     from transformers import AutoTokenizer  # noqa: PLC0415 - the job brings it
 
-    from agent.workers.language.comparison.decoder_comparison import compare_prompts  # noqa: PLC0415
+    from agent.features.language.workers.comparison.decoder_comparison import compare_prompts  # noqa: PLC0415
 
     with redirect_stdout(io.StringIO()):  # its progress
         decoder_export.main(merged, converted)
@@ -70,7 +70,7 @@ def _generator(merged: Path, converted: Path) -> bytes:
 
 
 def _pipeline(task: str, merged: Path, converted: Path) -> bytes:
-    from agent.workers.pipelines.export import conversion  # noqa: PLC0415 - it needs transformers
+    from agent.features.pipelines.workers.export import conversion  # noqa: PLC0415 - it needs transformers
 
     converted.mkdir()
     logging.getLogger("torch.onnx").setLevel(logging.ERROR)

@@ -13,8 +13,11 @@ import pytest
 
 from agent.cli.models import push as model_push
 from agent.cli.models import push_preparation, push_waiting
-from agent.cli.models.formats import gguf, language, onnx, pipeline, python_code
+from agent.cli.models.formats import onnx, python_code
 from agent.cli.shared.client import AdminClient
+from agent.features.language.cli import language_format as language
+from agent.features.model_servers.cli import gguf_format as gguf
+from agent.features.pipelines.cli import pipeline_format as pipeline
 from agent.foundation.errors import UsageError
 from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.wire.catalog_documents import Deployment, ModelVersion, Stamp

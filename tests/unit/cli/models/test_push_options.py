@@ -3,11 +3,11 @@
 from dataclasses import fields
 from pathlib import Path
 
-from agent.cli.models.formats.gguf import GgufOptions
 from agent.cli.models.formats.registry import list_formats, read_push_options
 from agent.cli.models.push_options import PushOptions
 from agent.cli.parser import parse
 from agent.cli.serve.command import select_push_options
+from agent.features.model_servers.cli.gguf_format import GgufOptions
 
 PUSH = ["model", "push", "m.onnx", "--name", "m"]
 OF_FORMATS = [model_format.options for model_format in list_formats() if model_format.options]

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from agent.cli.models import conversion_check, encoder_conversion, language_conversion, tokenizer_files
-from agent.cli.models.hugging_face import pipeline_conversion
 from agent.drivers.processes import converter_process
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.python_command import SOURCE_ROOT, without_python_settings
+from agent.features.language.cli import conversion_check, encoder_conversion, language_conversion, tokenizer_files
+from agent.features.pipelines.cli import pipeline_conversion
 from agent.foundation.errors import UsageError
-from tests.unit.cli.models.test_language_conversion import WEIGHTS
+from tests.unit.features.language.cli.test_language_conversion import WEIGHTS
 
 pytestmark = pytest.mark.slow
 

@@ -13,13 +13,13 @@ import pytest
 from test_forwarding import IN_DE, VIEW
 
 from agent.drivers.system.clock import monotonic_s
+from agent.features.language.gateway.unreported_answers import UnreportedAnswers
 from agent.foundation.errors import AtollError, Unreachable
 from agent.gateway.core.forwarded_answer_framing import CONTENT_TYPE
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import PeerResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.forwarding.unreported_answers import UnreportedAnswers
 from agent.gateway.requests.inference import InferenceHandler
 from agent.logic.serving.error_responses import DeadlineExceeded, RequestLost
 from agent.logic.serving.shared_memory_doorbell import RunStats

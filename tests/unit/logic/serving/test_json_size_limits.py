@@ -7,18 +7,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from agent.features.language.gateway.openai import api
+from agent.features.language.logic.text_request import read_text_request
+from agent.features.language.workers.request_json import read_content
 from agent.foundation.errors import UsageError
 from agent.gateway.grpc.message_classes import message
 from agent.gateway.grpc.rest_conversion import has_too_many_fields
-from agent.gateway.openai import api
 from agent.gateway.requests import model_repository
 from agent.logic.routing.text_length import outline
 from agent.logic.serving import json_size_limits, plain_input_conversion
 from agent.logic.serving.json_size_limits import check_json_size, check_tensor_json_size
 from agent.logic.serving.language.model_interface import language_signature
-from agent.logic.serving.language.text_request import read_text_request
 from agent.logic.serving.request import parse_request
-from agent.workers.language.request_json import read_content
 
 TEXTS = st.text('\\"{[, a', max_size=6)
 VALUES = st.recursive(TEXTS | st.integers(), lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner))

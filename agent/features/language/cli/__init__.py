@@ -1,0 +1,1 @@
+"""Converts language models for a push, and asks them from the command line."""

@@ -1,0 +1,57 @@
+"""Finds out how long a request to a language model is, and which sites have read its prompt before."""
+
+import os
+from typing import NamedTuple
+
+from agent.features.language.logic.prefix_affinity import Beginning, PrefixAffinity
+from agent.features.language.logic.text_request import CHOICES_MAX
+from agent.gateway.core.inference_dataclasses import InferenceRequest
+from agent.gateway.core.shared_state import SiteState
+from agent.logic.routing.text_length import TOKEN_BYTES, TextLength, outline
+from agent.logic.serving.language.token_cost import ANSWER_TOKENS
+from agent.logic.serving.request import header_length
+from agent.wire.gateway_control_messages import KNOWN_MAX, TextAsked
+
+SECRET_BYTES = 16
+
+
+class Text(NamedTuple):
+    """The length of a request to a language model, and the beginnings of its prompt."""
+
+    length: TextLength
+    beginnings: list[Beginning]
+
+
+class PrefixAwareRouting:
+    """The conversations that came to this site."""
+
+    def __init__(self, state: SiteState) -> None:
+        self._state = state
+        self._affinity = PrefixAffinity(os.urandom(SECRET_BYTES))
+
+    def read(self, request: InferenceRequest) -> Text:
+        """Return the length of a request in tokens, and remember it for ``atoll route explain``."""
+        key, texts = request.model.key, self._state.texts
+        found = outline(request.body, header_length(request.header, len(request.body)))
+        if request.permit is not None:
+            request.permit.expect(found)
+        prompt = found.prompt if found.is_generated else b""
+        beginnings = self._affinity.beginnings(request.tenant, key, prompt)
+        pool = self._state.code.pools.get(key)
+        meter = None if pool is None else pool.meter
+        answer = ANSWER_TOKENS if meter is None else meter.answer_tokens
+        length = TextLength(
+            len(found.prompt) // TOKEN_BYTES,
+            min(answer, found.answer_max or answer) * min(found.answers, CHOICES_MAX),
+            {site: size // TOKEN_BYTES for site, size in self._affinity.find(beginnings).items()},
+        )
+        texts.pop(key, None)
+        texts[key] = TextAsked(key, length.prompt, length.answer, tuple(length.known.items()))
+        if len(texts) > KNOWN_MAX:
+            del texts[next(iter(texts))]
+        return Text(length, beginnings)
+
+    def answered(self, text: Text, served_by: str) -> None:
+        """Remember which site has read the prompt."""
+        if (site := self._state.view.site_named(served_by)) is not None:
+            self._affinity.add(text.beginnings, site)

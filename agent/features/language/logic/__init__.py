@@ -1,0 +1,1 @@
+"""Requests and answers of language models, in the forms of OpenAI's API."""

@@ -1,0 +1,1 @@
+"""Pushes GGUF files, and checks the servers in ``[upstreams]``."""

@@ -1,0 +1,1 @@
+"""Talks HTTP to model servers, and reads GGUF files."""

@@ -1,0 +1,1 @@
+"""Chooses among the servers of a model, and decides whether one is stuck."""

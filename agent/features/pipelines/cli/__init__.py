@@ -1,0 +1,1 @@
+"""Prepares the models of pipelines for a push, and the jobs of the recipe ``detector``."""

@@ -1,0 +1,1 @@
+"""The tasks of pipelines, and the forms of Hugging Face's requests."""

@@ -1,0 +1,1 @@
+"""Runs transformers' own pipelines with PyTorch, for the models that cannot be converted."""
