@@ -10,7 +10,6 @@ from types import SimpleNamespace
 
 import orjson
 import pytest
-from tests.unit.daemon.core.test_privacy_ledgers import attempt, job
 
 from agent.config.sections.datasets import DatasetPart
 from agent.config.sections.network import ListenPart
@@ -35,6 +34,7 @@ from agent.wire.capability_levels import OWN_LEVEL, Capability
 from agent.wire.mesh_calls import CALLS, REPLIES
 from agent.wire.note_messages import KeepNote
 from tests.unit.daemon.played_ledgers import played_ledgers
+from tests.unit.features.privacy.daemon.test_privacy_ledgers import attempt, job
 
 DATASETS = {"d": DatasetPart(Path("/d"), privacy=PrivacyFloor(epsilon_total=20.0))}
 

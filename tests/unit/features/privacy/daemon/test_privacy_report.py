@@ -6,7 +6,6 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from tests.unit.daemon.core.test_privacy_ledgers import DATASETS, attempt, job, run, spent
 
 from agent.config.sections.datasets import DatasetPart
 from agent.drivers.database.store import Store
@@ -20,6 +19,7 @@ from agent.foundation.errors import Unreachable
 from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import NO_PRIVACY, Privacy
 from tests.unit.daemon.played_ledgers import played_ledgers
+from tests.unit.features.privacy.daemon.test_privacy_ledgers import DATASETS, attempt, job, run, spent
 
 NAMES = ["odd", "silent", *(f"shop-{at}" for at in range(100)), "clinic"]
 

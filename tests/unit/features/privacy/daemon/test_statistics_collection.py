@@ -5,7 +5,6 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from tests.unit.logic.training.data_statistics.played_signer import PlayedSigner
 
 from agent.features.privacy.daemon import statistics_collection
 from agent.features.privacy.daemon.statistics_collection import SITES_AT_ONCE_MAX, AdminStatistics
@@ -16,6 +15,7 @@ from agent.foundation.errors import Busy, Unreachable
 from agent.wire.capability_levels import OWN_LEVEL
 from agent.wire.mesh_calls import Declined, Done
 from agent.wire.statistics_messages import ColumnSums, DataSums, MaskedSums, NoSumsYet, StatisticsWanted
+from tests.unit.features.privacy.logic.data_statistics.played_signer import PlayedSigner
 
 SITES = 72
 FAULTS = {

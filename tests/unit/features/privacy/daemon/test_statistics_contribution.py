@@ -9,7 +9,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from tests.unit.logic.training.data_statistics.played_signer import PlayedSigner
 
 from agent.config.sections.datasets import DatasetPart
 from agent.config.sections.training import TrainingPart
@@ -29,6 +28,7 @@ from agent.wire.mesh_calls import Declined
 from agent.wire.residency_matching import Group
 from agent.wire.statistics_messages import DataSums, MaskedSums, NoSumsYet, StatisticsOffer, StatisticsWanted
 from tests.unit.daemon.played_ledgers import played_ledgers
+from tests.unit.features.privacy.logic.data_statistics.played_signer import PlayedSigner
 
 ME, KEY = bytes(32), Ed25519PrivateKey.from_private_bytes(bytes(32))
 

@@ -4,7 +4,6 @@ from functools import reduce
 
 import numpy as np
 import pytest
-from tests.unit.logic.training.secure_sums.test_site_secret_whole_sum import released, sites_of, tallied
 
 from agent.features.privacy.logic.secure_sums.envelopes import opening_masks
 from agent.features.privacy.logic.secure_sums.masks import added
@@ -12,6 +11,7 @@ from agent.features.privacy.workers import masking
 from agent.foundation.errors import Malformed
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.parameter_files import Parameters, parse
+from tests.unit.features.privacy.logic.secure_sums.test_site_secret_whole_sum import released, sites_of, tallied
 from tests.unit.workers.stored_parameters import content, made, stored
 
 SIZE = masking.BLOCK_WORDS + 1001

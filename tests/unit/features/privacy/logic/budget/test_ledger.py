@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 from dp_accounting import GaussianDpEvent, PoissonSampledDpEvent, rdp
-from tests.unit.logic.training.budget.test_plan import private
 
 from agent.features.privacy.logic.budget.accountant import ORDERS, epsilon_of, gaussian, noise_for
 from agent.features.privacy.logic.budget.ledger import Account, Ledger, OverBudget
 from agent.features.privacy.logic.budget.plan import metrics_noise, plan_for
 from agent.logic.training.privacy_floor import PrivacyFloor
+from tests.unit.features.privacy.logic.budget.test_plan import private
 
 
 def ledger_of(total: float, open_jobs: set[str]) -> Ledger:

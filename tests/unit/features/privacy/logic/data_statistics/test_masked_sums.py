@@ -8,7 +8,6 @@ from random import Random
 
 import numpy as np
 import pytest
-from tests.unit.logic.training.data_statistics.played_signer import PlayedSigner
 
 from agent.features.privacy.logic.budget.noisy_counts import noisy_sums
 from agent.features.privacy.logic.data_statistics import masked_sums
@@ -24,6 +23,7 @@ from agent.logic.training.trainer_messages import LocalData
 from agent.wire.mesh_calls import CALLS, REPLIES
 from agent.wire.statistics_messages import ColumnSums, DataSums, MaskedSums
 from tests.table_files import write_csv
+from tests.unit.features.privacy.logic.data_statistics.played_signer import PlayedSigner
 
 TEXT = json.dumps({"dataset": "d", "classes": {"ward": ["north", "south", "nobody"]}})
 
