@@ -55,6 +55,9 @@ class _Key:
     def __set__(self, instance: dict[str, Any], value: object) -> None:
         instance[self.name] = value
 
+    def __delete__(self, instance: dict[str, Any]) -> None:
+        del instance[self.name]
+
 
 @dataclass_transform(kw_only_default=True, eq_default=False)
 class JsonObject(dict[str, Any]):

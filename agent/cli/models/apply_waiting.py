@@ -15,13 +15,15 @@ from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, plan_changes
 from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.catalog_document_submission import find_body
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
+from agent.cli.shared.model_queries import list_rollouts
 from agent.cli.shared.output import ROWS_MAX, abridged, clean
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.wave_tables import describe_check
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, Unreachable, UsageError
 from agent.logic.catalog.rollout import is_rollout
+from agent.wire.answers.rollouts import ModelRollout
 from agent.wire.catalog_documents import Deployment, ModelVersion
 
 TIMEOUT_S = 1800.0
@@ -116,10 +118,10 @@ def _why_not_awaited(client: AdminClient, deployment: Deployment) -> str:
     terms = deployment.rollout
     if terms is None:
         return ""
-    rows = client.get("/1/rollouts", model=deployment.model)["rollouts"]
-    if rows and rows[0]["version"] != deployment.version:
-        return f"a job's version {clean(rows[0]['version'])} replaces it"
-    if not rows or rows[0]["is_stopped"]:
+    rows = list_rollouts(client, deployment.model)
+    if rows and rows[0].version != deployment.version:
+        return f"a job's version {clean(rows[0].version)} replaces it"
+    if not rows or rows[0].is_stopped:
         return ""
     if terms.is_paused:
         return "its rollout is paused"
@@ -151,23 +153,23 @@ def _wait_for_rollout(caller: Caller, deployment: Deployment, give_up_at: float)
     shown = ""
     while True:
         asked_at = time.monotonic()
-        rows = caller.client.get("/1/rollouts", model=deployment.model)["rollouts"]
-        if not rows or rows[0]["version"] != deployment.version:
+        rows = list_rollouts(caller.client, deployment.model)
+        if not rows or rows[0].version != deployment.version:
             raise AtollError(
                 f"{named} was replaced during its rollout",
                 mend=f"`atoll history deployment {deployment.model}` shows by whom",
             )
         rollout = rows[0]
-        if rollout["is_stopped"]:
+        if rollout.is_stopped:
             raise AtollError(
-                f"the rollout of {named} has failed, and the sites return to version {clean(rollout['previous'])}",
+                f"the rollout of {named} has failed, and the sites return to version {clean(rollout.previous)}",
                 why=_explain(rollout),
                 mend=f"{status} has the details; deploy a corrected version, or the previous one",
             )
-        if rollout["established"] == deployment.version:
+        if rollout.established == deployment.version:
             caller.reporter.step(f"{named} is rolled out")
             return
-        if rollout["terms"].get("is_paused"):
+        if rollout.terms.is_paused:
             note(f"atoll: not waiting for {named}: its rollout was paused")
             return
         if time.monotonic() >= give_up_at:
@@ -182,17 +184,15 @@ def _wait_for_rollout(caller: Caller, deployment: Deployment, give_up_at: float)
         time.sleep(max(POLL_S, POLL_RATIO * (time.monotonic() - asked_at)))
 
 
-def _describe_stages(rollout: Json) -> str:
-    sites = [f"{clean(site['name'])} {site['stage']}" for wave in rollout["waves"] for site in wave]
+def _describe_stages(rollout: ModelRollout) -> str:
+    sites = [f"{clean(site.name)} {site.stage}" for wave in rollout.waves for site in wave]
     return abridged(sites, NAMES_SHOWN_MAX) or "no site takes part"
 
 
-def _explain(rollout: Json) -> str:
+def _explain(rollout: ModelRollout) -> str:
     """Name the sites at which the version has failed, or else the conditions that it has not passed."""
-    failures = [
-        f"{clean(site['name'])}: {clean(site['gate'])}" for wave in rollout["waves"] for site in wave if site["gate"]
-    ]
+    failures = [f"{clean(site.name)}: {clean(site.gate)}" for wave in rollout.waves for site in wave if site.gate]
     if failures:
         return f"failed conditions at {abridged(failures, NAMES_SHOWN_MAX)}"
-    checks = [check for check in rollout["checks"] if check["is_required"] and check["result"] != CheckResult.PASSED]
+    checks = [check for check in rollout.checks if check.is_required and check.result != CheckResult.PASSED]
     return "; ".join(map(describe_check, checks)) or _describe_stages(rollout)

@@ -4,13 +4,13 @@ import argparse
 import secrets
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
 
 from agent.cli.models.catalog_hooks import load_hooks
 from agent.cli.models.unmeasured_conditions import list_first_versions
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.model_queries import list_rollouts
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, span
 from agent.cli.shared.reporting import note
 from agent.cli.shared.wave_tables import LATE_SHOWN_MAX, describe_check, print_checks, print_hold_hint, print_progress
@@ -19,13 +19,15 @@ from agent.foundation.fleet_answers import merge_unanswered
 from agent.logic.catalog.rollout import continued, is_rollout, with_waiver
 from agent.logic.catalog.rollout_conditions import find_required
 from agent.logic.catalog.rollout_history import find_unproven, is_revert, is_same_change
+from agent.wire.answers.rollouts import ModelRollout, RolloutList
+from agent.wire.answers.waves import WaveSite
 from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, FleetSettings, Key, Rollout
 
 
 def status(args: argparse.Namespace) -> int:
     """Print each rollout: its waves, what each site reports, and why this site is where it is."""
     client = admin_client(args)
-    rows = client.get("/1/rollouts", model=args.model or "", reasons="1")["rollouts"]
+    rows = RolloutList.read(client.get("/1/rollouts", model=args.model or "", reasons="1")).rollouts
     if args.model and not rows:
         raise _no_rollout(client, args.model)
     first_versions = [] if args.model else list_first_versions(client, "")
@@ -37,9 +39,9 @@ def status(args: argparse.Namespace) -> int:
         print("There are no rollouts.")
     for row in rows:
         _print_rollout(row)
-    for row in first_versions:
-        print(f"{clean(row['model'])}: version {clean(row['version'])} was deployed without waves")
-        print_checks(row)
+    for first in first_versions:
+        print(f"{clean(first.model)}: version {clean(first.version)} was deployed without waves")
+        print_checks(first.checks)
     return 0
 
 
@@ -112,8 +114,8 @@ def _established(client: AdminClient, present: Deployment | None) -> str:
         return ""
     if present.rollout is None:
         return present.version
-    rows = client.get("/1/rollouts", model=present.model)["rollouts"]
-    return str(rows[0]["established"]) if rows else present.version
+    rows = list_rollouts(client, present.model)
+    return rows[0].established if rows else present.version
 
 
 def _no_rollout(client: AdminClient, model: str) -> NotFound:
@@ -121,7 +123,7 @@ def _no_rollout(client: AdminClient, model: str) -> NotFound:
     if deployment and deployment.is_active and deployment.rollout:
         why = "its rollout settings are applied, and a rollout begins with the next version"
         for row in list_first_versions(client, model):
-            why += f"; version {row['version']}, {describe_check(row['checks'][0])}"
+            why += f"; version {row.version}, {describe_check(row.checks[0])}"
         return NotFound(f"{model!r} has no rollout yet", why=why, mend="push that version, or let a job publish it")
     return NotFound(
         f"{model!r} has no rollout", mend=f"write [deployment.{model}.rollout], apply it, then publish the next version"
@@ -131,23 +133,23 @@ def _no_rollout(client: AdminClient, model: str) -> NotFound:
 def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
     client = admin_client(args)
     body = find_body(client, Deployment, "deployment", args.model)
-    rows = client.get("/1/rollouts", model=args.model)["rollouts"]
+    rows = list_rollouts(client, args.model)
     if not rows or body is None:
         raise _no_rollout(client, args.model)
-    terms, version = body.rollout, clean(rows[0]["version"])  # it may be that of a job
+    terms, version = body.rollout, clean(rows[0].version)  # it may be that of a job
     assert isinstance(terms, Rollout)
     if not is_paused and args.again:
         terms = replace(terms, attempt=secrets.randbits(ATTEMPT_BITS))
-    elif not is_paused and rows[0]["is_stopped"]:
+    elif not is_paused and rows[0].is_stopped:
         raise UsageError(
             f"the rollout of {args.model}:{version} has failed",
-            why=str(rows[0]["here"]["reason"]),
+            why=rows[0].here.reason,
             mend="push a corrected version, or try this one again with --again",
         )
     changed = replace(body, rollout=replace(terms, is_paused=is_paused))
     is_waived = not is_paused and args.unmeasured
     if is_waived:
-        changed = with_waiver(changed, rows[0]["version"], rows[0]["previous"])
+        changed = with_waiver(changed, rows[0].version, rows[0].previous)
     if changed != body:
         submit_bodies(client, load_signer(args), [changed])
     if args.json:
@@ -163,56 +165,55 @@ def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
     return 0
 
 
-def _print_rollout(row: Mapping[str, Any]) -> None:
-    terms = row["terms"]
-    paused = ", paused" if terms["is_paused"] else ""
-    version, previous = clean(row["version"]), clean(row["previous"])
-    print(f"{clean(row['model'])}: version {version} in place of {previous}{paused}")
-    print(f"  each site tries it for {span(terms['observe_s'])}; conditions: {_conditions(row)}")
+def _print_rollout(row: ModelRollout) -> None:
+    terms = row.terms
+    paused = ", paused" if terms.is_paused else ""
+    version, previous = clean(row.version), clean(row.previous)
+    print(f"{clean(row.model)}: version {version} in place of {previous}{paused}")
+    print(f"  each site tries it for {span(terms.observe_s)}; conditions: {_conditions(row)}")
     print_progress(
         row,
         ("stage", "requests", "errors", "p99", "failed condition"),
-        lambda site: (site["stage"], *_format_counts(site), site["gate"] or "-"),
+        lambda site: (site.stage, *_format_counts(site), site.gate or "-"),
     )
     names_by_reason: dict[str, list[str]] = {}
-    for site in (site for wave in row["waves"] for site in wave if site.get("reason")):
-        names_by_reason.setdefault(site["reason"], []).append(clean(site["name"]))
+    for site in (site for wave in row.waves for site in wave if site.reason):
+        names_by_reason.setdefault(site.reason, []).append(clean(site.name))
     for reason, names in [*names_by_reason.items()][:ROWS_MAX]:
         print(f"  {abridged(names, LATE_SHOWN_MAX)}: {clean(reason)}")
-    if any(site["stage"] == "withheld" for wave in row["waves"] for site in wave):
+    if any(site.stage == "withheld" for wave in row.waves for site in wave):
         print("  withheld: that site does not respond, or this one is outside the residency of its samples")
-    print_hold_hint(row, f"atoll rollout resume {clean(row['model'])}")
+    print_hold_hint(row, f"atoll rollout resume {clean(row.model)}")
 
 
-def _format_counts(site: Mapping[str, Any]) -> tuple[str, str, str]:
+def _format_counts(site: WaveSite) -> tuple[str, str, str]:
     """Return requests, errors and p99. Other sites round them down until their rollout is over."""
-    is_other = site["presence"] != "this site"
-    if is_other and not site["requests"] and site["stage"] in ("ended", "stopped"):
+    is_other = site.presence != "this site"
+    if is_other and not site.requests and site.stage in ("ended", "stopped"):
         return "-", "-", "-"  # releases before 0.5 no longer report them
-    more = "+" if is_other and site["stage"] in ("trying", "passed") else ""
-    requests, errors = (f"{site[key]}{more}" if site[key] else "0" for key in ("requests", "errors"))
-    return requests, errors, f"{site['p99_ms']}{more} ms" if site["p99_ms"] else "-"
+    more = "+" if is_other and site.stage in ("trying", "passed") else ""
+    requests, errors = (f"{count}{more}" if count else "0" for count in (site.requests, site.errors))
+    return requests, errors, f"{site.p99_ms}{more} ms" if site.p99_ms else "-"
 
 
-def _conditions(row: Mapping[str, Any]) -> str:
-    terms = row["terms"]
+def _conditions(row: ModelRollout) -> str:
+    terms = row.terms
     loads = "it loads and passes its smoke test"
-    if "checks" in row and not any(check["condition"] == "golden" for check in row["checks"]):
+    if "checks" in row and not any(check.condition == "golden" for check in row.checks):
         loads = "it loads (it has no smoke test)"
-    conditions = [loads, f"errors <= {terms['error_rate_max']:.2%}"]
-    if terms["p99_ms_max"]:
-        conditions.append(f"p99 <= {terms['p99_ms_max']:g} ms")
-    if terms["p99_ratio_max"]:
-        conditions.append(f"p99 <= {terms['p99_ratio_max']:g} x the previous version's")
-    if terms["accuracy_min"]:
-        target = terms.get("target")
-        how = f" (column {clean(target)})" if target else ""
-        conditions.append(f"accuracy >= {terms['accuracy_min']:g} on {terms['holdout']}{how}")
-    if terms.get("better_on"):
-        metric = f" by {clean(terms['metric'])}" if terms.get("metric") else ""
-        conditions.append(f"better than the site's own version on {clean(terms['better_on'])}{metric}")
-    if terms.get("loss_budget"):
-        conditions.append(f"a lead is enough within a loss budget of {terms['loss_budget']:g} points")
-    if terms["requests_min"]:
-        conditions.append(f"{terms['requests_min']} requests in each wave")
+    conditions = [loads, f"errors <= {terms.error_rate_max:.2%}"]
+    if terms.p99_ms_max:
+        conditions.append(f"p99 <= {terms.p99_ms_max:g} ms")
+    if terms.p99_ratio_max:
+        conditions.append(f"p99 <= {terms.p99_ratio_max:g} x the previous version's")
+    if terms.accuracy_min:
+        how = f" (column {clean(terms.target)})" if terms.target else ""
+        conditions.append(f"accuracy >= {terms.accuracy_min:g} on {terms.holdout}{how}")
+    if terms.better_on:
+        metric = f" by {clean(terms.metric)}" if terms.metric else ""
+        conditions.append(f"better than the site's own version on {clean(terms.better_on)}{metric}")
+    if terms.loss_budget:
+        conditions.append(f"a lead is enough within a loss budget of {terms.loss_budget:g} points")
+    if terms.requests_min:
+        conditions.append(f"{terms.requests_min} requests in each wave")
     return ", ".join(conditions)

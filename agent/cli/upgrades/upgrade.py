@@ -23,6 +23,7 @@ from agent.drivers.system.release_archive import write_archive
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.logic.upgrades.release_rollout import consent_to, is_newer, withdrawn
+from agent.wire.answers.waves import WaveProgress, WaveSite
 from agent.wire.catalog_documents import (
     ATTEMPT_BITS,
     RELEASE,
@@ -179,18 +180,19 @@ def _print_release(release: Mapping[str, Any]) -> None:
     print(
         f"{what}{''.join(f', {word}' for word in states)}; the bake time at each site is {span(release['observe_s'])}"
     )
-    print_progress(release, ("stage", "failed condition"), lambda site: (_stage(site), site["gate"] or "-"))
-    print_window_hint(release, "atoll upgrade resume --now")
+    progress = WaveProgress.read({**release})
+    print_progress(progress, ("stage", "failed condition"), lambda site: (_stage(site), site.gate or "-"))
+    print_window_hint(progress, "atoll upgrade resume --now")
     if release["is_stopped"]:
         print("next       publish a corrected version, or: atoll upgrade resume --again")
 
 
-def _stage(site: Mapping[str, Any]) -> str:
-    if site.get("window_at"):
-        return f"waiting until {utc(site['window_at'])}"
-    if site["stage"] != "trying":
-        return str(site["stage"])
-    return "observed" if site["is_up"] else "restarting"
+def _stage(site: WaveSite) -> str:
+    if site.window_at:
+        return f"waiting until {utc(site.window_at)}"
+    if site.stage != "trying":
+        return site.stage
+    return "observed" if site.is_up else "restarting"
 
 
 def pause(args: argparse.Namespace) -> int:

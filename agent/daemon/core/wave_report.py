@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.check_result import CheckResult
@@ -17,6 +16,7 @@ from agent.logic.catalog.rollout_conditions import (
     find_required,
     judge_condition,
 )
+from agent.wire.answers.waves import ConditionCheck, OwnProgress, Waves, WaveSite
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
 
@@ -27,62 +27,59 @@ def wave_report(
     terms: Rollout,
     order: str,
     sites: Mapping[SiteId, RolloutPeer],
-    details: Callable[[RolloutProgress], Json],
+    add_details: Callable[[WaveSite, RolloutProgress], None],
     *,
     me: SiteId | None = None,
-    others: Iterable[Json] = (),
-) -> Json:
-    """Return the keys is_stopped, is_held, waves [[{name, presence, stage, gate, measured}]] and late.
+    others: Iterable[WaveSite] = (),
+) -> Waves:
+    """Return the sites wave by wave.
 
-    is_held: it waits for a measurement. late: the names of slow sites.
-
-    Sites that take no part stand at the end of the last wave. So do those outside their maintenance window, which have
-    the further keys waits_for_window and window_at (None: not told).
+    Sites that take no part stand at the end of the last wave. So do those outside their maintenance window.
 
     Args:
         terms: those of the document.
         order: the text from which the order of the sites is derived, as for ``waves``.
         sites: all that report on the rollout, this site included.
-        details: returns further keys of a site's row, or other values for those above.
+        add_details: sets further keys of a site's row, or another stage.
         me: the site whose presence is shown as ``this site``.
         others: rows of further sites that take no part.
     """
     checked = find_checked(terms) | Condition.GOLDEN
 
-    def row(peer: RolloutPeer) -> Json:
+    def row(peer: RolloutPeer) -> WaveSite:
         told = peer.trial or _NO_PROGRESS
-        window = {"stage": "waiting", "waits_for_window": True, "window_at": told.window_at_s or None}
-        return {
-            "name": peer.name,
-            "presence": "this site" if peer.site == me else peer.presence,
-            "stage": told.stage.name.lower(),
-            "gate": "" if told.gate is Gate.NONE else told.gate.name.lower(),
-            "measured": [KEYS[condition] for condition in find_passed([told]) & checked],
-            **details(told),
-            **(window if told.waits_for_window else {}),
-        }
+        site = WaveSite(
+            name=peer.name,
+            presence="this site" if peer.site == me else peer.presence,
+            stage=told.stage.name.lower(),
+            gate="" if told.gate is Gate.NONE else told.gate.name.lower(),
+            measured=[KEYS[condition] for condition in find_passed([told]) & checked],
+        )
+        add_details(site, told)
+        if told.waits_for_window:
+            site.stage = "waiting"
+            site.waits_for_window = True
+            site.window_at = told.window_at_s or None
+        return site
 
     able = [site for site, peer in sites.items() if peer.stage is not Stage.UNABLE]
     planned = [[sites[site] for site in wave] for wave in waves(terms, order, able)]
     rows = [[row(peer) for peer in wave] for wave in planned]
     if outside := [*(row(peer) for peer in sites.values() if peer.stage is Stage.UNABLE), *others]:
         rows = rows or [[]]
-        rows[-1] += sorted(outside, key=lambda site: site["name"])
-    return {
-        "is_stopped": any(peer.stage in (Stage.FAILED, Stage.STOPPED) for peer in sites.values()),
-        "is_held": bool(find_held(sites.values())),
-        "waves": rows,
-        "late": [peer.name for peer in late_sites(planned)],
-    }
+        rows[-1] += sorted(outside, key=lambda site: site.name)
+    return Waves(
+        is_stopped=any(peer.stage in (Stage.FAILED, Stage.STOPPED) for peer in sites.values()),
+        is_held=bool(find_held(sites.values())),
+        waves=rows,
+        late=[peer.name for peer in late_sites(planned)],
+    )
 
 
 def report_checks(
     terms: Rollout, trials: Sequence[RolloutProgress], default_ratio: float = 0.0, tests: Condition = NO_CONDITIONS
-) -> list[Json]:
-    """Return a row for each condition of the terms, and for the further ``tests`` of a version.
-
-    Keys: condition, result, sites (that have measured it), is_required (the user has set it), why (it is not measured).
-    """
+) -> list[ConditionCheck]:
+    """Return a row for each condition of the terms, and for the further ``tests`` of a version."""
     required = find_required(terms, default_ratio) | tests
     has_passed = any(trial.stage in GONE_ON for trial in trials)
     rows = []
@@ -96,13 +93,13 @@ def report_checks(
         elif has_passed:
             why = "sites have passed before it was set, or with a release before 0.5, which reports no measurements"
         rows.append(
-            {
-                "condition": KEYS[condition],
-                "result": result,
-                "sites": sites,
-                "is_required": condition in required,
-                "why": why if result is CheckResult.NOT_MEASURED else "",
-            }
+            ConditionCheck(
+                condition=KEYS[condition],
+                result=result,
+                sites=sites,
+                is_required=condition in required,
+                why=why if result is CheckResult.NOT_MEASURED else "",
+            )
         )
     return rows
 
@@ -125,13 +122,13 @@ def check_hold(part: SiteRollout, peers: Mapping[SiteId, RolloutPeer], name: str
     ]
 
 
-def own_progress(part: SiteRollout | None, why_outside: str = "") -> Json:
-    """Return the keys stage, reason, waiting and patience_left_s of this site; without ``part``, it takes no part."""
+def own_progress(part: SiteRollout | None, why_outside: str = "") -> OwnProgress:
+    """Return how far this site is; without ``part``, it takes no part."""
     if part is None:
-        return {"stage": "outside", "reason": "", "waiting": why_outside, "patience_left_s": None}
-    return {
-        "stage": part.state.stage.name.lower(),
-        "reason": part.state.reason,
-        "waiting": part.why_waiting,
-        "patience_left_s": part.patience_left_s(monotonic_s()),
-    }
+        return OwnProgress(stage="outside", reason="", waiting=why_outside, patience_left_s=None)
+    return OwnProgress(
+        stage=part.state.stage.name.lower(),
+        reason=part.state.reason,
+        waiting=part.why_waiting,
+        patience_left_s=part.patience_left_s(monotonic_s()),
+    )

@@ -16,6 +16,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.distribution.retention import COPIES_MIN
 from agent.logic.site.models.copy_repair import LIKELY_MAX, Shortage
 from agent.logic.site.site import Site
+from agent.wire.answers.models import FileCopies, ModelFileList
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 
@@ -63,10 +64,7 @@ def _describe(site: Site, key: bytes, shortage: Shortage) -> str:
 
 
 async def show_copies(site: Site, mesh: MeshClient, request: web.Request) -> web.Response:
-    """Ask the running sites for the files of one model's versions in use, or of all.
-
-    Key: files [{model, sites [names], is_complete (all running sites have answered), lacks_copy}].
-    """
+    """Ask the running sites for the files of one model's versions in use, or of all."""
     name = request.query.get("model", "")
     versions = [version for version in site.versions.in_use().values() if name in ("", version.name)]
     living = {member.site: member for member in site.swim.members().values() if member.state == "alive"}
@@ -82,14 +80,14 @@ async def show_copies(site: Site, mesh: MeshClient, request: web.Request) -> web
     for version in versions:
         names = sorted(name_of(site, other) for other, found in held.items() if found.issuperset(version.blobs))
         rows.append(
-            {
-                "model": f"{version.name}:{version.version}",
-                "sites": names,
-                "is_complete": is_complete,
-                "lacks_copy": len(names) < min(COPIES_MIN, 1 + len(site.swim.members())),
-            }
+            FileCopies(
+                model=f"{version.name}:{version.version}",
+                sites=names,
+                is_complete=is_complete,
+                lacks_copy=len(names) < min(COPIES_MIN, 1 + len(site.swim.members())),
+            )
         )
-    return answer({"files": rows})
+    return answer(ModelFileList(files=rows))
 
 
 async def _choose_asked(site: Site, versions: Iterable[ModelVersion]) -> list[SiteId]:

@@ -3,12 +3,11 @@
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from operator import itemgetter
 
 from aiohttp import web
 
 from agent.daemon.api.derived import open_to_members
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Finding, Reader, problem_if
@@ -31,6 +30,8 @@ from agent.logic.site.models.handovers import HANDED_OVER
 from agent.logic.site.models.lifecycle import ModelState
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import ModelOverridden, ModelReleased
+from agent.wire.answers.models import ListedVersion, LocalModel, ModelAtSite, ModelList, VersionState
+from agent.wire.answers.routing import RouteExplanation
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 
@@ -41,7 +42,6 @@ LOADS_MAX = 64
 OPERATOR = "the operator"
 """Named as the one who loads or unloads a model over the admin socket."""
 NOT_IN_MEMORY = "not in memory now; a request waits until it is loaded again"
-_NO_DEVICE: Json = {"device": "", "fallback": ""}
 
 
 class AdminModels:
@@ -53,90 +53,82 @@ class AdminModels:
         inference.control = self.control
 
     # --- reading ---------------------------------------------------------------------------------
-    def status(self) -> list[Json]:
+    def status(self) -> list[LocalModel]:
         """``models`` in ``AdminStatus.status``: the models to serve here, and unloaded ones."""
         self._inference.view.hurry()
         site, without_copy = self._driver.site, self._inference.workers.placer.without_copy()
         rows = [
-            {
-                "name": item.version.name,
-                "version": item.version.version,
-                "state": self._state(item),
-                "reason": self._reason(item) or (NOT_IN_MEMORY if key in without_copy else ""),
-                "digest": item.version.manifest.hex(),
-                "providers": list(item.providers),
-                **_device(item),
-            }
+            LocalModel(
+                name=item.version.name,
+                version=item.version.version,
+                state=self._state(item),
+                reason=self._reason(item) or (NOT_IN_MEMORY if key in without_copy else ""),
+                digest=item.version.manifest.hex(),
+                providers=list(item.providers),
+                device=_device(item),
+                fallback=_fallback(item),
+            )
             for key, item in site.site_models.items.items()
         ]
         overrides = site.site_blobs.overrides
         return rows + [
-            {
-                "name": version.name,
-                "version": version.version,
-                "state": "unloaded",
-                "reason": self._decided(version),
-                "digest": version.manifest.hex(),
-                "providers": [],
-                **_NO_DEVICE,
-            }
+            LocalModel(
+                name=version.name,
+                version=version.version,
+                state="unloaded",
+                reason=self._decided(version),
+                digest=version.manifest.hex(),
+                providers=[],
+                device="",
+                fallback="",
+            )
             for version in site.versions.planned()
             if overrides.is_unloaded(version.name, version.version)
         ]
 
-    def models(self, name: str = "") -> list[Json]:
-        """Every model version of the catalog; with ``name``, only those of this model.
-
-        Keys of each: name, version, digest, bytes, residency [str], source, kind, published_ms,
-        deployed (bool: this version answers requests that name none),
-        sites [{name, state, reason, service_us, device, fallback}] for every member that is to serve it or does;
-        device: see ``device_name``; fallback: why this site does not use its GPU for it;
-        state: ``waiting`` | ``fetching`` | ``loading`` | ``ready`` | ``failing`` | ``refused`` | ``unloaded``
-        (by a decision at this site).
-        """
+    def models(self, name: str = "") -> list[ListedVersion]:
+        """Every model version of the catalog; with ``name``, only those of this model."""
         self._inference.view.hurry()
         site = self._driver.site
         default = {known.key: known.is_default for known in known_models(site)}
         every = sorted(entry for entry in site.versions.all_versions().items() if name in ("", entry[0][0]))
         others = self._other_holders([model_key(*known) for known, _ in every])
         return [
-            {
-                "name": version.name,
-                "version": version.version,
-                "digest": version.manifest.hex(),
-                "weights": version.weights.hex(),
-                **({"more_files": [file.hex() for file in version.more_files]} if version.more_files else {}),
-                "bytes": version.bytes,
-                "residency": list(version.residency),
-                "source": version.source,
-                "deployed": default.get(model_key(*known), False),
-                "is_retired": version.is_retired,
-                "is_code": version.is_code,
-                "kind": version.kind.name,
-                "published_ms": version.published_ms,
-                **({"follows_demand": True} if version.name in site.placement.loadable else {}),
-                "sites": self._places(version, others[model_key(*known)]),
-            }
+            self._describe(version, others[model_key(*known)], is_default=default.get(model_key(*known), False))
             for known, version in every
         ]
 
-    def explain(self, model: str, residency: Sequence[str], application: str) -> Json:
+    def _describe(self, version: ModelVersion, others: list[ModelAtSite], *, is_default: bool) -> ListedVersion:
+        row = ListedVersion(
+            name=version.name,
+            version=version.version,
+            digest=version.manifest.hex(),
+            weights=version.weights.hex(),
+            more_files=[file.hex() for file in version.more_files],
+            bytes=version.bytes,
+            residency=list(version.residency),
+            source=version.source,
+            deployed=is_default,
+            is_retired=version.is_retired,
+            is_code=version.is_code,
+            kind=version.kind.name,
+            published_ms=version.published_ms,
+            follows_demand=version.name in self._driver.site.placement.loadable,
+            sites=self._places(version, others),
+        )
+        if not row.more_files:
+            del row.more_files
+        if not row.follows_demand:
+            del row.follows_demand
+        return row
+
+    def explain(self, model: str, residency: Sequence[str], application: str) -> RouteExplanation:
         """Where a request for ``model`` would go now, and why.
 
         Args:
             model: ``name`` or ``name:version``.
             residency: jurisdictions in which it may be answered; empty = anywhere.
             application: who asks, by the name of its token.
-
-        Returns:
-            Keys: model, version, model_residency [str], request_residency [str], policies [str]
-            (the names of those that narrow where it may be answered), chosen (site
-            name; empty if none may), candidates (allowed, best first), removed, loads_in (the jurisdictions
-            in which a site would load it for the request). Keys of each site:
-            site, name, is_local, jurisdiction; of a candidate also predicted_ms (the score),
-            rtt_ms, queue_ms, service_ms, penalty_ms, known_tokens (of the prompt, read there before);
-            of a removed one removed_by (the reason). For a language model, prompt_tokens and
-            answer_tokens are the lengths assumed, those of its last request here; otherwise None.
 
         Raises:
             NotFound: the catalog has no such model.
@@ -164,23 +156,20 @@ class AdminModels:
         )
         return found.as_dict()
 
-    def _places(self, version: ModelVersion, others: list[Json]) -> list[Json]:
+    def _places(self, version: ModelVersion, others: list[ModelAtSite]) -> list[ModelAtSite]:
         lacking, reason = passed_over(self._driver.site, version), why_unfit(version.kind)
-        found = [place for place in (*self._own_place(version), *others) if place["name"] not in lacking]
-        found += [{"name": name, "state": "refused", "reason": reason, "service_us": 0} for name in lacking]
-        return sorted((_NO_DEVICE | place for place in found), key=itemgetter("name"))
+        found = [place for place in (*self._own_place(version), *others) if place.name not in lacking]
+        found += [_place(name, "refused", reason) for name in lacking]
+        return sorted(found, key=lambda place: place.name)
 
-    def _own_place(self, version: ModelVersion) -> list[Json]:
+    def _own_place(self, version: ModelVersion) -> list[ModelAtSite]:
         site, key = self._driver.site, model_key(version.name, version.version)
-        own, found = site.identity.claims.name, list[Json]()
+        own = site.identity.claims.name
         if (item := site.site_models.items.get(key)) is not None:
-            found.append(
-                {"name": own, "state": self._state(item), "reason": self._reason(item), "service_us": item.service_us}
-                | _device(item)
-            )
-        elif site.site_blobs.overrides.is_unloaded(version.name, version.version):
-            found.append({"name": own, "state": "unloaded", "reason": self._decided(version), "service_us": 0})
-        return found
+            return [_place(own, self._state(item), self._reason(item), item.service_us, _device(item), _fallback(item))]
+        if site.site_blobs.overrides.is_unloaded(version.name, version.version):
+            return [_place(own, "unloaded", self._decided(version))]
+        return []
 
     def _state(self, item: ModelState) -> str:
         site = self._driver.site
@@ -189,9 +178,9 @@ class AdminModels:
             return "candidate"
         return "failing" if state == "ready" and item.is_failing else state
 
-    def _other_holders(self, keys: Collection[bytes]) -> dict[bytes, list[Json]]:
+    def _other_holders(self, keys: Collection[bytes]) -> dict[bytes, list[ModelAtSite]]:
         """The members that serve or refuse each of these versions."""
-        site, found = self._driver.site, {key: list[Json]() for key in keys}
+        site, found = self._driver.site, {key: list[ModelAtSite]() for key in keys}
         members = [
             (member, served)
             for member in site.swim.members().values()
@@ -216,8 +205,7 @@ class AdminModels:
                 elif entry.key in failing:
                     state = "failing"
                     reason = f"atoll status at {name} says why"
-                place = {"name": name, "state": state, "reason": reason, "service_us": entry.service_us}
-                found[entry.key].append(place | {"device": device_name(entry.device)})
+                found[entry.key].append(_place(name, state, reason, entry.service_us, device_name(entry.device)))
         return found
 
     def _reason(self, item: ModelState) -> str:
@@ -254,14 +242,14 @@ class AdminModels:
         return "" if decided is None else str(decided)
 
     # --- changing --------------------------------------------------------------------------------
-    def release(self, model: str) -> Json:
+    def release(self, model: str) -> VersionState:
         """Try a model version again that this site refused or quarantined; its crashes are forgotten.
 
         Args:
             model: ``name:version``.
 
         Returns:
-            Keys: name, version, state (as in ``models``), reason: as they were before.
+            The state that it had before.
 
         Raises:
             NotFound: this site is not to serve such a model.
@@ -274,7 +262,7 @@ class AdminModels:
                 f"this site is not to serve {model!r}",
                 mend="name a model and its version as atoll model list shows them",
             )
-        before = {"name": name, "version": version, "state": self._state(item), "reason": item.reason}
+        before = VersionState(name=name, version=version, state=self._state(item), reason=item.reason)
         self._driver.feed(ModelReleased(key))
         return before
 
@@ -352,7 +340,7 @@ class AdminModels:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def models(request: web.Request) -> web.Response:
-            return answer({"models": self.models(request.query.get("model", ""))})
+            return answer(ModelList(models=self.models(request.query.get("model", ""))))
 
         async def route(request: web.Request) -> web.Response:
             model = _checked_name(request.query.get("model", ""))
@@ -391,8 +379,18 @@ def _checked_name(model: object) -> str:
     return model
 
 
-def _device(item: ModelState) -> Json:
-    return {"device": device_name(item.device), "fallback": item.fallback} if item.stage == "ready" else _NO_DEVICE
+def _place(
+    name: str, state: str, reason: str, service_us: int = 0, device: str = "", fallback: str = ""
+) -> ModelAtSite:
+    return ModelAtSite(device=device, fallback=fallback, name=name, state=state, reason=reason, service_us=service_us)
+
+
+def _device(item: ModelState) -> str:
+    return device_name(item.device) if item.stage == "ready" else ""
+
+
+def _fallback(item: ModelState) -> str:
+    return item.fallback if item.stage == "ready" else ""
 
 
 def _named(item: ModelState) -> str:

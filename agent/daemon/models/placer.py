@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from agent.daemon.models.worker_gateway_links import ToGateway
 from agent.daemon.models.worker_plan import WorkerPlan
@@ -13,6 +13,7 @@ from agent.foundation.memory_shortage import Shortage, find_shortage
 from agent.logic.serving.model_placement import OVERFLOW, Place
 from agent.logic.serving.placement_ledger import Holding, PlacementLedger
 from agent.logic.site.models.devices import model_ready
+from agent.wire.answers.models import GpuUse, ModelOnGpu
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import MovableModels, Traffic
 from agent.wire.membership_records import Device
@@ -167,27 +168,27 @@ class Placer:
             self.ledger.loaded(report.key, at, report.gpu_bytes, is_on_gpu=device in (Device.GPU, Device.SPLIT))
         return False
 
-    def rows(self) -> list[dict[str, Any]]:
+    def rows(self) -> list[GpuUse]:
         """Each GPU, as ``gpus`` in ``AdminStatus.status``."""
         holdings = sorted(self._holdings(), key=lambda holding: holding.label)
         return [self._describe_gpu(gpu, holdings) for gpu in self._plan.gpus]
 
-    def _describe_gpu(self, gpu: str, holdings: Iterable[Holding]) -> dict[str, Any]:
+    def _describe_gpu(self, gpu: str, holdings: Iterable[Holding]) -> GpuUse:
         reading = self.ledger.reading(gpu)
         models = []
         for holding in holdings:
             if any(place.device == gpu for place in holding.copies):
                 size_bytes = self.ledger.size_bytes(holding)
                 if size_bytes:
-                    models.append({"model": holding.label, "bytes": size_bytes})
-        return {
-            "gpu": gpu,
-            "total_bytes": reading.total_bytes,
-            "free_bytes": reading.free_bytes,
-            "trains": gpu in self._plan.training_gpus,
-            "is_hot": gpu in self.ledger.hot,
-            "models": models,
-        }
+                    models.append(ModelOnGpu(model=holding.label, bytes=size_bytes))
+        return GpuUse(
+            gpu=gpu,
+            total_bytes=reading.total_bytes,
+            free_bytes=reading.free_bytes,
+            trains=gpu in self._plan.training_gpus,
+            is_hot=gpu in self.ledger.hot,
+            models=models,
+        )
 
     def without_copy(self) -> set[bytes]:
         """The keys of the models that have been loaded, and have since given up their last copy."""

@@ -3,12 +3,13 @@
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import fields, replace
+from functools import partial
 from itertools import chain
 
 from aiohttp import web
 
 from agent.daemon.api.derived import open_to_members
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.findings import Finding
@@ -16,10 +17,13 @@ from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.wave_report import check_hold, own_progress, report_checks, wave_report
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.check_result import CheckResult
+from agent.foundation.fleet_answers import Unanswered
 from agent.logic.catalog.rollout import GONE_BACK, RolloutPeer, has_ended_elsewhere, rollout_id
 from agent.logic.catalog.rollout_conditions import NO_CONDITIONS
 from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.logic.site.site import Site
+from agent.wire.answers.rollouts import ModelRollout, RolloutList, RolloutTerms
+from agent.wire.answers.waves import ConditionCheck, OwnProgress, Waves, WaveSite
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.file_tables import RolloutTable
 from agent.wire.gateway_control_messages import model_key
@@ -42,15 +46,8 @@ class AdminRollouts:
     def __init__(self, site: Site) -> None:
         self._site = site
 
-    def rollouts(self, model: str) -> list[Json]:
-        """Rollouts in progress or ended; an empty ``model`` matches all.
-
-        Keys: model, version, previous, established (the version that serves until the new one has
-        proved itself), is_stopped (it has failed, here or elsewhere), terms (as in a catalog file),
-        waves [[{name, presence, stage, requests, errors, p99_ms, gate}]] as each site tells of itself,
-        late (names of slow sites that are no longer waited for), and here {stage, reason, waiting, patience_left_s,
-        requests, errors, p99_ms} as this site knows itself. See also ``wave_report`` and ``report_checks`` (checks).
-        """
+    def rollouts(self, model: str) -> list[ModelRollout]:
+        """Rollouts in progress or ended; an empty ``model`` matches all."""
         running = self._site.site_blobs.rollouts.running()
         return [self._row(deployment) for deployment in running if model in ("", deployment.model)]
 
@@ -91,7 +88,7 @@ class AdminRollouts:
             samples[f'model="{model}",version="{version}",stage="{stage}"'] = 1
         return metric_family("atoll_rollout_stage", "gauge", "This site's part in a rollout", samples)
 
-    def _row(self, deployment: Deployment) -> Json:
+    def _row(self, deployment: Deployment) -> ModelRollout:
         rollouts, terms = self._site.site_blobs.rollouts, deployment.rollout
         assert terms is not None
         part, sites = rollouts.part_in(deployment), rollouts.peers(deployment)
@@ -104,9 +101,8 @@ class AdminRollouts:
         if has_ended:
             sites = {id_: self._complete_report(site, deployment) for id_, site in sites.items()}
         order = f"{deployment.model}:{deployment.version}"
-        report = wave_report(
-            terms, order, sites, _compared if terms.better_on else _counts, me=None if part is None else part.me
-        )
+        add_details = _add_comparison if terms.better_on else _add_counts
+        report = wave_report(terms, order, sites, add_details, me=None if part is None else part.me)
         why_outside = "it is not meant by the deployment"
         if deployment.replicas_max:
             why_outside = (
@@ -114,25 +110,30 @@ class AdminRollouts:
             )
         here = own_progress(part, why_outside)
         if part is not None and part.state.stage in GONE_BACK:
-            here["waiting"] = ""
+            here.waiting = ""
         elif part is not None:
-            here["waiting"] = self._why_not_served(deployment) or here["waiting"]
+            here.waiting = self._why_not_served(deployment) or here.waiting
         if part is not None and terms.better_on:
-            here |= _compared(part.trial)
+            _add_comparison(here, part.trial)
+        _add_counts(here, NO_COUNTS if part is None else part.counts)
         version = rollouts.model(deployment.model, deployment.version)
         trials = rollouts.reports(deployment) + ([part.trial] if part else [])
         checks = report_checks(terms, trials, tests=Condition.GOLDEN if version and version.golden else NO_CONDITIONS)
         if terms.better_on:
             checks.append(_judge_comparison(report))
-        return report | {
-            "checks": checks,
-            "model": deployment.model,
-            "version": deployment.version,
-            "previous": terms.previous,
-            "established": deployment.version if has_ended and not terms.better_on else terms.previous,
-            "terms": {field.name: getattr(terms, field.name) for field in fields(RolloutTable)},
-            "here": here | _counts(NO_COUNTS if part is None else part.counts),
-        }
+        return ModelRollout(
+            is_stopped=report.is_stopped,
+            is_held=report.is_held,
+            waves=report.waves,
+            late=report.late,
+            checks=checks,
+            model=deployment.model,
+            version=deployment.version,
+            previous=terms.previous,
+            established=deployment.version if has_ended and not terms.better_on else terms.previous,
+            terms=RolloutTerms(**{field.name: getattr(terms, field.name) for field in fields(RolloutTable)}),
+            here=here,
+        )
 
     def _complete_report(self, site: RolloutPeer, deployment: Deployment) -> RolloutPeer:
         """A site with many rollouts has no room to announce the ended ones, but it does announce what it serves."""
@@ -143,14 +144,14 @@ class AdminRollouts:
             return site
         return replace(site, trial=RolloutProgress(rollout_id(deployment), Stage.ENDED))
 
-    def add_stopped(self, rows: list[Json]) -> None:
+    def add_stopped(self, rows: list[ModelRollout]) -> None:
         """Add to each rollout's ``unanswered`` the stopped sites, which its waves leave out."""
         rollouts = self._site.site_blobs.rollouts
         deployments = {deployment.model: deployment for deployment in rollouts.running()}
         for row in rows:
-            stopped = rollouts.list_stopped(deployments[row["model"]])
+            stopped = rollouts.list_stopped(deployments[row.model])
             if stopped:
-                row.setdefault("unanswered", []).append({"reason": "silent", "why": "it was stopped", "sites": stopped})
+                row.unanswered = [*row.unanswered, Unanswered(reason="silent", why="it was stopped", sites=stopped)]
 
     def routes(self, questions: SiteQuestions | None = None) -> list[web.RouteDef]:
         """Routes of the admin API. With ``questions``, they ask for the verdicts that sites do not announce."""
@@ -161,77 +162,81 @@ class AdminRollouts:
                 asked = rows if request.query.get("reasons") else []  # a page that polls must not call sites
                 self.add_stopped(asked)
                 await asyncio.gather(add_verdicts(rows, questions), add_reasons(asked, questions))
-            return answer({"rollouts": rows})
+            return answer(RolloutList(rollouts=rows))
 
         return [PageRoute("viewer", web.get("/1/rollouts", open_to_members(show)))]
 
 
-async def add_verdicts(rollouts: list[Json], questions: SiteQuestions) -> None:
+async def add_verdicts(rollouts: list[ModelRollout], questions: SiteQuestions) -> None:
     """Replace each stage ``withheld`` by what that site tells this one, which depends on the samples' residency."""
-    for site, stage in await _ask_about(rollouts, questions, VERDICTS, lambda site: site["stage"] == "withheld"):
-        if stage in OUTSIDE_WAVES.values():
-            site["stage"] = stage
+    for site, stage in await _ask_about(rollouts, questions, VERDICTS, lambda site: site.stage == "withheld"):
+        if isinstance(stage, str) and stage in OUTSIDE_WAVES.values():
+            site.stage = stage
     for rollout in rollouts:
-        for check in rollout.get("checks", ()):
-            if check["condition"] == "better_on":
-                check.update(_judge_comparison(rollout))
+        rollout.checks = [
+            _judge_comparison(rollout) if check.condition == "better_on" else check for check in rollout.checks
+        ]
 
 
-def _judge_comparison(rollout: Json) -> Json:
+def _judge_comparison(rollout: Waves) -> ConditionCheck:
     """Return the row of ``checks`` for ``better_on``. It reads only the shown stages, so it reveals no more."""
-    stages = [site["stage"] for site in chain(*rollout["waves"])]
-    check = {"condition": "better_on", "is_required": True}
+    stages = [site.stage for site in chain(*rollout.waves)]
+    check = partial(ConditionCheck, condition="better_on", is_required=True)
     if accepted := sum(stage in ("accepted", "waiting", "trying", "passed", "ended") for stage in stages):
-        return check | {"result": CheckResult.PASSED, "sites": accepted, "why": ""}
+        return check(result=CheckResult.PASSED, sites=accepted, why="")
     if declined := stages.count("declined"):
         why = "it was not better, or did not prove it in time; see atoll learning status"
-        return check | {"result": CheckResult.FAILED, "sites": declined, "why": why}
+        return check(result=CheckResult.FAILED, sites=declined, why=why)
     why = "no site has told a verdict, which takes samples and labels; see atoll learning status"
-    return check | {"result": CheckResult.NOT_MEASURED, "sites": 0, "why": why}
+    return check(result=CheckResult.NOT_MEASURED, sites=0, why=why)
 
 
-async def add_reasons(rollouts: list[Json], questions: SiteQuestions) -> None:
+async def add_reasons(rollouts: list[ModelRollout], questions: SiteQuestions) -> None:
     """Add ``reason`` to the other sites that cannot try a version."""
 
-    def may_be_stuck(site: Json) -> bool:
-        return site["stage"] in MAY_BE_STUCK and site["presence"] != "this site"
+    def may_be_stuck(site: WaveSite) -> bool:
+        return site.stage in MAY_BE_STUCK and site.presence != "this site"
 
     for site, reason in await _ask_about(rollouts, questions, ROLLOUT_REASONS, may_be_stuck):
         if reason:
-            site["reason"] = reason
+            site.reason = str(reason)
 
 
 async def _ask_about(
-    rollouts: list[Json],
+    rollouts: list[ModelRollout],
     questions: SiteQuestions,
     question: Question[Nothing, Answer],
-    is_meant: Callable[[Json], bool],
-) -> list[tuple[Json, object]]:
+    is_meant: Callable[[WaveSite], bool],
+) -> list[tuple[WaveSite, object]]:
     """Return each site's row in a rollout with what it says of that version. The others join ``unanswered``."""
-    meant = [[site for site in chain(*rollout["waves"]) if is_meant(site)] for rollout in rollouts]
+    meant = [[site for site in chain(*rollout.waves) if is_meant(site)] for rollout in rollouts]
     found = await ask_fleet(
-        [site["name"] for site in chain(*meant) if site["presence"] != "away"],
+        [site.name for site in chain(*meant) if site.presence != "away"],
         lambda name: questions.ask(name, question, NOTHING),
-        offline=[site["name"] for site in chain(*meant) if site["presence"] == "away"],
+        offline=[site.name for site in chain(*meant) if site.presence == "away"],
         wait_s=ASKING_S_MAX,
         sites_max=None,
         at_once=ASKED_AT_ONCE,
     )
     told = []
     for rollout, sites in zip(rollouts, meant, strict=True):
-        version = f"{rollout['model']}:{rollout['version']}"
-        told += [(site, found.answers[site["name"]].get(version)) for site in sites if site["name"] in found.answers]
-        unanswered = rollout.setdefault("unanswered", [])
-        named = {name for group in unanswered for name in group["sites"]}
-        unanswered += found.select([site["name"] for site in sites if site["name"] not in named]).list_unanswered()
+        version = f"{rollout.model}:{rollout.version}"
+        told += [(site, found.answers[site.name].get(version)) for site in sites if site.name in found.answers]
+        named = {name for group in rollout.unanswered for name in group.sites}
+        others = found.select([site.name for site in sites if site.name not in named])
+        rollout.unanswered = [*rollout.unanswered, *others.list_unanswered()]
     return told
 
 
-def _compared(of: RolloutProgress) -> Json:
-    """Name the stage of a site that is outside the waves because of ``better_on``."""
+def _add_comparison(site: WaveSite | OwnProgress, of: RolloutProgress) -> None:
+    """Also name the stage of a site that is outside the waves because of ``better_on``."""
+    _add_counts(site, of)
     stage = "withheld" if of.is_withheld else OUTSIDE_WAVES.get(of.comparison)
-    return _counts(of) | ({"stage": stage} if stage and of.stage is Stage.UNABLE else {})
+    if stage and of.stage is Stage.UNABLE:
+        site.stage = stage
 
 
-def _counts(of: RolloutProgress | RequestCounts) -> Json:
-    return {"requests": of.requests, "errors": of.errors, "p99_ms": of.p99_ms}
+def _add_counts(site: WaveSite | OwnProgress, of: RolloutProgress | RequestCounts) -> None:
+    site.requests = of.requests
+    site.errors = of.errors
+    site.p99_ms = of.p99_ms

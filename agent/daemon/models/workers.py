@@ -36,6 +36,7 @@ from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.valid_name_patterns import MODEL
 from agent.logic.serving.model_placement import OVERFLOW, Place
 from agent.logic.site.site_events_and_effects import LoadModel, ModelFailed, ModelReleased, SiteEvent, UnloadModel
+from agent.wire.answers.models import GpuList, ModelLog
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import updated
 from agent.wire.worker_messages import GpuReading, ModelLoaded
@@ -373,10 +374,10 @@ class Workers:
             model = request.match_info["name"]
             if not MODEL.fullmatch(model):
                 raise UsageError(f"{model!r:.80} is not a model's name")
-            return answer({"model": model, "log": await asyncio.to_thread(self._logs.read, model)})
+            return answer(ModelLog(model=model, log=await asyncio.to_thread(self._logs.read, model)))
 
         async def gpus(_: web.Request) -> web.Response:
-            return answer({"gpus": self.placer.rows()})
+            return answer(GpuList(gpus=self.placer.rows()))
 
         return [web.get("/1/models/{name}/log", log), PageRoute("viewer", web.get("/1/gpus", open_to_members(gpus)))]
 

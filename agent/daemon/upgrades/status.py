@@ -8,7 +8,9 @@ from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.wave_report import own_progress, report_checks, wave_report
 from agent.drivers.system.clock import monotonic_s
 from agent.logic.site.site import Site
+from agent.wire.answers.waves import WaveSite
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX
+from agent.wire.membership_records import RolloutProgress
 
 
 class AdminUpgrade:
@@ -30,7 +32,7 @@ class AdminUpgrade:
         part, terms, sites = upgrade.part, release.rollout, upgrade.peers_of(release, monotonic_s())
         if part is not None:
             sites[part.me] = part.as_peer(self._site.identity.claims.name)
-        report = wave_report(terms, release.version, sites, lambda told: {"is_up": told.is_up}, me=self._site.me)
+        report = wave_report(terms, release.version, sites, _add_restart, me=self._site.me)
         trials = [site.trial for site in sites.values() if site.trial]
         return {
             "version": upgrade.program.version,
@@ -54,3 +56,7 @@ class AdminUpgrade:
             return answer(self.upgrade())
 
         return [PageRoute("viewer", web.get("/1/upgrade", open_to_members(show)))]
+
+
+def _add_restart(site: WaveSite, told: RolloutProgress) -> None:
+    site.is_up = told.is_up

@@ -1,7 +1,6 @@
 """The routing decision for one request, explained: each site's score, or the reason why it was removed."""
 
 from collections.abc import Collection, Sequence
-from typing import Any
 
 from agent.foundation.countries import folded
 from agent.foundation.errors import NotFound, Refused, Unreachable
@@ -35,6 +34,7 @@ from agent.logic.routing.site_selection import (
 from agent.logic.routing.text_length import TextLength
 from agent.logic.routing.view import View
 from agent.logic.serving.token_authentication import LOCAL
+from agent.wire.answers.routing import CandidateSite, RemovedSite, RouteExplanation
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.gateway_control_messages import FailingModel, KnownModel, LoadKnown, PairKnown, PeerKnown, TextAsked
 
@@ -69,37 +69,22 @@ class Explanation(Struct):
     loads_in: tuple[str, ...] = ()
     """If no copy may answer: the jurisdictions whose sites would be asked to load one while the request waits."""
 
-    def as_dict(self) -> dict[str, Any]:
+    def as_dict(self) -> RouteExplanation:
         """Return the JSON form of the admin API and ``atoll route explain --json``."""
         known = {} if self.text is None else self.text.known
-        return {
-            "model": self.model.name,
-            "version": self.model.version,
-            "model_residency": list(self.model.residency),
-            "request_residency": list(self.residency),
-            "policies": list(self.policies),
-            "chosen": self.chosen,
-            "loads_in": [*map(folded, self.loads_in)],
-            "prompt_tokens": None if self.text is None else self.text.prompt,
-            "answer_tokens": None if self.text is None else self.text.answer,
-            "candidates": [
-                {
-                    **_site_fields(candidate.eligibility),
-                    "predicted_ms": round(candidate.prediction.total_ms, 3),
-                    "rtt_ms": round(candidate.prediction.rtt_ms, 3),
-                    "queue_ms": round(candidate.prediction.queue_ms, 3),
-                    "service_ms": round(candidate.prediction.service_ms, 3),
-                    "penalty_ms": round(candidate.prediction.penalty_ms, 3),
-                    "known_tokens": known.get(candidate.eligibility.site, 0),
-                    "breaker": candidate.breaker,
-                    "held": f"asked last for {candidate.rest_s:.1f} s"
-                    if candidate.rest_s
-                    else _metered_note(candidate.eligibility),
-                }
-                for candidate in self.candidates
-            ],
-            "removed": [{**_site_fields(site), "removed_by": site.removed.reason} for site in self.removed],
-        }
+        return RouteExplanation(
+            model=self.model.name,
+            version=self.model.version,
+            model_residency=list(self.model.residency),
+            request_residency=list(self.residency),
+            policies=list(self.policies),
+            chosen=self.chosen,
+            loads_in=[*map(folded, self.loads_in)],
+            prompt_tokens=None if self.text is None else self.text.prompt,
+            answer_tokens=None if self.text is None else self.text.answer,
+            candidates=[_describe_candidate(site, known.get(site.eligibility.site, 0)) for site in self.candidates],
+            removed=[_describe_removed(site) for site in self.removed],
+        )
 
 
 def explain(
@@ -314,10 +299,29 @@ def no_site_error(
     return Unreachable(what, why=why, mend=mend)
 
 
-def _site_fields(site: Eligibility) -> dict[str, Any]:
-    return {
-        "site": short(site.site),
-        "name": site.name,
-        "is_local": site.is_local,
-        "jurisdiction": folded(site.jurisdiction),
-    }
+def _describe_candidate(candidate: SiteExplanation, known_tokens: int) -> CandidateSite:
+    site, prediction = candidate.eligibility, candidate.prediction
+    return CandidateSite(
+        site=short(site.site),
+        name=site.name,
+        is_local=site.is_local,
+        jurisdiction=folded(site.jurisdiction),
+        predicted_ms=round(prediction.total_ms, 3),
+        rtt_ms=round(prediction.rtt_ms, 3),
+        queue_ms=round(prediction.queue_ms, 3),
+        service_ms=round(prediction.service_ms, 3),
+        penalty_ms=round(prediction.penalty_ms, 3),
+        known_tokens=known_tokens,
+        breaker=candidate.breaker,
+        held=f"asked last for {candidate.rest_s:.1f} s" if candidate.rest_s else _metered_note(site),
+    )
+
+
+def _describe_removed(site: Eligibility) -> RemovedSite:
+    return RemovedSite(
+        site=short(site.site),
+        name=site.name,
+        is_local=site.is_local,
+        jurisdiction=folded(site.jurisdiction),
+        removed_by=site.removed.reason,
+    )

@@ -46,7 +46,7 @@ class ModelList(JsonObject):
     models: list[ListedVersion]
 
 
-class ModelState(JsonObject):
+class VersionState(JsonObject):
     """A version at the answering site."""
 
     name: str
@@ -56,7 +56,7 @@ class ModelState(JsonObject):
     reason: str = ""
 
 
-class LocalModel(ModelState):
+class LocalModel(VersionState):
     """A version that the site is to serve, or has unloaded, in its status."""
 
     digest: str

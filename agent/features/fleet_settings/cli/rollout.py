@@ -11,6 +11,7 @@ from agent.cli.shared.wave_tables import print_hold_hint, print_progress, print_
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.logic.catalog.settings_documents import SETTINGS, with_attempt, with_waiver
+from agent.wire.answers.waves import WaveProgress
 from agent.wire.catalog_documents import ATTEMPT_BITS, FleetSettings
 
 ROLLOUTS = "/1/settings/rollouts"
@@ -37,9 +38,10 @@ def status(args: argparse.Namespace) -> int:
         print(", ".join([f"settings.{row['name']}", *(text for text, is_so in states.items() if is_so)]))
         for warning in row["warnings"]:
             print(f"  WARNING: {clean(warning)}")
-        print_progress(row, ("stage", "why"), lambda site: (site["stage"], clean(site["reason"])))
-        print_hold_hint(row, f"atoll settings resume {row['name']}")
-        print_window_hint(row, f"atoll settings resume {row['name']} --now")
+        progress = WaveProgress.read(row)
+        print_progress(progress, ("stage", "why"), lambda site: (site.stage, clean(site.reason)))
+        print_hold_hint(progress, f"atoll settings resume {row['name']}")
+        print_window_hint(progress, f"atoll settings resume {row['name']} --now")
     return 0
 
 

@@ -31,6 +31,7 @@ from agent.logic.catalog.settings_documents import (
 )
 from agent.logic.identity.admin_names import admin_title
 from agent.logic.upgrades.settings_state import body_of, reported
+from agent.wire.answers.waves import WaveSite
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, FleetSettings
 from agent.wire.limits import SETTINGS_PER_SITE_MAX
@@ -146,10 +147,9 @@ class AdminSettings:
         if (part := machine.part(id_)) and (trial := reported(machine.progress, id_)):
             peers[me] = RolloutPeer(me, view.claims.name, "alive", trial)
             stage = Stage.WAITING if trial.waits_for_window else trial.stage
-            here = own_progress(part) | {
-                "stage": stage_word(stage, trial.gate),
-                "waiting": machine.why_waiting(id_) if stage in (Stage.WAITING, Stage.TRYING, Stage.PASSED) else "",
-            }
+            here = own_progress(part)
+            here.stage = stage_word(stage, trial.gate)
+            here.waiting = machine.why_waiting(id_) if stage in (Stage.WAITING, Stage.TRYING, Stage.PASSED) else ""
         trials = [peer.trial for peer in peers.values() if peer.trial]
         return {
             "name": body.name,
@@ -159,8 +159,7 @@ class AdminSettings:
             "healthy_s": body.healthy_s,
             "here": here,
             "checks": report_checks(body.rollout, trials, RESTART_P99_RATIO_MAX),
-            **wave_report(body.rollout, order_of(body), peers, _details, others=_silent(body, view)),
-        }
+        } | wave_report(body.rollout, order_of(body), peers, _add_details, others=_silent(body, view))
 
     async def _warnings(self, body: FleetSettings, view: SiteView, told: dict[str, list[str] | None]) -> list[str]:
         """What may be mistyped in the document's lists. That is no error, because such sites may join later.
@@ -265,12 +264,12 @@ def _content(body: FleetSettings) -> Json:
     return {"values": values, "selects": selects, "priority": body.priority}
 
 
-def _details(told: RolloutProgress) -> Json:
-    reason = "it waits for its maintenance window" if told.waits_for_window else ""
-    return {"stage": stage_word(told.stage, told.gate), "reason": reason}
+def _add_details(site: WaveSite, told: RolloutProgress) -> None:
+    site.stage = stage_word(told.stage, told.gate)
+    site.reason = "it waits for its maintenance window" if told.waits_for_window else ""
 
 
-def _silent(body: FleetSettings, view: SiteView) -> list[Json]:
+def _silent(body: FleetSettings, view: SiteView) -> list[WaveSite]:
     """Return rows for the sites that the document selects by their certificates, but that report nothing about it."""
     id_, found = attempt_id(body), []
     for site, member in view.members.items() if body.is_active else ():
@@ -280,12 +279,12 @@ def _silent(body: FleetSettings, view: SiteView) -> list[Json]:
         if selects_labels(body, claims.roles) and selects_place(body, place_of(claims), view.groups):
             is_older = not supports(member.record, Capability.SETTINGS)
             found.append(
-                {
-                    "name": claims.name,
-                    "presence": "alive" if member.state == "alive" else "away",
-                    "stage": "older" if is_older else "silent",
-                    "gate": "",
-                    "reason": "its version of Atoll takes no settings from the catalog" if is_older else "",
-                }
+                WaveSite(
+                    name=claims.name,
+                    presence="alive" if member.state == "alive" else "away",
+                    stage="older" if is_older else "silent",
+                    gate="",
+                    reason="its version of Atoll takes no settings from the catalog" if is_older else "",
+                )
             )
     return found

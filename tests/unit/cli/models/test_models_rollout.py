@@ -11,6 +11,7 @@ import pytest
 
 from agent.cli.shared.wave_tables import print_progress
 from agent.foundation.ids import Digest
+from agent.wire.answers.waves import WaveProgress
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Release, Rollout
 from agent.wire.documents.kinds import BODIES
 from tests.settings_documents import settings
@@ -286,7 +287,7 @@ def test_of_many_sites_the_stages_are_counted_and_late_ones_named(capsys: pytest
     wave = [site | {"name": f"shop-{number}"} for number in range(101)]
     wave[7]["stage"] = "trying"
     here = {"stage": "waiting", "reason": "", "waiting": "it waits for shop-9", "patience_left_s": 300}
-    print_progress({"waves": [wave], "late": ["shop-7"], "here": here}, (), lambda _: ())
+    print_progress(WaveProgress.read({"waves": [wave], "late": ["shop-7"], "here": here}), (), lambda _: ())
     printed = capsys.readouterr().out
     assert "it waits for shop-9; slow sites count as late in 5 min" in printed
     assert "100 passed, 1 trying" in printed

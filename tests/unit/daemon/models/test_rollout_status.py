@@ -8,6 +8,8 @@ from agent.daemon.models.rollout_status import AdminRollouts, add_reasons, add_v
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.rollout import RolloutPeer, RolloutState, SiteRollout, in_order, rollout_id
 from agent.logic.site.site import Site
+from agent.wire.answers.rollouts import ModelRollout
+from agent.wire.answers.waves import WaveSite
 from agent.wire.catalog_documents import Deployment, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Comparison, Gate, RolloutProgress, Stage
@@ -133,8 +135,8 @@ async def test_withheld_verdicts_are_asked_of_the_sites_that_are_there():
         return {"m:2": None if name == "bound" else "declined"}
 
     presences = {"paris": "alive", "bound": "alive", "off": "away"}
-    wave = [{"name": name, "presence": presence, "stage": "withheld"} for name, presence in presences.items()]
-    rollout = {"model": "m", "version": "2", "waves": [wave]}
+    wave = [WaveSite(name=name, presence=presence, stage="withheld") for name, presence in presences.items()]
+    rollout = ModelRollout(model="m", version="2", waves=[wave])
     await add_verdicts([rollout], SimpleNamespace(ask=ask))
     assert rollout["unanswered"] == [{"reason": "silent", "why": "it is offline", "sites": ["off"]}]
     assert [site["stage"] for site in wave] == ["declined", "withheld", "withheld"]

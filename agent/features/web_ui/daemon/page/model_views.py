@@ -176,7 +176,7 @@ class PageModels:
 
     async def model(self, name: str, find: str = "") -> Json:
         """See ``ModelViews.model``."""
-        rows = self._models.models(name)
+        rows: list[Json] = [*self._models.models(name)]
         if not rows:
             raise NotFound(f"there is no model {name!r:.80}", mend="it may have been removed")
         places = [place for row in rows for place in row["sites"] if find in place["name"]]
@@ -226,7 +226,7 @@ class PageModels:
     def _waive(self, present: Deployment) -> Deployment:
         if not (rows := self._rollouts.rollouts(present.model)):
             raise NotFound(f"{present.model} has no rollout")
-        return with_waiver(present, rows[0]["version"], rows[0]["previous"])
+        return with_waiver(present, rows[0].version, rows[0].previous)
 
     async def _former(self, present: Deployment) -> Deployment:
         """The deployment before, as ``atoll rollback`` finds it."""
