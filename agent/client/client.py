@@ -25,6 +25,7 @@ from agent.features.language.cli.encoder_requests import RERANK_PATH, embed_in_b
 from agent.features.streams.cli.counts import count_rows
 from agent.features.streams.cli.watch import newest_id, read_events
 from agent.foundation.errors import Unreachable, UsageError
+from agent.wire.answers.streams import CountPage
 
 if TYPE_CHECKING:
     from pandas import DataFrame, Series
@@ -213,7 +214,7 @@ class Client:
         if silent and not partial:
             raise Unreachable("the totals lack sites", why="; ".join(silent), mend="partial=True returns the others")
         warn(*(f"atoll: {site['site']}: {note}" for site in found["sites"] for note in site["notes"]))
-        return frames.counts(count_rows(found["sites"], found["silent"]))
+        return frames.counts(count_rows([CountPage.read(site) for site in found["sites"]], found["silent"]))
 
     def usage(self, *, partial: bool = False, **options: object) -> "DataFrame":
         """Return the rows of ``atoll usage``, with the report's other keys in ``attrs``.

@@ -381,13 +381,6 @@ class DatasetNames(TypedDict):
     names: list[str]
 
 
-class PersonDatasets(TypedDict):
-    """All data sets of a site, and those that may have persons: they name a ``person``, collect, or once did."""
-
-    names: list[str]
-    with_persons: list[str]
-
-
 class AccountWanted(TypedDict):
     """A job's id, and the name of its data set."""
 
@@ -439,28 +432,10 @@ class LearningWanted(TypedDict, total=False):
     history: str
 
 
-class LearningReport(TypedDict):
-    """A row for each data set that collects."""
-
-    datasets: list[Any]
-    unreported: NotRequired[list[str]]
-    """Data sets that should collect, but are not open."""
-
-
 class StreamsWanted(TypedDict):
     """Whether the asker can read null in the place of a withheld figure."""
 
     takes_null: bool
-
-
-class SiteStreams(TypedDict):
-    """``unmatched`` has the source of each stream that finds none at the site."""
-
-    site: str
-    streams: list[Any]
-    sinks: list[Any]
-    dropped: Any
-    unmatched: dict[str, str]
 
 
 class EventsWanted(TypedDict):
@@ -468,14 +443,6 @@ class EventsWanted(TypedDict):
 
     source: str
     stream: NotRequired[str]
-
-
-class LatestEvents(TypedDict):
-    """The last two are None where they are withheld."""
-
-    source: str
-    events: Any
-    utc_offset_s: Any
 
 
 class Packed(TypedDict):

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, Literal, TypeVar
 
 from agent.wire import question_types as types
+from agent.wire.answers.learning import LearningReport, PersonDatasets
+from agent.wire.answers.streams import CountPage, LatestEvents, SiteStreams
 from agent.wire.capability_levels import Capability
 
 Arguments = TypeVar("Arguments", bound=Mapping[str, Any])
@@ -130,14 +132,12 @@ PRIVACY_SUCCESSION = Question(
 )
 
 # Learning and streams. For samples and sources, the asked site's [remote_access] decides as well.
-LEARNING = Question("learning", types.LearningWanted, types.LearningReport, "members", "itemized", _SINCE_0_3)
-PERSON_DATASETS = Question(
-    "person-datasets", types.Nothing, types.PersonDatasets, "members", "no data", Capability.RECOVERY
-)
+LEARNING = Question("learning", types.LearningWanted, LearningReport, "members", "itemized", _SINCE_0_3)
+PERSON_DATASETS = Question("person-datasets", types.Nothing, PersonDatasets, "members", "no data", Capability.RECOVERY)
 SAMPLES = Question("samples", types.Json, types.Json, "members", "itemized", _SINCE_0_4)
-STREAMS = Question("streams", types.StreamsWanted, types.SiteStreams, "members", "itemized", _SINCE_0_3)
-COUNTS = Question("counts", types.Json, types.Json, "members", "itemized", _SINCE_0_4)
-LATEST_EVENTS = Question("latest-events", types.EventsWanted, types.LatestEvents, "members", "itemized", _SINCE_0_4)
+STREAMS = Question("streams", types.StreamsWanted, SiteStreams, "members", "itemized", _SINCE_0_3)
+COUNTS = Question("counts", types.Json, CountPage, "members", "itemized", _SINCE_0_4)
+LATEST_EVENTS = Question("latest-events", types.EventsWanted, LatestEvents, "members", "itemized", _SINCE_0_4)
 SOURCE = Question("source", types.Json, types.Json, "members", "itemized", _SINCE_0_4)
 
 QUESTIONS: Final[Mapping[str, Question[Any, Any]]] = {

@@ -5,6 +5,7 @@ import pytest
 
 from agent.client import frames
 from agent.features.streams.cli.counts import count_rows
+from agent.wire.answers.streams import CountPage
 
 
 @pytest.mark.parametrize(
@@ -25,7 +26,7 @@ def test_statistics_spell_columns_as_the_caller_does(options):
 def test_totals_keep_the_repeated_hour_apart_and_leave_gaps_empty():
     line = {"stream": "visitors", "source": "door", "kind": "line", "name": "entrance", "blind_s": 0}
     rows = [line | {"start": f"2026-10-25T02:00:00+0{zone}:00", "in": count} for zone, count in ((2, 5), (1, None))]
-    totals = frames.counts(count_rows([{"site": "lyon", "rows": rows, "withheld": []}], ["nice"]))
+    totals = frames.counts(count_rows([CountPage.read({"site": "lyon", "rows": rows, "withheld": []})], ["nice"]))
     assert totals["state"].tolist() == ["complete", "blind", "no answer"]
     assert totals["in"].isna().tolist() == [False, True, True]
     assert totals["hour"][:2].tolist() == [2, 2]

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile, is_zipfile
 
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 from agent.cli.shared.removal_warnings import warn_first
@@ -17,6 +17,7 @@ from agent.drivers.system.clock import wall_s
 from agent.features.learning.cli.device_log import AHEAD_S_MAX, NAMED_MAX, DeviceLog, LogFormat
 from agent.features.learning.cli.label_table import LabelTable
 from agent.features.learning.cli.labelled_export import write_export
+from agent.features.learning.logic.answers import KeyPage, Labelled, ListedSample, ReadingPage, SamplePage, Settled
 from agent.features.learning.logic.label_exports import read_export
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.text_file_encoding import decode_text
@@ -37,16 +38,16 @@ def export_samples(args: argparse.Namespace) -> int:
     if args.format and not args.labelled:
         raise UsageError("--format is for labelled samples", mend="add --labelled")
     # This skips all samples. If they are locked, it fails before an export is on record.
-    task = client.get(path, skip=str(1 << 62))["task"]
+    task = SamplePage.read(client.get(path, skip=str(1 << 62))).task
     if args.classes and not (args.labelled and task == "boxes"):
         raise UsageError("--classes numbers the classes of labelled boxes", mend="add --labelled, or leave it out")
     client.post(f"{path}/access", {"action": "exported"})
     if args.labelled:
         return _export_labelled(args, client, path)
-    samples: dict[str, Any] = {}
-    while some := client.get(path, skip=str(skip))["samples"]:
-        samples, skip = samples | {sample["id"]: sample for sample in some}, skip + len(some)
-    tasks = [{"data": {**sample["cells"], "sample": name}} for name, sample in samples.items() if not sample["file"]]
+    samples: dict[str, ListedSample] = {}
+    while some := SamplePage.read(client.get(path, skip=str(skip))).samples:
+        samples, skip = samples | {sample.id: sample for sample in some}, skip + len(some)
+    tasks = [{"data": {**(sample.cells or {}), "sample": name}} for name, sample in samples.items() if not sample.file]
     count = len(tasks)
     try:
         args.folder.mkdir(0o700, parents=True)
@@ -54,7 +55,7 @@ def export_samples(args: argparse.Namespace) -> int:
             (args.folder / TASKS).write_text(json.dumps(tasks, indent=1))
         for name, sample in () if tasks else samples.items():
             with suppress(NotFound):  # it has given way to a newer one
-                (args.folder / sample["file"]).write_bytes(b"".join(client.download(f"{path}/pictures/{name}")))
+                (args.folder / sample.file).write_bytes(b"".join(client.download(f"{path}/pictures/{name}")))
                 count += 1
     except OSError as error:
         raise unwritable(args.folder, error, "name a new directory") from None
@@ -67,22 +68,22 @@ def export_samples(args: argparse.Namespace) -> int:
 
 
 def _export_labelled(args: argparse.Namespace, client: AdminClient, path: str) -> int:
-    page = client.get(path, labelled_after="0")
-    samples = [*page["samples"]]
-    while page["next"] is not None:
-        page = client.get(path, labelled_after=str(page["next"]))
-        samples += page["samples"]
+    page = SamplePage.read(client.get(path, labelled_after="0"))
+    samples = [*page.samples]
+    while page.next is not None:
+        page = SamplePage.read(client.get(path, labelled_after=str(page.next)))
+        samples += page.samples
 
-    dataset = page | {"classes": args.classes or page["classes"]}
+    page.classes = args.classes or page.classes
 
     def picture_of(sample: str) -> bytes:
         return b"".join(client.download(f"{path}/pictures/{sample}"))
 
     try:
-        count = write_export(args.folder, dataset, samples, args.format or "", picture_of)
+        count = write_export(args.folder, page, samples, args.format or "", picture_of)
     except OSError as error:
         raise unwritable(args.folder, error, "name a new directory") from None
-    by_model = sum(sample["labeller"] == "model" for sample in samples)
+    by_model = sum(sample.labeller == "model" for sample in samples)
     if args.json:
         print_json({"samples": count, "model_labelled": by_model})
     else:
@@ -94,16 +95,16 @@ def _export_labelled(args: argparse.Namespace, client: AdminClient, path: str) -
 def import_labels(args: argparse.Namespace) -> int:
     """Take the labels of an export; none if any does not fit."""
     client, path = admin_client(args), f"/1/samples/{args.dataset}"
-    dataset, text = client.get(path), _text(args.file)
+    dataset, text = SamplePage.read(client.get(path)), _text(args.file)
     if args.key or args.label or not text.lstrip().startswith(("[", "{", "<")):
         return _import_table(args, text, dataset)
-    task = dataset["task"]
+    task = dataset.task
     found, count = read_export(text, task, has_empty=args.empty), 0
     for is_trial in (True, False):
         bodies = (
             {"labels": dict(some), "is_import": True, "is_trial": is_trial} for some in _batches(found.labels.items())
         )
-        count = sum(client.post(f"{path}/labels", body)["labelled"] for body in bodies)
+        count = sum(Labelled.read(client.post(f"{path}/labels", body)).labelled for body in bodies)
     unknown = found.foreign + len(found.labels) - count
     if args.json:
         print_json({"labelled": count, "unlabelled": found.unlabelled, "unknown": unknown})
@@ -119,19 +120,19 @@ def import_labels(args: argparse.Namespace) -> int:
     return int(not count)
 
 
-def _import_table(args: argparse.Namespace, text: str, dataset: Mapping[str, Any]) -> int:
+def _import_table(args: argparse.Namespace, text: str, dataset: SamplePage) -> int:
     client, path, key = admin_client(args), f"/1/samples/{args.dataset}", args.key or ""
 
     def rows() -> Iterator[list[Any]]:
-        page = client.get(f"{path}/keys", column=key)
-        yield from page["rows"]
-        while page["next"] is not None:
-            page = client.get(f"{path}/keys", column=key, after=str(page["next"]))
-            yield from page["rows"]
+        page = KeyPage.read(client.get(f"{path}/keys", column=key))
+        yield from page.rows
+        while page.next is not None:
+            page = KeyPage.read(client.get(f"{path}/keys", column=key, after=str(page.next)))
+            yield from page.rows
 
-    names = [args.label] if args.label else ["label", dataset["label_column"]]
-    table = LabelTable(text, args.file, key, names, dataset["classes"], args.decimal or "")
-    labels = table.joined(rows(), dataset["task"])
+    names = [args.label] if args.label else ["label", dataset.label_column]
+    table = LabelTable(text, args.file, key, names, dataset.classes, args.decimal or "")
+    labels = table.joined(rows(), dataset.task)
     count = _send_feedback(client, path, labels)
     unknown = table.unknown + len(labels) - count
     if args.json:
@@ -150,22 +151,20 @@ def import_log(args: argparse.Namespace) -> int:
     """Label the readings in the periods of a log; none if any line is unclear."""
     client, path = admin_client(args), f"/1/samples/{args.dataset}"
     source = args.source or "*"
-    dataset, page = client.get(path), client.get(f"{path}/readings", source=source)
+    dataset, page = SamplePage.read(client.get(path)), ReadingPage.read(client.get(f"{path}/readings", source=source))
     _check_log_options(args, page)
     form = LogFormat(**{option: value for option, value in vars(args).items() if option in LogFormat._fields})
-    log = DeviceLog(
-        read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, wall_s(), dataset["label_column"]
-    )
+    log = DeviceLog(read_spreadsheet_text(args.file, FILE_BYTES_MAX), args.file, form, wall_s(), dataset.label_column)
     complete_until = form.end_of_log(args.complete_until) if args.complete_until else 0.0
     readings, sources = _read_readings(client, path, source, page)
     devices = {device for device, *_ in readings}
     renamed = log.match_devices(devices, skip_unknown=args.skip_unknown)
-    labels, periods = log.joined(readings, dataset["task"]), log.list_periods(devices)
+    labels, periods = log.joined(readings, dataset.task), log.list_periods(devices)
     shared = {} if args.source else _find_shared_names(sources, {device for device, *_ in periods})
     warn_first(args, _log_warnings(args, page, shared, complete_until))
     count = _send_feedback(client, path, labels)
     unknown = sorted(log.lines - {line for *_, line, _ in labels})
-    is_remembered = periods and page["silence"] and dataset["task"] == "class" and "sources" in page
+    is_remembered = periods and page.silence and dataset.task == "class" and page.sources is not None
     if is_remembered:
         client.post(f"{path}/periods", {"periods": periods, "source": source})
     settled = _settle_readings(client, path, readings, complete_until) if args.complete_until else 0
@@ -181,29 +180,29 @@ def import_log(args: argparse.Namespace) -> int:
     if unknown:
         _print_unknown_lines(unknown, is_remembered=bool(is_remembered))
     if args.complete_until:
-        print(f"{settled} readings have become samples; those without a report are {page['silence']!r}.")
-    elif page["silence"]:
+        print(f"{settled} readings have become samples; those without a report are {page.silence!r}.")
+    elif page.silence:
         print("Jobs get new readings after feedback_days, or immediately with --complete-until.")
     return exit_code
 
 
-def _check_log_options(args: argparse.Namespace, page: Json) -> None:
+def _check_log_options(args: argparse.Namespace, page: ReadingPage) -> None:
     """Refuse options that the agent or the dataset does not support."""
-    if args.source and "sources" not in page:
+    if args.source and page.sources is None:
         raise UsageError("the agent is older than this command, and knows no --source", mend="restart or upgrade it")
-    if args.complete_until and not page["silence"]:
+    if args.complete_until and not page.silence:
         mend = "set its `silence` to that label, and run atoll reload"
         raise UsageError(f"dataset {args.dataset} has no label for readings that nobody reports", mend=mend)
 
 
 def _log_warnings(
-    args: argparse.Namespace, page: Json, shared: Mapping[str, list[str]], complete_until: float
+    args: argparse.Namespace, page: ReadingPage, shared: Mapping[str, list[str]], complete_until: float
 ) -> list[str]:
     warnings = [_describe_shared_name(*named) for named in [*shared.items()][:NAMED_MAX]]
     if complete_until > wall_s() + AHEAD_S_MAX:
         warnings.append(
             f"--complete-until {args.complete_until} is in the future, so all readings up to now that the log does not"
-            f" mention get the label {page['silence']!r}; check the date"
+            f" mention get the label {page.silence!r}; check the date"
         )
     return warnings
 
@@ -212,7 +211,7 @@ def _settle_readings(client: AdminClient, path: str, readings: Sequence[Any], un
     """Turn the readings before ``until`` into samples; returns how many have become one."""
     due = [sample_id for _, at, sample_id, *_ in readings if sample_id and at < until]
     bodies = [{"ids": ids, "until": until} for ids in _batches(due)]
-    return sum(client.post(f"{path}/settle", body)["settled"] for body in bodies)
+    return sum(Settled.read(client.post(f"{path}/settle", body)).settled for body in bodies)
 
 
 def _print_unknown_lines(lines: Sequence[int], *, is_remembered: bool) -> None:
@@ -222,13 +221,13 @@ def _print_unknown_lines(lines: Sequence[int], *, is_remembered: bool) -> None:
         print("The site remembers them, and labels their readings if those arrive later.")
 
 
-def _read_readings(client: AdminClient, path: str, source: str, page: Json) -> tuple[list[Any], list[Any]]:
+def _read_readings(client: AdminClient, path: str, source: str, page: ReadingPage) -> tuple[list[Any], list[Any]]:
     """Return the ``rows`` and the ``sources`` of this page and all later ones."""
-    readings, sources = [*page["rows"]], [*page.get("sources", ())]
-    while page["next"] is not None:
-        page = client.get(f"{path}/readings", after=str(page["next"]), source=source)
-        readings += page["rows"]
-        sources += page.get("sources", ())
+    readings, sources = [*page.rows], [*(page.sources or ())]
+    while page.next is not None:
+        page = ReadingPage.read(client.get(f"{path}/readings", after=str(page.next), source=source))
+        readings += page.rows
+        sources += page.sources or ()
     return readings, sources
 
 
@@ -252,7 +251,7 @@ def _send_feedback(client: AdminClient, path: str, labels: list[list[Any]]) -> i
     for batch in _batches(labels):
         client.post(f"{path}/feedback", {"labels": batch, "is_trial": True})
     bodies = ({"labels": batch, "is_trial": False} for batch in _batches(labels))
-    return sum(client.post(f"{path}/feedback", body)["labelled"] for body in bodies)
+    return sum(Labelled.read(client.post(f"{path}/feedback", body)).labelled for body in bodies)
 
 
 def _text(file: Path) -> str:

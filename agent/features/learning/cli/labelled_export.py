@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import chain
@@ -11,28 +11,29 @@ from typing import Any
 
 from agent.cli.shared.client import Json
 from agent.cli.shared.csv_tables import csv_text
+from agent.features.learning.logic.answers import ListedSample, SamplePage
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.bundles.column_kinds import column_name
 
 
 def write_export(
-    folder: Path, dataset: Mapping[str, Any], samples: Sequence[Json], wanted: str, picture_of: Callable[[str], bytes]
+    folder: Path, dataset: SamplePage, samples: Sequence[ListedSample], wanted: str, picture_of: Callable[[str], bytes]
 ) -> int:
     """Fill a new folder, and return the number of its samples. ``wanted``: the format; empty: the usual one."""
-    formats = _list_formats(dataset["task"], samples)
+    formats = _list_formats(dataset.task, samples)
     chosen = wanted or formats[0]
     if samples and chosen not in formats:
         raise UsageError(f"these samples cannot be written as {chosen}", mend=f"choose {' or '.join(formats)}")
     if chosen in ("coco", "yolo"):
-        _require_listed(dataset["classes"], samples)
+        _require_listed(dataset.classes, samples)
 
     folder.mkdir(0o700, parents=True)
     exported = []
     for sample in samples:
         with suppress(NotFound):  # it has given way to a newer one
-            if sample["file"]:
-                parent = str(sample["label"]) if chosen == "folders" else "images"
-                _write(folder, f"{parent}/{sample['file']}", picture_of(sample["id"]))
+            if sample.file:
+                parent = str(sample.label) if chosen == "folders" else "images"
+                _write(folder, f"{parent}/{sample.file}", picture_of(sample.id))
             exported.append(sample)
 
     files = _format_labels(dataset, exported, chosen)
@@ -42,34 +43,34 @@ def write_export(
     return len(exported)
 
 
-def _list_formats(task: str, samples: Sequence[Json]) -> Sequence[str]:
+def _list_formats(task: str, samples: Sequence[ListedSample]) -> Sequence[str]:
     """Return the formats that can hold these samples, the usual one first."""
     if task == "boxes":
         return ("coco", "yolo")
-    if any(sample["file"] for sample in samples):
+    if any(sample.file for sample in samples):
         return ("folders",)
     return ("csv", "jsonl")
 
 
-def _format_labels(dataset: Mapping[str, Any], samples: Sequence[Json], chosen: str) -> dict[str, str]:
+def _format_labels(dataset: SamplePage, samples: Sequence[ListedSample], chosen: str) -> dict[str, str]:
     """Return the text of each file with labels, by its name."""
     if chosen == "coco":
-        return _coco(samples, dataset["classes"])
+        return _coco(samples, dataset.classes)
     if chosen == "yolo":
-        return _yolo(samples, dataset["classes"])
+        return _yolo(samples, dataset.classes)
     if chosen == "folders":  # their names are the labels
         return {}
-    rows = [_make_row(sample, dataset["label_column"]) for sample in samples]
+    rows = [_make_row(sample, dataset.label_column) for sample in samples]
     if chosen == "jsonl":
         return {"labelled.jsonl": "".join(json.dumps(row) + "\n" for row in rows)}
     return {f"labelled.{chosen}": _format_csv(rows)}
 
 
-def _require_listed(listed: Sequence[str], samples: Sequence[Json]) -> None:
+def _require_listed(listed: Sequence[str], samples: Sequence[ListedSample]) -> None:
     """The numbers of classes must not depend on the samples, so that the exports of several sites can be joined."""
     used: set[str] = set()
     for sample in samples:
-        used.update(box["label"] for box in sample["label"])
+        used.update(box["label"] for box in sample.label)
     unlisted = sorted(used.difference(listed))
     if unlisted:
         raise UsageError(
@@ -86,15 +87,24 @@ def _write(folder: Path, name: str, content: bytes) -> None:
     path.write_bytes(content)
 
 
-def _provenance(sample: Json) -> str:
+def _provenance(sample: ListedSample) -> str:
     """Kept apart from the data, where a job would take it for features."""
-    told = {key: sample[key] for key in ("id", "labeller", "request", "row", "keys", "source", "version")}
-    return json.dumps(told | {"at": datetime.fromtimestamp(sample["at"], UTC).isoformat()}) + "\n"
+    told = {
+        "id": sample.id,
+        "labeller": sample.labeller,
+        "request": sample.request,
+        "row": sample.row,
+        "keys": sample.keys_,
+        "source": sample.source,
+        "version": sample.version,
+        "at": datetime.fromtimestamp(sample.at, UTC).isoformat(),
+    }
+    return json.dumps(told) + "\n"
 
 
-def _make_row(sample: Json, label_column: str) -> Json:
-    row = {column_name(name): cell for name, cell in sample["cells"].items()}
-    row[column_name(label_column)] = sample["label"]
+def _make_row(sample: ListedSample, label_column: str) -> Json:
+    row = {column_name(name): cell for name, cell in (sample.cells or {}).items()}
+    row[column_name(label_column)] = sample.label
     return row
 
 
@@ -117,13 +127,13 @@ def _flatten_cell(cell: Any) -> Any:
     return cell
 
 
-def _coco(samples: Sequence[Json], classes: Sequence[str]) -> dict[str, str]:
+def _coco(samples: Sequence[ListedSample], classes: Sequence[str]) -> dict[str, str]:
     images = list[Json]()
     annotations = list[Json]()
     for number, sample in enumerate(samples, 1):
-        size = {"width": sample["width"], "height": sample["height"]}
-        images.append({"id": number, "file_name": f"images/{sample['file']}", **size})
-        for box in sample["label"]:
+        size = {"width": sample.width, "height": sample.height}
+        images.append({"id": number, "file_name": f"images/{sample.file}", **size})
+        for box in sample.label:
             left, top, right, bottom = box["box"]
             width = round(right - left, 2)
             height = round(bottom - top, 2)
@@ -134,15 +144,15 @@ def _coco(samples: Sequence[Json], classes: Sequence[str]) -> dict[str, str]:
     return {"annotations.json": json.dumps(content)}
 
 
-def _yolo(samples: Sequence[Json], classes: Sequence[str]) -> dict[str, str]:
+def _yolo(samples: Sequence[ListedSample], classes: Sequence[str]) -> dict[str, str]:
     # Ultralytics demands `val`; its own small data sets also name one folder twice.
     files = {"data.yaml": f"train: images\nval: images\nnames: {json.dumps([*classes], ensure_ascii=False)}\n"}
     for sample in samples:
         lines = []
-        sizes = (sample["width"], sample["height"]) * 2
-        for box in sample["label"]:
+        sizes = (sample.width, sample.height) * 2
+        for box in sample.label:
             left, top, right, bottom = (edge / size for edge, size in zip(box["box"], sizes, strict=True))
             shares = ((left + right) / 2, (top + bottom) / 2, right - left, bottom - top)
             lines.append(f"{classes.index(box['label'])} {' '.join(f'{share:.6f}' for share in shares)}\n")
-        files[f"labels/{Path(sample['file']).stem}.txt"] = "".join(lines)
+        files[f"labels/{Path(sample.file).stem}.txt"] = "".join(lines)
     return files

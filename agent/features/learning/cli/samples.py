@@ -5,14 +5,15 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
-from typing import Any
 
 from agent.cli.shared.browser_link import open_page
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_unanswered
+from agent.features.learning.logic.answers import DatasetSites, Forgotten, OwnData
 from agent.features.privacy.cli.privacy_tables import budget_lines
 from agent.foundation.errors import AtollError
+from agent.wire.answers.status import Status
 
 CONDITIONS = (
     "all",
@@ -36,7 +37,7 @@ NOT_FOUND = (
 def label(args: argparse.Namespace) -> int:
     """Open the labelling view of a data set."""
     client = admin_client(args)
-    is_elsewhere = args.site and args.site != client.get("/1/status")["name"]
+    is_elsewhere = args.site and args.site != Status.read(client.get("/1/status")).name
     dataset = f"{args.dataset}@{args.site}" if is_elsewhere else args.dataset
     # This fails here, and not in the browser, if it does not collect. It skips all samples, so none counts as viewed.
     client.get(f"/1/samples/{dataset}", skip=str(1 << 62))
@@ -63,29 +64,29 @@ def read_conditions(args: argparse.Namespace) -> Json:
 def forget(args: argparse.Namespace) -> int:
     """Delete the samples that meet all given conditions."""
     body = read_conditions(args)
-    done = admin_client(args).post(f"/1/samples/{args.dataset}/forget", body, timeout_s=UPLOAD_TIMEOUT_S)
-    if warning := done.get("warning"):
-        print(f"atoll: WARNING: {clean(warning)}", file=sys.stderr)
-    has_matched = done["forgotten"] != 0 or any(
-        map(done.get, ("waiting", "in_memory", "forgotten_elsewhere", "events"))
+    done = Forgotten.read(
+        admin_client(args).post(f"/1/samples/{args.dataset}/forget", body, timeout_s=UPLOAD_TIMEOUT_S)
     )
-    if "published" in done:  # a person is named, and the agent is not of an older release
+    if warning := done.warning:
+        print(f"atoll: WARNING: {clean(warning)}", file=sys.stderr)
+    has_matched = done.forgotten != 0 or any((done.waiting, done.in_memory, done.forgotten_elsewhere, done.events))
+    if done.published is not None:  # a person is named, and the agent is not of an older release
         ledgers = admin_client(args).get("/1/privacy")["datasets"]
-        done = {**done, "ledger": next((ledger for ledger in ledgers if ledger["dataset"] == args.dataset), None)}
+        done.ledger = next((ledger for ledger in ledgers if ledger["dataset"] == args.dataset), None)
         # The erasure is done, so it is reported even if the agent is too old for this question, or has stopped.
         with suppress(AtollError):
-            done["other_sites"] = admin_client(args).get("/1/dataset-sites", dataset=args.dataset)
-    own = done.get("own_data", {})
-    may_stay = done.get("unsearchable") or done.get("unclear_events") or own.get("rows")
-    may_stay = may_stay or done.get("similar") or own.get("is_complete") is False
-    was_found = has_matched or done.get("was_found")
+            done.other_sites = DatasetSites.read(admin_client(args).get("/1/dataset-sites", dataset=args.dataset))
+    own = done.own_data
+    may_stay = done.unsearchable or done.unclear_events or done.similar or (own and (own.rows or not own.is_complete))
+    was_found = has_matched or done.was_found
     if args.json:
         print_json(done)
     else:
         _print_forgotten(args, done, has_matched=has_matched)
         _print_left(args, done)
-        _print_other_sites(args.dataset, done.get("other_sites", {}))
-        if erasure := done.get("erasure"):
+        if done.other_sites:
+            _print_other_sites(args.dataset, done.other_sites)
+        if erasure := done.erasure:
             is_completed = was_found and not (may_stay or args.dry_run)
             print(f"This {'completes' if is_completed else 'is'} erasure {erasure} of the audit report.")
     if args.person is None:
@@ -105,51 +106,51 @@ def release(args: argparse.Namespace) -> int:
     return 0
 
 
-def _print_forgotten(args: argparse.Namespace, done: Mapping[str, Any], *, has_matched: bool) -> None:
+def _print_forgotten(args: argparse.Namespace, done: Forgotten, *, has_matched: bool) -> None:
     verb = "Would forget" if args.dry_run else "Forgot"
-    count = done["forgotten"]
+    count = done.forgotten
     if count is None:
         print(f"{verb} all samples of {args.dataset}.")
     elif has_matched:
-        total = count + done["left"]
-        print(f"{verb} {count} of {total} samples of {args.dataset}, {done['labelled']} with a label.")
-    elif done.get("was_repeated"):
+        total = count + done.left
+        print(f"{verb} {count} of {total} samples of {args.dataset}, {done.labelled} with a label.")
+    elif done.was_repeated:
         print(f"The site has already erased this person from the restored samples of {args.dataset}.")
-    elif not done.get("own_data", {}).get("is_all_data"):
+    elif not (done.own_data and done.own_data.is_all_data):
         print(f"Nothing matched: no sample or waiting request of {args.dataset} meets the conditions.")
-    waiting = done.get("waiting") or done.get("in_memory")
+    waiting = done.waiting or done.in_memory
     if waiting:
         print(f"{verb} {waiting} rows that wait for feedback.")
-    for name, copies in done.get("forgotten_elsewhere", {}).items():
+    for name, copies in (done.forgotten_elsewhere or {}).items():
         print(f"{verb} {copies} rows in dataset {name} too.")
-    events = done.get("events")
+    events = done.events
     if events:
-        print(f"{verb} {events} events of streams, of which {done['undelivered_events']} had not reached their sink.")
-    if "not_reached" in done:  # else the agent is of an older release
+        print(f"{verb} {events} events of streams, of which {done.undelivered_events} had not reached their sink.")
+    if done.not_reached is not None:  # else the agent is of an older release
         verb = "Would empty" if args.dry_run else "Emptied"
         print(f"{verb} the logs of models, and of the jobs on these samples.")
 
 
-def _print_other_sites(dataset: str, found: Json) -> None:
-    if sites := found.get("sites"):
+def _print_other_sites(dataset: str, found: DatasetSites) -> None:
+    if sites := found.sites:
         names = abridged(sites, ROWS_MAX)
         print(f"ONLY THIS SITE: {dataset} is also at {names}. Run the command there too, or add --fleet.")
-    if sites := found.get("with_other_datasets"):
-        print(f"ONLY THIS SITE: other datasets may have the person at {abridged(sites, ROWS_MAX)}. Add --fleet.")
+    if others := found.with_other_datasets:
+        print(f"ONLY THIS SITE: other datasets may have the person at {abridged(others, ROWS_MAX)}. Add --fleet.")
     print_unanswered(found, f"UNKNOWN whether {dataset} is also at")
 
 
-def _print_own_data(own: Mapping[str, Any]) -> None:
-    table = f"the query on {own['path']}" if own["has_query"] else own["path"]
-    if own["rows"]:
-        print(f"NOT COMPLETE: {table} still has {own['rows']} rows of this person, and jobs go on using them.")
+def _print_own_data(own: OwnData) -> None:
+    table = f"the query on {own.path}" if own.has_query else own.path
+    if own.rows:
+        print(f"NOT COMPLETE: {table} still has {own.rows} rows of this person, and jobs go on using them.")
         print("  Atoll never changes your own data. Delete the rows there, then run this command again.")
-    elif own["rows"] is None:
+    elif own.rows is None:
         print(f"NOT COMPLETE: {table} cannot be read, or lacks the column of the key; see atoll doctor.")
-    elif similar := own.get("similar"):
+    elif similar := own.similar:
         print(f"NOT COMPLETE: {similar} rows of {table} have this key with other punctuation or leading zeros.")
         print("  If they are this person's, run this command again with the key as it is written there.")
-    elif own["is_complete"]:
+    elif own.is_complete:
         print(f"Searched {table}: no row has this key.")
     else:
         print(f"NOT COMPLETE: no row of {table} has this key, but some lines have no key or are damaged.")
@@ -164,27 +165,27 @@ def _print_earlier_uses(ledger: Json, published: Mapping[str, str]) -> None:
     print(*budget_lines(ledger), sep="\n")
 
 
-def _print_left(args: argparse.Namespace, done: Mapping[str, Any]) -> None:
-    rows = done.get("unsearchable")
+def _print_left(args: argparse.Namespace, done: Forgotten) -> None:
+    rows = done.unsearchable
     if rows:
         lacking = f"the column {args.where[0]}" if args.where else "the key of a person"
         print(f"NOT COMPLETE: {rows} rows lack {lacking}, so they cannot be searched.")
         print("  Forget them by --request, or all of them by adding --unsearchable.")
-    if similar := done.get("similar"):
+    if similar := done.similar:
         print(f"NOT COMPLETE: {similar} rows have this key with other punctuation, accents or leading zeros.")
         print("  Add --similar erase if they are this person's, or else --similar keep.")
-    events = done.get("unclear_events")
+    events = done.unclear_events
     if events:
         print(f"NOT COMPLETE: {events} events of streams have another spelling of the key, or its number in a text.")
         print("  Add --similar for spellings. Forget the numbers of a source by adding --source NAME --unsearchable.")
-    if done.get("own_data"):
-        _print_own_data(done["own_data"])
-    ledger = done.get("ledger")
+    if done.own_data:
+        _print_own_data(done.own_data)
+    ledger = done.ledger
     if ledger and (ledger["accounts"] or ledger["is_in_doubt"]):
-        _print_earlier_uses(ledger, done["published"])
+        _print_earlier_uses(ledger, done.published or {})
 
     print("This does not reach:")
-    for dataset, count in done.get("left_elsewhere", {}).items():
+    for dataset, count in (done.left_elsewhere or {}).items():
         print(f"  - {count} such rows in dataset {dataset}")
-    for place in done.get("not_reached", ["trained models"]):
+    for place in ["trained models"] if done.not_reached is None else done.not_reached:
         print(f"  - {place}")

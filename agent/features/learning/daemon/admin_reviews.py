@@ -9,8 +9,10 @@ from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.features.learning.daemon.admin_samples import require_collecting
 from agent.features.learning.daemon.supervisor import LearningSupervisor
+from agent.features.learning.logic.answers import Review
 from agent.features.learning.logic.learning_routes import REVIEW_PATH
 from agent.logic.audit.sample_access import Action
+from agent.wire.answers.learning import ComparedVersions
 
 
 class AdminReviews:
@@ -29,8 +31,8 @@ class AdminReviews:
     async def _show(self, request: web.Request) -> web.Response:
         name = request.match_info["name"]
         require_collecting(self._core.settings, name)
-        review = await self._supervisor.call("GET", REVIEW_PATH.format(name=name))
-        if review["disputes"] or review["lost_alarms"]:
+        review = Review.read(await self._supervisor.call("GET", REVIEW_PATH.format(name=name)))
+        if review.disputes or review.lost_alarms:
             await self._access.record_read(await requester_of(request), name, "viewed")
         return answer(review)
 
@@ -39,8 +41,8 @@ class AdminReviews:
         require_collecting(self._core.settings, name)
         path = REVIEW_PATH.format(name=name)
         # A trial comes first, so that a verdict which is refused leaves no entry.
-        trial = await self._supervisor.call("POST", path, {**body, "is_trial": True})
-        detail = f"{trial['model']}:{trial['version']} against {trial['served']}"
+        trial = ComparedVersions.read(await self._supervisor.call("POST", path, {**body, "is_trial": True}))
+        detail = f"{trial.model}:{trial.version} against {trial.served}"
         action: Action = "accepted" if body["is_accepted"] else "declined"
         await self._access.record(await requester_of(request), name, action, detail)
-        return answer(await self._supervisor.call("POST", path, body))
+        return answer(ComparedVersions.read(await self._supervisor.call("POST", path, body)))

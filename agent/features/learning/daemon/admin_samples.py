@@ -24,6 +24,15 @@ from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.features.learning.daemon.comparisons import sample_origins
 from agent.features.learning.daemon.supervisor import LearningSupervisor
+from agent.features.learning.logic.answers import (
+    CountsByDataset,
+    Forgotten,
+    Labelled,
+    ListedSample,
+    SampleCounts,
+    SamplePage,
+    Settled,
+)
 from agent.features.learning.logic.learning_routes import SampleRoute
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, StoreFault, UsageError
 from agent.logic.bundles.column_kinds import column_name
@@ -33,8 +42,6 @@ from agent.wire.questions import SAMPLES
 LABEL_VIEW = View("label", "Label", "label.js", "labeller", position=45, group="Train")
 SENT_BYTES_MAX = 16 << 10
 """Of a list for another site, beyond its first sample: a minute's work, so that little leaves that nobody looks at."""
-_COUNTS_FOR_LABELLERS = ("model", "samples", "labelled", "model_labelled")
-_HIDDEN_FROM_LABELLERS = ("request", "body_id", "keys")
 
 
 class AdminSamples:
@@ -93,8 +100,8 @@ class AdminSamples:
             case {"labeller": str(labeller), "skip": str(skip)}:
                 path = SampleRoute.LIST.path.format(name=name)
                 query = urlencode({"labeller": labeller, "skip": skip})
-                content = await self._listed(requester, name, f"{path}?{query}")
-                samples = content["samples"]
+                content = page = await self._listed(requester, name, f"{path}?{query}")
+                samples = page.samples
                 if not samples:
                     return content
                 running_bytes = accumulate(len(orjson.dumps(sample)) for sample in samples[1:])
@@ -107,7 +114,7 @@ class AdminSamples:
         await access.record_sending(requester, f"samples of {name}", origins, content)
         return content
 
-    def _list_datasets_for_site(self) -> Json:
+    def _list_datasets_for_site(self) -> dict[str, SampleCounts]:
         """Return the counts of each data set whose samples the asking site may get."""
         settings = self._core.settings
         status = self._supervisor.status
@@ -121,9 +128,9 @@ class AdminSamples:
                 counts[name] = self._counts_of(name)
         return counts
 
-    def _origins_of(self, name: str, sample: Json) -> list[Origin]:
-        origins = [Origin(**fields | {"residency": tuple(fields["residency"])}) for fields in sample["derives_from"]]
-        origins += [origin for origin in source_origins(self._core.settings) if origin.name == sample["source"]]
+    def _origins_of(self, name: str, sample: ListedSample) -> list[Origin]:
+        origins = [Origin(**fields | {"residency": tuple(fields["residency"])}) for fields in sample.derives_from]
+        origins += [origin for origin in source_origins(self._core.settings) if origin.name == sample.source]
         if not (origins or self._core.settings.datasets[name].residency):
             what = f"dataset {name} has samples of an earlier release, which did not record where they may be"
             raise Refused(what, mend="give the dataset a residency")
@@ -137,8 +144,11 @@ class AdminSamples:
         requester, arguments = await self._requester(request), arguments | {"dataset": name}
         return await self._access.ask_for(requester, self._core.questions, site, SAMPLES, arguments)
 
-    def _counts_of(self, name: str) -> Json:
-        return {key: self._supervisor.status["datasets"][name][key] for key in _COUNTS_FOR_LABELLERS}
+    def _counts_of(self, name: str) -> SampleCounts:
+        status = SampleCounts.read(self._supervisor.status["datasets"][name])
+        return SampleCounts(
+            model=status.model, samples=status.samples, labelled=status.labelled, model_labelled=status.model_labelled
+        )
 
     async def _counts(self, request: web.Request) -> web.Response:
         requester, datasets = await requester_of(request), self._supervisor.status["datasets"]
@@ -147,26 +157,28 @@ class AdminSamples:
             datasets = {f"{name}@{site}": counts for name, counts in found.items()}
         elif not requester.is_admin:
             datasets = {name: self._counts_of(name) for name in datasets}
-        return answer({"datasets": {name: row for name, row in datasets.items() if requester.dataset in ("", name)}})
+        return answer(
+            CountsByDataset(datasets={name: row for name, row in datasets.items() if requester.dataset in ("", name)})
+        )
 
     async def _list(self, request: web.Request) -> web.Response:
         query = request.query
         if listed := await self._ask_other_site(
             request, labeller=query.get("labeller", ""), skip=query.get("skip", "0")
         ):
-            return answer(listed)
+            return answer(SamplePage.read(listed))
         name, requester = await self._admit(request)
         return answer(await self._listed(requester, name, request.raw_path))
 
-    async def _listed(self, requester: Requester, name: str, path: str) -> Json:
-        listed: Json = await self._supervisor.call("GET", path)
-        if listed["samples"]:
+    async def _listed(self, requester: Requester, name: str, path: str) -> SamplePage:
+        listed = SamplePage.read(await self._supervisor.call("GET", path))
+        if listed.samples:
             await self._access.record_read(requester, name, "viewed")
         person = column_name(self._core.settings.datasets[name].person)
-        for sample in () if requester.is_admin else listed["samples"]:
-            sample.update(dict.fromkeys(_HIDDEN_FROM_LABELLERS))
-            if sample["cells"]:
-                sample["cells"] = {key: cell for key, cell in sample["cells"].items() if column_name(key) != person}
+        for sample in () if requester.is_admin else listed.samples:
+            sample.request = sample.body_id = sample.keys_ = None
+            if sample.cells:
+                sample.cells = {key: cell for key, cell in sample.cells.items() if column_name(key) != person}
         return listed
 
     async def _picture(self, request: web.Request) -> web.Response:
@@ -184,7 +196,7 @@ class AdminSamples:
         if "@" in request.match_info["name"] and (
             done := await self._ask_other_site(request, **await read_object(request, ("labels",)))
         ):
-            return answer(done)
+            return answer(Labelled.read(done))
         return await self._label(request)
 
     async def _label(self, request: web.Request) -> web.Response:
@@ -192,14 +204,14 @@ class AdminSamples:
         body = await read_object(request, ("labels", "is_import", "is_trial") if requester.is_admin else ("labels",))
         return answer(await self._store_labels(requester, name, request.raw_path, body))
 
-    async def _store_labels(self, requester: Requester, name: str, path: str, body: Mapping[str, Any]) -> Json:
+    async def _store_labels(self, requester: Requester, name: str, path: str, body: Mapping[str, Any]) -> Labelled:
         # A trial comes first, so that labels which are refused leave no entry.
-        done: Json = await self._supervisor.call("POST", path, {**body, "is_trial": True})
+        done = Labelled.read(await self._supervisor.call("POST", path, {**body, "is_trial": True}))
         if not body.get("is_trial") and (labels := body.get("labels")):
-            is_single = len(labels) == done["labelled"] == 1
+            is_single = len(labels) == done.labelled == 1
             detail = f"sample {next(iter(labels))}" if is_single else f"{len(labels)} labels"
             await self._access.record(requester, name, "labelled", detail)
-            done = await self._supervisor.call("POST", path, body)
+            done = Labelled.read(await self._supervisor.call("POST", path, body))
         return done
 
     async def _record_copy(self, request: web.Request) -> web.Response:
@@ -222,7 +234,7 @@ class AdminSamples:
         name, requester = await self._admit(request)
         body = await read_object(request, ("ids", "until"))
         await self._access.record(requester, name, "labelled", f"{len(body.get('ids', ()))} readings by a complete log")
-        return answer(await self._supervisor.call("POST", request.raw_path, body))
+        return answer(Settled.read(await self._supervisor.call("POST", request.raw_path, body)))
 
     async def _release(self, request: web.Request) -> web.Response:
         name, requester = request.match_info["name"], await self._requester(request)
@@ -257,24 +269,25 @@ class AdminSamples:
         async with self._record_failure(requester, name, progress.fail, (Busy,) if is_erasing_person else ()):
             found = await erasure.count(name, conditions)
         stays = await erasure.what_stays(name, conditions)
-        details = {name: await progress.begin(found | stays, is_trial=is_trial)}
-        details |= {
-            other: progress.describe_count(count) for other, count in found.get("forgotten_elsewhere", {}).items()
-        }
+        found = Forgotten.merge(found, stays)
+        details = {name: await progress.begin(found, is_trial=is_trial)}
+        details |= {other: progress.describe_count(count) for other, count in (found.forgotten_elsewhere or {}).items()}
 
         async def record() -> None:
             for dataset, detail in details.items():
                 await self._access.record(requester, dataset, "searched" if is_trial else "forgot", detail)
 
-        async def erase() -> Json:
+        async def erase() -> Forgotten:
             # The first entry alone would prove an erasure that has failed.
             async with self._record_failure(requester, name, progress.fail, (AtollError,)):
                 done = await erasure.forget(name, conditions)
-                return done | await erasure.forget_events(name, conditions, is_trial=False)
+                done.update(await erasure.forget_events(name, conditions, is_trial=False))
+                return done
 
         if is_trial:
             await record()
-            return answer(progress.result(found | stays | await erasure.forget_events(name, conditions, is_trial=True)))
+            found.update(await erasure.forget_events(name, conditions, is_trial=True))
+            return answer(progress.result(found))
         try:
             await record()
         except StoreFault:
@@ -282,10 +295,12 @@ class AdminSamples:
             await record()
         else:
             done = await erase()
-        events = f"{done['events']} events of streams" if done.get("events") else ""
-        for outcome in filter(None, (events, await progress.end(done | stays))):
+        done = Forgotten.merge(done, stays)
+        events = f"{done.events} events of streams" if done.events else ""
+        for outcome in filter(None, (events, await progress.end(done))):
             await self._access.record(requester, name, "forgot", outcome)
-        return answer(progress.result(done | stays | {"warning": await self._core.notes.publish() or None}))
+        done.warning = await self._core.notes.publish() or None
+        return answer(progress.result(done))
 
     @asynccontextmanager
     async def _record_failure(

@@ -9,8 +9,9 @@ from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
 from agent.features.learning.daemon.supervisor import LearningSupervisor
+from agent.features.learning.logic.answers import DatasetSites
 from agent.foundation.errors import TooOld
-from agent.wire.question_types import PersonDatasets
+from agent.wire.answers.learning import PersonDatasets
 from agent.wire.questions import DATASET_NAMES, NOTHING, PERSON_DATASETS
 
 WAIT_S: Final = 10.0
@@ -21,11 +22,11 @@ async def list_person_datasets(core: Core, supervisor: LearningSupervisor, *_: o
     """Answer the question of another site."""
     datasets = core.settings.datasets
     with_persons = {name for name, part in datasets.items() if part.person or part.collect}.union(supervisor.abandoned)
-    return {"names": sorted(with_persons.union(datasets)), "with_persons": sorted(with_persons)}
+    return PersonDatasets(names=sorted(with_persons.union(datasets)), with_persons=sorted(with_persons))
 
 
 def dataset_sites_route(core: Core) -> web.RouteDef:
-    """Return the route with the keys ``sites``, ``with_other_datasets`` and ``unanswered``. No site learns a key."""
+    """Return the route that answers with ``DatasetSites``. No site learns a key."""
 
     async def find_sites(request: web.Request) -> web.Response:
         dataset = request.query.get("dataset", "")
@@ -37,12 +38,12 @@ def dataset_sites_route(core: Core) -> web.RouteDef:
                 names = (await core.questions.ask(site, DATASET_NAMES, NOTHING))["names"]
                 if not names:
                     raise  # it may have the samples of a removed one
-                return {"names": names, "with_persons": names}
+                return PersonDatasets(names=names, with_persons=names)
 
         names, offline = sorted(living_names(core.site)), core.questions.list_offline()
         found = await ask_fleet(names, list_datasets, offline=offline, wait_s=WAIT_S, sites_max=None)
-        sites = [site for site, listed in found.answers.items() if dataset in listed["names"]]
-        others = [site for site, listed in found.answers.items() if listed["with_persons"] and site not in sites]
-        return answer({"sites": sites, "with_other_datasets": others, "unanswered": found.list_unanswered()})
+        sites = [site for site, listed in found.answers.items() if dataset in listed.names]
+        others = [site for site, listed in found.answers.items() if listed.with_persons and site not in sites]
+        return answer(DatasetSites(sites=sites, with_other_datasets=others, unanswered=found.list_unanswered()))
 
     return web.get("/1/dataset-sites", find_sites)

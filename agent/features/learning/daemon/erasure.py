@@ -18,6 +18,7 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person
 from agent.features.learning.drivers.erasure_record import ErasureRecord
+from agent.features.learning.logic.answers import Forgotten, OwnData, Remains, WorkerForgotten
 from agent.features.learning.logic.learning_routes import SampleRoute
 from agent.features.privacy.drivers.dataset_sums_process import run_reader
 from agent.foundation.errors import AtollError, UsageError
@@ -57,24 +58,24 @@ class Erasure:
         has_samples = name in self._supervisor.abandoned or any(part.collect for part in meant)
         return "person" in conditions and is_name(name) and not has_samples
 
-    async def count(self, name: str, conditions: Mapping[str, Any]) -> Json:
+    async def count(self, name: str, conditions: Mapping[str, Any]) -> Forgotten:
         """Return what ``forget`` would; raises ``UsageError`` for wrong conditions."""
         if "person" in conditions and not str(conditions["person"]).strip():
             raise UsageError("the key of the person is empty", mend="give it with --person KEY")
         if self.has_only_logs(name, conditions):
-            counts = dict.fromkeys(("forgotten", "labelled", "left", "unsearchable"), 0)
             # The data set may have collected once, and then a backup has its samples.
             if conditions.keys() <= {"person", "similar", "unsearchable"}:
                 entry = Entry(wall_s(), (hash_person(str(conditions["person"])),), self._field(name), dataset=name)
                 self._addition = Journal(entries=(entry,))
-            return {**counts, "not_reached": [*self._not_searched(name), *self._not_reached(name)]}
+            not_reached = [*self._not_searched(name), *self._not_reached(name)]
+            return Forgotten(forgotten=0, labelled=0, left=0, unsearchable=0, not_reached=not_reached)
         if not self._is_whole_folder(name, conditions):
             await asyncio.sleep(TAP_S)
             return await self._ask_worker(name, {**conditions, "is_trial": True})
         self._addition = Journal(entries=(Entry(wall_s(), dataset=name),))
-        return {"forgotten": None, "labelled": None, "left": 0, "not_reached": [*self._not_reached(name)]}
+        return Forgotten(forgotten=None, labelled=None, left=0, not_reached=[*self._not_reached(name)])
 
-    async def forget(self, name: str, conditions: Mapping[str, Any]) -> Json:
+    async def forget(self, name: str, conditions: Mapping[str, Any]) -> Forgotten:
         """Delete the rows, and what trainers and logs have of them. Call ``count`` first."""
         await self._supervisor.journal.add(self._addition)
         self._core.notes.changed()
@@ -109,17 +110,13 @@ class Erasure:
         order = {"keys": keys, "field": self._field(name), "conditions": conditions, "is_trial": is_trial}
         return await core.forget_events(order)
 
-    async def what_stays(self, name: str, conditions: Mapping[str, Any]) -> Json:
-        """Return what ``forget`` cannot delete of a person.
-
-        Keys: published (the model of each job on the data set) and, if the operator's table can name the person,
-        own_data {path, has_query, is_all_data, rows (None: it cannot be searched), is_complete, perhaps similar}.
-        """
+    async def what_stays(self, name: str, conditions: Mapping[str, Any]) -> Remains:
+        """Return what ``forget`` cannot delete of a person."""
         if "person" not in conditions:
-            return {}
+            return Remains()
         settings = self._core.settings
         jobs = self._core.site.catalog.of_kind(Job)
-        stays: dict[str, Any] = {"published": {job.id: job.publish for job in jobs if job.dataset == name}}
+        stays = Remains(published={job.id: job.publish for job in jobs if job.dataset == name})
         part = settings.datasets.get(name)
         if not part or not part.person or part.path.is_relative_to(settings.samples_dir):
             return stays
@@ -129,8 +126,8 @@ class Erasure:
         found = results[0] if results else {"rows": None, "is_complete": False}
         if part.collect and results and found["rows"] is None:
             return stays  # original data beside samples need not have the key that requests have
-        about = {"path": str(part.path), "has_query": bool(part.query), "is_all_data": not part.collect}
-        return stays | {"own_data": about | found}
+        stays.own_data = OwnData(path=str(part.path), has_query=bool(part.query), is_all_data=not part.collect, **found)
+        return stays
 
     def _is_whole_folder(self, name: str, conditions: Mapping[str, Any]) -> bool:
         """Deleting all samples of a removed data set works even if they cannot be opened."""
@@ -146,17 +143,19 @@ class Erasure:
         column, values = conditions.get("where", ("", ()))
         return [*values] if column_name(column) == self._field(name) else []
 
-    async def _ask_worker(self, name: str, body: Mapping[str, Any]) -> Json:
-        done: Json = await self._supervisor.call("POST", SampleRoute.FORGET.path.format(name=name), body)
-        searched = done.pop("searched", ())
-        if packed := done.pop("journal", ""):
+    async def _ask_worker(self, name: str, body: Mapping[str, Any]) -> Forgotten:
+        report = WorkerForgotten.read(
+            await self._supervisor.call("POST", SampleRoute.FORGET.path.format(name=name), body)
+        )
+        if packed := report.journal:
             self._addition = unpack(Journal, bytes.fromhex(packed))
         # Also if nothing has matched: logs and jobs can have a request that was never kept, or has expired.
-        if changed := done.pop("affects_jobs"):
+        if changed := report.affects_jobs:
             is_person = bool(self._keys(name, body))
             await self.erase_copies(changed, {key for key, has_shrunk in changed.items() if has_shrunk or is_person})
         others = self._not_searched(name) if body.keys() & {"person", "where"} else ()
-        return done | {"not_reached": [*others, *self._not_reached(name, searched)]}
+        counts = {key: value for key, value in report.items() if key in Forgotten.list_types()}
+        return Forgotten(**counts, not_reached=[*others, *self._not_reached(name, report.searched)])
 
     async def erase_copies(self, datasets: Collection[str], shrunk: Collection[str]) -> None:
         """Trainers have the rows in memory. Started again, they go on without the forgotten ones."""

@@ -9,12 +9,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from agent.daemon.api.json_bodies import Json
 from agent.features.learning.drivers.open_erasures import OpenErasure, OpenErasures
+from agent.features.learning.logic.answers import Forgotten
 from agent.logic.audit.sample_access import COMPLETED, of_erasure
 from agent.logic.bundles.persons import compared_key
-
-_MATCHES = ("forgotten", "waiting", "in_memory", "forgotten_elsewhere", "events", "was_repeated")
 
 
 class ErasureProgress:
@@ -44,11 +42,11 @@ class ErasureProgress:
             open_scope = ""
         self._entry = entry._replace(person=entry.hashed(person), scope=open_scope)
 
-    async def begin(self, found: Json, *, is_trial: bool) -> str:
+    async def begin(self, found: Forgotten, *, is_trial: bool) -> str:
         """Return what the audit entry says before anything is deleted."""
-        detail = self.describe_count(found["forgotten"])
-        if found.get("waiting"):
-            detail += f", and {found['waiting']} that wait for feedback"
+        detail = self.describe_count(found.forgotten)
+        if found.waiting:
+            detail += f", and {found.waiting} that wait for feedback"
         self._entry = self._entry._replace(was_found=self._was_found(found))
         if self._is_person and (obstacle := _obstacle(found)):
             detail = f"{detail}; NOT COMPLETE, {obstacle}"
@@ -65,7 +63,7 @@ class ErasureProgress:
         detail = "NOT COMPLETE, ended by an error"
         return await self._store(detail, is_open=True) if self._is_person else detail
 
-    async def end(self, done: Json) -> str:
+    async def end(self, done: Forgotten) -> str:
         """Return what a last audit entry says; empty if the first one has said it all."""
         if not self._is_person:
             return ""
@@ -81,20 +79,25 @@ class ErasureProgress:
             return await self._store(not_found or COMPLETED, is_open=False)
         return not_found
 
-    def result(self, done: Json) -> Json:
-        """Add ``was_found`` (now, or by the command that began it) and ``erasure`` (its id in the audit log)."""
+    def result(self, done: Forgotten) -> Forgotten:
+        """Add ``was_found`` and ``erasure``."""
         if not self._is_person:
             return done
         is_named = self._can_close or (self._was_open and _obstacle(done))
-        return done | {"was_found": self._was_found(done), "erasure": self._entry.id if is_named else None}
+        result = Forgotten.merge(done)
+        result.was_found = self._was_found(done)
+        result.erasure = self._entry.id if is_named else None
+        return result
 
     @property
     def _can_close(self) -> bool:
         """A command with further conditions has not searched all that an earlier one meant."""
         return self._was_open and self._scope == self._entry.scope
 
-    def _was_found(self, found: Json) -> bool:
-        return self._entry.was_found or any(map(found.get, _MATCHES)) or bool(found.get("own_data", {}).get("rows"))
+    def _was_found(self, found: Forgotten) -> bool:
+        matches = found.forgotten, found.waiting, found.in_memory, found.forgotten_elsewhere, found.events
+        is_in_own_data = found.own_data is not None and bool(found.own_data.rows)
+        return self._entry.was_found or any(matches) or found.was_repeated or is_in_own_data
 
     async def _store(self, detail: str, *, is_open: bool) -> str:
         self._was_open |= is_open
@@ -102,16 +105,16 @@ class ErasureProgress:
         return of_erasure(self._entry.id, detail)
 
 
-def _obstacle(found: Json) -> str:
+def _obstacle(found: Forgotten) -> str:
     """Say what keeps the erasure from being complete; empty if nothing does."""
-    own_data = found.get("own_data")
-    if own_data and (own_data["rows"] or not own_data["is_complete"]):
-        count = own_data["rows"] or "perhaps some"
+    own_data = found.own_data
+    if own_data and (own_data.rows or not own_data.is_complete):
+        count = own_data.rows or "perhaps some"
         return f"{count} rows stay in the data set's path"
-    if found.get("unsearchable"):
-        return f"{found['unsearchable']} rows cannot be searched"
-    if found.get("similar"):
-        return f"{found['similar']} rows have another spelling of the key"
-    if found.get("unclear_events"):
-        return f"{found['unclear_events']} events may name the person"
+    if found.unsearchable:
+        return f"{found.unsearchable} rows cannot be searched"
+    if found.similar:
+        return f"{found.similar} rows have another spelling of the key"
+    if found.unclear_events:
+        return f"{found.unclear_events} events may name the person"
     return ""

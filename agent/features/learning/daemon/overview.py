@@ -10,7 +10,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.daemon.api.derived import Derived, itemized
+from agent.daemon.api.derived import Derived, derived, itemized
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import LoginRoute, PageRoute, View
@@ -22,13 +22,22 @@ from agent.daemon.models.rollout_status import OUTSIDE_WAVES
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.features.learning.daemon.comparisons import compared_here, sample_origins, serving
 from agent.features.learning.daemon.supervisor import LearningSupervisor
+from agent.features.learning.logic.answers import FleetLearning, OfSite, SiteLearning, WorkerQuality
 from agent.features.learning.logic.learning_messages import QUARTERS
 from agent.features.learning.logic.learning_routes import DRIFT_PATH
 from agent.features.learning.logic.unreported import list_unreported
 from agent.foundation.errors import AtollError
+from agent.wire.answers.learning import (
+    ComparisonFigures,
+    DatasetFigures,
+    DatasetLearning,
+    DatasetVersions,
+    LearningReport,
+    Quality,
+    ShownComparison,
+)
 from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin
-from agent.wire.question_types import LearningReport
 from agent.wire.questions import LEARNING
 
 VIEW = View("learning", "Learning", "learning.js", "viewer", position=52, group="Train")
@@ -52,7 +61,7 @@ class LearningOverview:
 
         async def own(request: web.Request) -> web.Response:
             report = await self._report(request.query.get("history"), may_ask_all=True)
-            return answer({"site": self._core.site.identity.claims.name, **report})
+            return answer(SiteLearning.merge(OfSite(site=self._core.site.identity.claims.name), report))
 
         return [
             LoginRoute("viewer", web.get("/1/own-learning", own)),
@@ -115,25 +124,26 @@ class LearningOverview:
     async def _report(self, history: object, *, may_ask_all: bool = False) -> LearningReport:
         rows, versions = [], serving(self._core)
         for name, status in self._worker.status["datasets"].items():
-            row, origins = shown(status, has_figures=True), self._origins_of(name)
-            if row["drift"] and (history == name or (may_ask_all and history == "*")):
+            origins = self._origins_of(name)
+            names = DatasetVersions(dataset=name, serving=versions.get(name, []))
+            row = DatasetLearning.merge(names, shown(status, has_figures=True))
+            quality = WorkerQuality.read(status["quality"]) if row.quality else None
+            if row.drift and (history == name or (may_ask_all and history == "*")):
                 with suppress(AtollError):  # the last status is still worth showing while the worker restarts
                     details = await self._worker.call("GET", DRIFT_PATH.format(name=name))
-                    row |= {"drift": row["drift"] | {"history": details["history"]}, "quality": details["quality"]}
-            if quality := row["quality"]:
+                    row.drift.history = details["history"]
+                    row.quality = quality = details["quality"] and WorkerQuality.read(details["quality"])
+            if quality:
                 numbered = shown_quality(quality, is_here=False)
-                row["quality"] = Derived(shown_quality(quality, is_here=True), origins, numbered, "samples")
-            if problems := row["problems"]:  # the reason of a problem may repeat a part of a request
-                row["problems"] = [Derived(text, origins, text.partition(": ")[0], "samples") for text in problems]
-            row["residencies"] = sorted({origin.residency for origin in origins if origin.residency})
-            names = {"dataset": name, "serving": versions.get(name, [])}
-            bare = names | shown(status, has_figures=False)
-            # A site looks back at its previous version only after the verdict "better".
-            candidates = [result | {"verdict": None} for result in bare["comparisons"] if not result["is_previous"]]
-            bare["comparisons"] = Derived(bare["comparisons"], origins, candidates, "verdict")
-            rows.append(Derived(names | row, origins, bare))
+                row.quality = derived(shown_quality(quality, is_here=True), origins, numbered, "samples")
+            if row.problems:  # the reason of a problem may repeat a part of a request
+                row.problems = [derived(text, origins, text.partition(": ")[0], "samples") for text in row.problems]
+            row.residencies = sorted({origin.residency for origin in origins if origin.residency})
+            bare = DatasetLearning.merge(names, shown(status, has_figures=False))
+            bare.comparisons = derived(bare.comparisons, origins, _without_verdicts(bare.comparisons), "verdict")
+            rows.append(derived(row, origins, bare))
         collecting = {name for name, dataset in self._core.settings.datasets.items() if dataset.collect}
-        return {"datasets": rows, "unreported": sorted(collecting - self._worker.status["datasets"].keys())}
+        return LearningReport(datasets=rows, unreported=sorted(collecting - self._worker.status["datasets"].keys()))
 
     async def _of_sites(self, request: web.Request) -> web.Response:
         own = self._core.site.identity.claims.name
@@ -151,58 +161,92 @@ class LearningOverview:
         names = [name for name in (own, *sorted(living_names(self._core.site))) if is_meant(name)]
         offline = filter(is_meant, self._core.questions.list_offline())
         found = await ask_fleet(names, ask, offline=offline, wait_s=WAIT_S)
-        unreported = list_unreported({**report, "site": name} for name, report in found.answers.items())
+        unreported = list_unreported(
+            SiteLearning.merge(report, OfSite(site=name)) for name, report in found.answers.items()
+        )
         return answer(
-            {
-                "sites": [{"site": name, "datasets": report["datasets"]} for name, report in found.answers.items()],
-                "silent": [name for name in names[:LISTED_MAX] if name not in found.answers],
-                "unasked": len(names[LISTED_MAX:]),
-                "unanswered": found.list_unanswered() + unreported,
-            }
+            FleetLearning(
+                sites=[SiteLearning(site=name, datasets=report.datasets) for name, report in found.answers.items()],
+                silent=[name for name in names[:LISTED_MAX] if name not in found.answers],
+                unasked=len(names[LISTED_MAX:]),
+                unanswered=found.list_unanswered() + unreported,
+            )
         )
 
 
-def shown(status: Json, *, has_figures: bool) -> Json:
+def shown(status: Json, *, has_figures: bool) -> DatasetFigures:
     """Pick what is shown of the worker's status of a data set; figures that are withheld are None."""
-
-    def figures(of: Json, *keys: str) -> Json:
-        return {key: of.get(key) if has_figures else None for key in keys}
-
-    return {
-        "model": status["model"],
-        **figures(status, "samples", "labelled", "model_labelled", "drift", "quality", "bias", "waiting", "problems"),
-        **figures(status, "account"),
-        "comparisons": [
-            {key: comparison[key] for key in ("model", "version", "served", "begun_s")}
-            | {
-                "verdict": _VERDICTS.get(comparison["verdict"], "undecided"),
-                "is_previous": bool(comparison.get("is_previous")),
-            }
-            | figures(comparison, "wins", "losses", "unlabelled", "obstacle", "reason")
-            | figures(comparison, "metric", "labels", "model_labelled", "served_value", "candidate_value", "failures")
-            # Scripts and older sites take the first for the latest candidate.
-            for comparison in sorted(status.get("comparisons", ()), key=lambda result: bool(result.get("is_previous")))
-        ],
-    }
+    # Scripts and older sites take the first for the latest candidate.
+    comparisons = sorted(status.get("comparisons", ()), key=lambda result: bool(result.get("is_previous")))
+    figures = DatasetFigures.read(status if has_figures else {})
+    return DatasetFigures(
+        model=status["model"],
+        samples=figures.samples,
+        labelled=figures.labelled,
+        model_labelled=figures.model_labelled,
+        drift=figures.drift,
+        quality=figures.quality,
+        bias=figures.bias,
+        waiting=figures.waiting,
+        problems=figures.problems,
+        account=figures.account,
+        comparisons=[_show_comparison(result, has_figures=has_figures) for result in comparisons],
+    )
 
 
-def shown_quality(quality: Json, *, is_here: bool) -> Json:
+def _show_comparison(result: Json, *, has_figures: bool) -> ShownComparison:
+    comparison = ComparisonFigures.read(result)
+    figures = comparison if has_figures else ComparisonFigures.read({})
+    return ShownComparison(
+        model=comparison.model,
+        version=comparison.version,
+        served=comparison.served,
+        begun_s=comparison.begun_s,
+        verdict=_VERDICTS.get(result["verdict"], "undecided"),
+        is_previous=bool(comparison.is_previous),
+        wins=figures.wins,
+        losses=figures.losses,
+        unlabelled=figures.unlabelled,
+        obstacle=figures.obstacle,
+        reason=figures.reason,
+        metric=figures.metric,
+        labels=figures.labels,
+        model_labelled=figures.model_labelled,
+        served_value=figures.served_value,
+        candidate_value=figures.candidate_value,
+        failures=figures.failures,
+    )
+
+
+def _without_verdicts(comparisons: list[ShownComparison]) -> list[ShownComparison]:
+    """Previous versions are left out, because a site looks back at one only after the verdict "better"."""
+    candidates = [ShownComparison.merge(comparison) for comparison in comparisons if not comparison.is_previous]
+    for candidate in candidates:
+        candidate.verdict = None
+    return candidates
+
+
+def shown_quality(quality: WorkerQuality, *, is_here: bool) -> Quality:
     """For other sites, number the classes that the model does not name: a label may be any text of this site."""
-    found, numbers = dict(quality), dict[str, str]()
-    public, all_classes = {"", *QUARTERS, *found.pop("public")}, found.pop("all_classes", found["versions"])
+    # ``read`` copies the nested objects too.
+    found = Quality.read({key: value for key, value in quality.items() if key not in ("public", "all_classes")})
     if is_here:
-        return found | {"versions": all_classes}
+        if quality.all_classes is not None:
+            found.versions = quality.all_classes
+        return found
+    public = {"", *QUARTERS, *quality.public}
+    numbers: dict[str, str] = {}
 
     def alias(name: str) -> str:
         return name if name in public else numbers.setdefault(name, f"class #{len(numbers) + 1}")
 
-    def renamed(by_class: Json) -> Json:
-        return {alias(name): figure for name, figure in by_class.items()}
-
-    for key in ("versions", "history"):
-        found[key] = [row | {"recalls": renamed(row["recalls"])} for row in found.get(key, ())]
-    alerts = [alert | {"name": alias(alert["name"])} for alert in found["alerts"]]
-    return found | {"alerts": alerts, "shares": renamed(found.get("shares", {}))}
+    found.history = [*found.history]
+    for row in (*found.versions, *found.history):
+        row.recalls = {alias(name): recall for name, recall in row.recalls.items()}
+    for alert in found.alerts:
+        alert.name = alias(alert.name)
+    found.shares = {alias(name): shares for name, shares in (found.shares or {}).items()}
+    return found
 
 
 def _troubles(name: str, status: Json) -> Iterator[tuple[str, str, str]]:

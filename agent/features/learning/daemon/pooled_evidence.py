@@ -19,10 +19,10 @@ from agent.features.learning.daemon.comparisons import sample_origins
 from agent.features.learning.logic.learning_messages import CaseCounts
 from agent.foundation.errors import Malformed
 from agent.logic.catalog.rollout import RolloutPeer
+from agent.wire.answers.learning import LearningReport
 from agent.wire.membership_records import Comparison
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.origin import Origin
-from agent.wire.question_types import LearningReport
 from agent.wire.questions import LEARNING
 from agent.wire.residency_matching import Group, stays_within
 

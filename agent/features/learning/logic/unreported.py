@@ -1,17 +1,17 @@
 """Names the sites that have answered about learning, but without the figures of a data set."""
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
 
+from agent.features.learning.logic.answers import SiteLearning
 from agent.foundation.fleet_answers import Unanswered
 
 
-def list_unreported(reports: Iterable[Mapping[str, Any]]) -> list[Unanswered]:
-    """Return further entries for a report's ``unanswered``. Each of ``reports`` has the key ``site``."""
+def list_unreported(reports: Iterable[SiteLearning]) -> list[Unanswered]:
+    """Return further entries for a report's ``unanswered``."""
     sites_by_dataset: dict[str, list[str]] = {}
     for report in reports:
-        for dataset in report.get("unreported", ()):
-            sites_by_dataset.setdefault(str(dataset), []).append(report["site"])
+        for dataset in report.unreported:
+            sites_by_dataset.setdefault(str(dataset), []).append(report.site)
     return [
         Unanswered(reason="silent", why=f"dataset {dataset} is not open; atoll doctor there says why", sites=sites)
         for dataset, sites in sites_by_dataset.items()

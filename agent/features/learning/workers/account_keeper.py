@@ -8,7 +8,7 @@ import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from agent.features.learning.drivers.sample_store import Sample
 from agent.features.learning.logic.labels import Label
@@ -27,6 +27,7 @@ from agent.features.learning.workers.quality_watch import (
 from agent.features.learning.workers.replay import NOT_NOW, answer_samples
 from agent.foundation.errors import AtollError
 from agent.logic.catalog.rollout_metrics import METRICS
+from agent.wire.answers.learning import LossAccount
 
 LABELS_MIN: Final = 100
 RECENT_DAYS: Final = 30
@@ -74,17 +75,21 @@ class AccountKeeper:
         self._counted: object = None
         self._counted_at = -math.inf
         self._saved: float | None = None
-        self._report: dict[str, Any] | None = None
+        self._report: LossAccount | None = None
 
     @property
     def is_lead_enough(self) -> bool:
         """Whether the site may switch without proof."""
         report = self.status()
-        return report is not None and not report["is_spent"] and not report["obstacle"]
+        return report is not None and not report.is_spent and not report.obstacle
 
-    def status(self) -> dict[str, Any] | None:
+    def status(self) -> LossAccount | None:
         """Return the balance, and what keeps the account from working; None without a loss budget."""
-        return self._report and self._report | {"obstacle": self._report["obstacle"] or self._obstacle}
+        if self._report is None:
+            return None
+        report = LossAccount.merge(self._report)
+        report.obstacle = report.obstacle or self._obstacle
+        return report
 
     def follow(self, budget: LossBudget | None, now_s: float) -> None:
         """Open the account or note a switch, and strike the balance if that is due."""
@@ -155,16 +160,19 @@ class AccountKeeper:
         balance = strike_balance(metric, days, int(self._switched_s // DAY_S), points)
         recent = sum((sample.labelled_at or 0) > now_s - RECENT_DAYS * DAY_S for sample, _ in fair)
         obstacle = _TOO_FEW if recent < LABELS_MIN else _MISSED * (self._count_missed(days) > MISSED_DAYS_MAX)
-        self._report = {
-            "model": budget.model,
-            "first": budget.first,
-            "served": budget.served,
-            "opened_s": int(self._opened_s),
-            "labels": int(sum(day.samples for day in days.values())),
-            "budget": points,
-            **balance._asdict(),
-            "obstacle": _READINGS if self._collector.normal_class else obstacle,
-        }
+        self._report = LossAccount(
+            model=budget.model,
+            first=budget.first,
+            served=budget.served,
+            opened_s=int(self._opened_s),
+            labels=int(sum(day.samples for day in days.values())),
+            budget=points,
+            gain=balance.gain,
+            loss=balance.loss,
+            is_spent=balance.is_spent,
+            must_return=balance.must_return,
+            obstacle=_READINGS if self._collector.normal_class else obstacle,
+        )
 
     def _count_missed(self, days: Mapping[int, Day]) -> int:
         """At a busy site, a part of each day's labels is enough."""

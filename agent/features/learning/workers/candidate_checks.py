@@ -1,8 +1,9 @@
 """What a candidate must pass besides the metric: the required cases, and the alarms of the served version."""
 
-from typing import Any, Final
+from typing import Final
 
 from agent.drivers.system.clock import monotonic_s
+from agent.features.learning.logic.answers import CheckDetails, LostAlarm
 from agent.features.learning.logic.learning_messages import Candidate
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.kept_alarms import KeptAlarms
@@ -64,11 +65,15 @@ class CandidateChecks:
             return "it is still being checked"
         return self._required.problem or self.fault()
 
-    def details(self, candidate: Candidate) -> dict[str, Any]:
+    def details(self, candidate: Candidate) -> CheckDetails:
         """Return what a person should know before deciding."""
-        lost = [{"symptom": symptom} for symptom in (self._alarms.lost or ())[:SYMPTOMS_SHOWN]]
-        required = {"required_cases": self._required.count, "problem": self.find_problem(candidate)}
-        return {"lost_alarms": lost, **required, "is_checking": self.is_due(candidate)}
+        lost = [LostAlarm(symptom=symptom) for symptom in (self._alarms.lost or ())[:SYMPTOMS_SHOWN]]
+        return CheckDetails(
+            lost_alarms=lost,
+            required_cases=self._required.count,
+            problem=self.find_problem(candidate),
+            is_checking=self.is_due(candidate),
+        )
 
     def _are_alarms_due(self, candidate: Candidate) -> bool:
         """The alarms of a previous version are known, and a served version that does not load cannot be asked."""

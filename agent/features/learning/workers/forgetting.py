@@ -21,6 +21,7 @@ from agent.features.learning.drivers.erasure_journal import (
     read_journal,
 )
 from agent.features.learning.drivers.sample_store import REPEATED, Sample
+from agent.features.learning.logic.answers import WorkerForgotten
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.observations import Observation
 from agent.features.learning.workers.waiting import RecentRequests
@@ -93,25 +94,28 @@ class Forgetting:
         self._places: set[tuple[str, int]] = set()
         self._requests: set[tuple[str, str]] = set()
 
-    async def run(self, collectors: Collection[Collector], *, is_trial: bool) -> dict[str, Any]:
-        """Return the counts, and ``affects_jobs``: for each changed data set, whether jobs' copy has shrunk."""
+    async def run(self, collectors: Collection[Collector], *, is_trial: bool) -> WorkerForgotten:
+        """Delete the rows unless it is a trial, and return their counts."""
         own = await self._search_own_dataset()
         others = await self._search_other_datasets(collectors)
         to_forget = {self._collector: own}
         if self._is_for_all_datasets:
             to_forget |= others
 
-        report = self._count_matches(to_forget) | self._count_copies(others)
-        report["affects_jobs"] = {}
+        report = self._count_matches(to_forget)
+        copies = _count_copies(others)
+        report.forgotten_elsewhere = copies if self._is_for_all_datasets else {}
+        report.left_elsewhere = {} if self._is_for_all_datasets else copies
+        report.affects_jobs = {}
         if similar := self._similar - {place_of(row) for found in to_forget.values() for row in found.rows}:
-            report["similar"] = len(similar)
+            report.similar = len(similar)
         if self._was_repeated():
-            report["was_repeated"] = True
-        report["searched"] = [collector.name for collector in to_forget if self._is_related(collector)]
+            report.was_repeated = True
+        report.searched = [collector.name for collector in to_forget if self._is_related(collector)]
         if is_trial:
-            report["journal"] = pack(self._make_addition(to_forget)).hex()
+            report.journal = pack(self._make_addition(to_forget)).hex()
         else:
-            report["affects_jobs"] = await self._forget(to_forget)
+            report.affects_jobs = await self._forget(to_forget)
         return report
 
     def _was_repeated(self) -> bool:
@@ -148,31 +152,21 @@ class Forgetting:
                 found[other] = await search_rows(other, self._recent, partial(self._meets_in, other))
         return found
 
-    def _count_matches(self, to_forget: Mapping[Collector, Found]) -> dict[str, Any]:
+    def _count_matches(self, to_forget: Mapping[Collector, Found]) -> WorkerForgotten:
         own = to_forget[self._collector]
-        counts = {
-            "forgotten": len(own.kept),
-            "labelled": sum(row.label is not None for row in own.kept),
-            "left": self._collector.store.count - len(own.kept),
-        }
+        counts = WorkerForgotten(
+            forgotten=len(own.kept),
+            labelled=sum(row.label is not None for row in own.kept),
+            left=self._collector.store.count - len(own.kept),
+        )
         if self._collector.waiting:
-            counts["waiting"] = len(own.waiting)
-        counts["in_memory"] = len(_collect_recent(to_forget.values()))
+            counts.waiting = len(own.waiting)
+        counts.in_memory = len(_collect_recent(to_forget.values()))
         unsearchable = set()
         for found in to_forget.values():
             unsearchable |= found.unsearchable
-        counts["unsearchable"] = len(unsearchable)
+        counts.unsearchable = len(unsearchable)
         return counts
-
-    def _count_copies(self, others: Mapping[Collector, Found]) -> dict[str, Any]:
-        copies = {}
-        for collector, found in others.items():
-            count = found.count_stored()
-            if count:
-                copies[collector.name] = count
-        if self._is_for_all_datasets:
-            return {"forgotten_elsewhere": copies, "left_elsewhere": {}}
-        return {"forgotten_elsewhere": {}, "left_elsewhere": copies}
 
     async def _forget(self, to_forget: Mapping[Collector, Found]) -> dict[str, bool]:
         """Delete the rows from memory and from disk, and return ``affects_jobs``."""
@@ -301,6 +295,10 @@ def _has_value(row: Sample, column: str, values: ClassNumbers) -> bool | None:
     if not cells:
         return None
     return any(values.number(str(cell)) >= 0 for cell in cells)
+
+
+def _count_copies(others: Mapping[Collector, Found]) -> dict[str, int]:
+    return {collector.name: count for collector, found in others.items() if (count := found.count_stored())}
 
 
 def _collect_recent(searches: Iterable[Found]) -> set[Observation]:

@@ -7,6 +7,7 @@ from itertools import takewhile
 from typing import Any, Final
 
 from agent.features.learning.drivers.sample_store import RESERVE
+from agent.features.learning.logic.answers import Review
 from agent.features.learning.logic.drift import Drift
 from agent.features.learning.logic.learning_messages import Candidate, Watched
 from agent.features.learning.logic.returns import explain_return, note_cause
@@ -20,6 +21,7 @@ from agent.features.learning.workers.reserve import Reserve
 from agent.features.learning.workers.result_origins import ResultOrigins
 from agent.features.learning.workers.shadow import DECLINED_BY_PERSON, WITHHELD_S_MAX, Shadow
 from agent.foundation.errors import UsageError
+from agent.wire.answers.learning import ComparedVersions, DriftState
 from agent.wire.membership_records import Comparison
 
 RESULTS_MAX: Final = 10
@@ -94,20 +96,26 @@ class Monitor:
         return {
             "origins": sorted(self._origins.with_present()),
             "comparisons": sorted(self._results, key=lambda result: result.get("is_previous", False)),
-            "drift": {"level": drift.level, "since_s": int(drift.since_s), "hours_lacking": drift.windows_lacking},
+            "drift": DriftState(level=drift.level, since_s=int(drift.since_s), hours_lacking=drift.windows_lacking),
             "quality": self.quality.status(),
             "account": self._account.status(),
         }
 
-    def review(self) -> dict[str, Any]:
+    def review(self) -> Review:
         """Return the running comparison of the candidate, with what a person needs to decide it."""
-        found: dict[str, Any] = {"comparison": None, "disputes": [], "disputes_total": 0}
-        found |= {"lost_alarms": [], "required_cases": 0, "problem": "", "is_checking": False}
         if shadow := self._running():
-            found |= shadow.review()
-        return found
+            return shadow.review()
+        return Review(
+            comparison=None,
+            disputes=[],
+            disputes_total=0,
+            lost_alarms=[],
+            required_cases=0,
+            problem="",
+            is_checking=False,
+        )
 
-    def decide(self, version: str, served: str = "", *, is_accepted: bool, is_trial: bool) -> dict[str, str]:
+    def decide(self, version: str, served: str = "", *, is_accepted: bool, is_trial: bool) -> ComparedVersions:
         """Store a person's verdict, and return the two versions; raises ``UsageError`` if it cannot be taken.
 
         ``served``: the version that the person has seen beside it, if that is known.
@@ -126,7 +134,7 @@ class Monitor:
         if not is_trial:
             shadow.overrule(is_accepted=is_accepted)
             self._keep_reports()
-        return {"model": candidate.model, "version": candidate.version, "served": candidate.served}
+        return ComparedVersions(model=candidate.model, version=candidate.version, served=candidate.served)
 
     def _is_lead_enough(self, candidate: Candidate, watched: Watched) -> bool:
         is_covered = watched.budget is not None and watched.budget.model == candidate.model

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from agent.features.learning.drivers.sample_store import Sample
+from agent.features.learning.logic.answers import WorkerQuality
 from agent.features.learning.logic.changes import pooled
 from agent.features.learning.logic.labels import label_of
 from agent.features.learning.logic.learning_messages import Watched
@@ -32,6 +33,7 @@ from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.observations import Observation
 from agent.logic.catalog.rollout_metrics import METRICS
+from agent.wire.answers.learning import QualityAlert, QualityFigures, QualitySubject
 
 DAYS_MAX = 365
 SHARE_DAYS = 42
@@ -78,8 +80,8 @@ class QualityWatch:
         self._falls: dict[bool, list[Alert]] = {False: [], True: []}
         self._moves: list[Alert] = []
         self._mistyped: set[str] = set()
-        self._versions: list[dict[str, Any]] = []
-        self._history: list[dict[str, Any]] = []
+        self._versions: list[QualityFigures] = []
+        self._history: list[QualityFigures] = []
         self._classes: list[str] = []
         """Those that have fallen come first, and then the weakest."""
         self._counted: object = None
@@ -138,35 +140,36 @@ class QualityWatch:
         is_usual = sample.reason != "disputed" or (sample.labeller == "application" and self._has_feedback)
         return is_usual and sample.answer is not None
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> WorkerQuality:
         """Return the latest versions' figures, the newest first, and the alerts."""
         found = ((False, self._falls[False]), (True, self._falls[True]), (False, self._moves))
         alerts = [
-            {**alert, "is_model_labelled": by_model} for by_model, some in found for alert in some[:CLASSES_SHOWN]
+            QualityAlert(**alert, is_model_labelled=by_model)
+            for by_model, some in found
+            for alert in some[:CLASSES_SHOWN]
         ]
-        names = {*self._classes[:CLASSES_SHOWN], *(alert["name"] for alert in alerts)}
-        return {
-            "metric": self._metric,
-            "versions": _with_classes(self._versions, self._classes[:CLASSES_SHOWN]),
-            "classes": len(self._classes),
-            "alerts": alerts,
-            "share_days_lacking": max(0, WEEK + 1 - len(self._whole_days())),
-            "public": self._public(names),
-        }
+        names = {*self._classes[:CLASSES_SHOWN], *(alert.name for alert in alerts)}
+        return WorkerQuality(
+            metric=self._metric,
+            versions=_with_classes(self._versions, self._classes[:CLASSES_SHOWN]),
+            classes=len(self._classes),
+            alerts=alerts,
+            share_days_lacking=max(0, WEEK + 1 - len(self._whole_days())),
+            public=self._public(names),
+        )
 
-    def details(self) -> dict[str, Any]:
+    def details(self) -> WorkerQuality:
         """Return the status with the figures over time, and with ``all_classes``: its versions with every recall."""
         days = self._whole_days()
         status = self.status()
         moved = {alert["name"] for alert in self._moves}
         series = shares(days)
         names = sorted(series, key=lambda name: (name not in moved, -pooled(series[name]).total))[:CLASSES_SHOWN]
-        return status | {
-            "history": self._history,
-            "shares": {name: [(at, day.mean) for at, day in zip(days, series[name], strict=True)] for name in names},
-            "all_classes": _with_classes(self._versions, self._classes[:CLASSES_MAX]),
-            "public": self._public({*names, *status["public"]}),
-        }
+        status.history = self._history
+        status.shares = {name: [(at, day.mean) for at, day in zip(days, series[name], strict=True)] for name in names}
+        status.all_classes = _with_classes(self._versions, self._classes[:CLASSES_MAX])
+        status.public = self._public({*names, *status.public})
+        return status
 
     def _count(self, metric: str, now_s: float) -> None:
         """Compute the alerts, the versions' figures and the history anew from the labelled samples."""
@@ -220,7 +223,7 @@ class QualityWatch:
 
     def _summarize_versions(
         self, metric: str, cells: dict[_Cell, Totals], samples: list[Sample]
-    ) -> list[dict[str, Any]]:
+    ) -> list[QualityFigures]:
         """Return the figures of the versions that have answered last, the newest first."""
         last_at = {(cell.version, cell.is_model_labelled): float(cell.at) for cell in sorted(self._evicted)}
         for sample in samples:
@@ -231,7 +234,9 @@ class QualityWatch:
         rows = []
         for version, by_model in newest_first[:VERSIONS_SHOWN]:
             figures = self._figures(metric, totals[version, by_model], is_model_labelled=by_model)
-            rows.append({"version": version, "until_s": int(last_at[version, by_model]), **figures})
+            rows.append(
+                QualityFigures.merge(QualitySubject(version=version, until_s=int(last_at[version, by_model])), figures)
+            )
         return rows
 
     def _rank_classes(self) -> list[str]:
@@ -240,24 +245,24 @@ class QualityWatch:
             fallen.update(alert["name"] for alert in alerts)
         newest_recalls: dict[str, float] = {}
         for version in reversed(self._versions):
-            newest_recalls |= version["recalls"]
+            newest_recalls |= version.recalls
         return sorted(newest_recalls, key=lambda name: (name not in fallen, newest_recalls[name], name))
 
-    def _build_history(self, metric: str, cells: dict[_Cell, Totals], step_s: int) -> list[dict[str, Any]]:
+    def _build_history(self, metric: str, cells: dict[_Cell, Totals], step_s: int) -> list[QualityFigures]:
         points = _grouped(((_start(cell.at, step_s), cell.is_model_labelled), part) for cell, part in cells.items())
         history = []
         for at, by_model in sorted(points):
             figures = self._figures(metric, points[at, by_model], is_model_labelled=by_model)
-            history.append({"at": at, **figures})
+            history.append(QualityFigures.merge(QualitySubject(at=at), figures))
         return _with_classes(history[-2 * POINTS_SHOWN :], self._classes[:CLASSES_SHOWN])
 
-    def _figures(self, metric: str, totals: Totals, *, is_model_labelled: bool) -> dict[str, Any]:
-        return {
-            "labels": int(totals["samples"]),
-            "value": shown_value(metric, totals, self._collector.terms.silence),
-            "recalls": recalls(totals),
-            "is_model_labelled": is_model_labelled,
-        }
+    def _figures(self, metric: str, totals: Totals, *, is_model_labelled: bool) -> QualityFigures:
+        return QualityFigures(
+            labels=int(totals["samples"]),
+            value=shown_value(metric, totals, self._collector.terms.silence),
+            recalls=recalls(totals),
+            is_model_labelled=is_model_labelled,
+        )
 
     def _cells(self, counted: Iterable[tuple[Sample, float]], period_s: int) -> Iterator[tuple[_Cell, Totals]]:
         for sample, weight in counted:
@@ -351,5 +356,8 @@ def _grouped(parts: Iterable[tuple[Any, Totals]]) -> dict[Any, Totals]:
     return groups
 
 
-def _with_classes(rows: list[dict[str, Any]], names: list[str]) -> list[dict[str, Any]]:
-    return [row | {"recalls": {name: row["recalls"][name] for name in names if name in row["recalls"]}} for row in rows]
+def _with_classes(rows: list[QualityFigures], names: list[str]) -> list[QualityFigures]:
+    copies = [QualityFigures.merge(row) for row in rows]
+    for row in copies:
+        row.recalls = {name: row.recalls[name] for name in names if name in row.recalls}
+    return copies

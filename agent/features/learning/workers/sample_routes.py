@@ -1,8 +1,9 @@
 """What the site's operator does with samples; the control process passes these requests on."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import fields
 from fnmatch import fnmatchcase
 from itertools import groupby, islice
 from typing import Any, Final, get_args
@@ -12,6 +13,7 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.drivers.system.clock import wall_s
 from agent.features.learning.drivers.sample_store import Sample
+from agent.features.learning.logic.answers import KeyPage, Labelled, ListedSample, ReadingPage, SamplePage, Settled
 from agent.features.learning.logic.labels import Label, Labeller
 from agent.features.learning.logic.learning_routes import SampleRoute
 from agent.features.learning.logic.sampling import DAY_S
@@ -75,11 +77,12 @@ class SampleRoutes:
         labeller: Any = request.query.get("labeller") or None
         if labeller not in (None, *get_args(Labeller)) or not skip.isdecimal():
             raise UsageError(f"labeller must be one of {', '.join(get_args(Labeller))}, and skip a number")
-        kind = {"task": collector.task, "classes": collector.classes, "label_column": collector.label_column}
         if (after := request.query.get("labelled_after", "")).isdecimal():
-            page, last = collector.store.page(int(after), LISTED_MAX)
-            return answer({**kind, "samples": [sample for sample in page if sample.label is not None], "next": last})
-        return answer({**kind, "samples": collector.store.queue(labeller, LISTED_MAX, skipped=int(skip))})
+            samples, last = collector.store.page(int(after), LISTED_MAX)
+            page = _make_page(collector, (sample for sample in samples if sample.label is not None))
+            page.next = last
+            return answer(page)
+        return answer(_make_page(collector, collector.store.queue(labeller, LISTED_MAX, skipped=int(skip))))
 
     async def _picture(self, request: web.Request) -> web.Response:
         store = self._collector(request).store
@@ -110,7 +113,7 @@ class SampleRoutes:
         with collector.store.transaction():
             for name in () if body.get("is_trial") else labels:
                 collector.store.set_label(name, labels[name], "import" if is_import else "person", wall_s())
-        return answer({"labelled": len(labels)})
+        return answer(Labelled(labelled=len(labels)))
 
     async def _keys(self, request: web.Request) -> web.Response:
         """The first page has the samples and the rows in memory, and the others have those that wait on disk."""
@@ -124,7 +127,7 @@ class SampleRoutes:
                 _require_column(collector, rows, column)
         keyed = ((_cells(row, column) if column else [row.request, row.body_id], row) for row in rows if not row.source)
         listed = [(keys, row.rows, row.application, row.request, row.digest, row.row) for keys, row in keyed]
-        return answer({"rows": listed, "next": last})
+        return answer(KeyPage(rows=listed, next=last))
 
     async def _feedback(self, request: web.Request) -> web.Response:
         body = await read_object(request, ("labels", "is_trial"))
@@ -143,7 +146,7 @@ class SampleRoutes:
                 feedback.append(await checked_feedback(collector, copies, labels))
                 if (size := size + sum(draft.sample.bytes for draft in feedback[-1].drafts)) > SETTLED_BYTES_MAX:
                     feedback, count, size = [], count + store_feedback(collector, feedback), 0
-        return answer({"labelled": count + store_feedback(collector, feedback)})
+        return answer(Labelled(labelled=count + store_feedback(collector, feedback)))
 
     async def _readings(self, request: web.Request) -> web.Response:
         """The samples come last, so that a reading whose wait ends between two pages is not missed."""
@@ -160,7 +163,7 @@ class SampleRoutes:
             for row in rows
         ]
         sources = sorted({(row.keys.device, row.source) for row in rows})
-        return answer({"rows": listed, "next": last, "silence": collector.terms.silence, "sources": sources})
+        return answer(ReadingPage(rows=listed, next=last, silence=collector.terms.silence, sources=sources))
 
     async def _periods(self, request: web.Request) -> web.Response:
         collector, body = self._collector(request), await read_object(request, ("periods", "source"))
@@ -186,7 +189,7 @@ class SampleRoutes:
                 due += [collector.waiting.sample(sample_id)] if collector.waiting else []
         if due:
             end_wait(collector, due, silent_label(collector, due[0]))
-        return answer({"settled": len(due)})
+        return answer(Settled(settled=len(due)))
 
     async def _release(self, request: web.Request) -> web.Response:
         with self._open_all() as collectors:
@@ -203,6 +206,14 @@ class SampleRoutes:
                 recent = map(collector.make_sample, self._recent.rows(collector.terms.model))
                 _require_column(collector, [*collector.store.samples(), *recent], conditions["where"][0])
             return answer(await forgetting.run([*collectors.values()], is_trial=is_trial))
+
+
+def _make_page(collector: Collector, samples: Iterable[Sample]) -> SamplePage:
+    names = [field.name for field in fields(Sample)]
+    listed = [ListedSample(**{name: getattr(sample, name) for name in names}) for sample in samples]
+    return SamplePage(
+        task=collector.task, classes=collector.classes, label_column=collector.label_column, samples=listed
+    )
 
 
 def _find_collector(request: web.Request, collectors: Mapping[str, Collector]) -> Collector:

@@ -18,6 +18,7 @@ import orjson
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.learning.drivers.sample_store import RESERVE, Sample
+from agent.features.learning.logic.answers import Dispute, DisputedCases, Review
 from agent.features.learning.logic.class_veto import ROWS_ENOUGH
 from agent.features.learning.logic.decision import FEEDBACK_MIN, ROWS_MIN, Decision, decide
 from agent.features.learning.logic.disputes import OUTCOMES, THUMBNAIL_SIDE, Picks, Repeats, gain
@@ -38,6 +39,7 @@ from agent.features.learning.workers.replay import NOT_NOW, Answers, BrokenContr
 from agent.features.learning.workers.uptime import Uptime
 from agent.foundation.errors import AtollError, NotFound
 from agent.logic.catalog.rollout_metrics import METRICS
+from agent.wire.answers.learning import ComparisonFigures
 from agent.wire.membership_records import Comparison
 
 UNLABELLED_MAX: Final = 50
@@ -252,11 +254,15 @@ class Shadow:
         is_quiet = not unscored and now_s >= self._labelled_s + QUIET_S
         return has_stood or is_quiet
 
-    def review(self) -> dict[str, Any]:
+    def review(self) -> Review:
         """Return the report, the labelled cases on which the versions differ, and the results of the checks."""
         disputes = self._failures.list_disputes() if self._collector.normal_class else self._list_disputes()
-        listed = {"disputes": disputes[:DISPUTES_SHOWN], "disputes_total": len(disputes)}
-        return {"comparison": self.report, **listed, **self._checks.details(self.candidate)}
+        cases = DisputedCases(
+            comparison=ComparisonFigures.read(self.report),  # the report is stored as JSON
+            disputes=disputes[:DISPUTES_SHOWN],
+            disputes_total=len(disputes),
+        )
+        return Review.merge(cases, self._checks.details(self.candidate))
 
     def veto(self) -> str:
         """Say why a person cannot accept the candidate now; empty if that is possible."""
@@ -282,12 +288,18 @@ class Shadow:
             return "it leads, and is checked on the required cases and the served version's alarms"
         return ""
 
-    def _list_disputes(self) -> list[dict[str, Any]]:
+    def _list_disputes(self) -> list[Dispute]:
         kept = set(self._store.ids())  # some may have been forgotten since the labels were read
         return [
-            {"sample": sample.id, "start_s": sample.at, "end_s": sample.at, "label": sample.label}
-            | {"served": case.served, "candidate": case.candidate}
-            | {"outcome": OUTCOMES[gain(case.served, case.candidate, label)]}
+            Dispute(
+                sample=sample.id,
+                start_s=sample.at,
+                end_s=sample.at,
+                label=sample.label,
+                served=case.served,
+                candidate=case.candidate,
+                outcome=OUTCOMES[gain(case.served, case.candidate, label)],
+            )
             for sample, label, _, case in sorted(self._scored(), key=lambda scored: -scored.sample.at)
             if case.is_disputed and sample.id in kept
         ]

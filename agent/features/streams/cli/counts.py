@@ -11,9 +11,11 @@ from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import format_site_note, print_json, print_table
+from agent.features.streams.logic.answers import CountingSites
 from agent.features.streams.logic.total_periods import FIGURES
 from agent.foundation.errors import AtollError
 from agent.foundation.fleet_answers import FleetAnswers
+from agent.wire.answers.streams import CountPage
 from agent.wire.questions import COUNTS
 
 COLUMNS: Final = ("site", "stream", "source", "kind", "name", "day", "start", *FIGURES, "seen_s", "blind_s", "state")
@@ -38,19 +40,19 @@ def show_counts(args: argparse.Namespace) -> int:
             [_cells(row, args.by) for row in rows],
             nothing='No totals found. A stream needs events = "tracks", and a line or zone.',
         )
-    notes = [(site["site"], note) for site in sites for note in site["notes"]]
+    notes = [(site.site, note) for site in sites for note in site.notes]
     for name, note in (*notes, *silent.items()):
         print(format_site_note(name, note), file=sys.stderr if args.csv else sys.stdout)
     return int(bool(silent))
 
 
-def _ask(args: argparse.Namespace) -> FleetAnswers[Json]:
+def _ask(args: argparse.Namespace) -> FleetAnswers[CountPage]:
     """Return the whole answer of each site, and why the others have given none."""
     client = admin_client(args)
     query = {"stream": args.name, "by": args.by, "until": args.until, "sum": args.sum}
-    known = client.get("/1/counting-sites", since=args.since, **query)
-    names = known["fleet"] if args.fleet else [known["site"]]
-    sites: dict[str, Json] = {}
+    known = CountingSites.read(client.get("/1/counting-sites", since=args.since, **query))
+    names = known.fleet if args.fleet else [known.site]
+    sites: dict[str, CountPage] = {}
     failures: dict[str, AtollError] = {}
     waiting = {args.since: names}
     for _ in range(PAGES_MAX):
@@ -60,21 +62,26 @@ def _ask(args: argparse.Namespace) -> FleetAnswers[Json]:
             page = client.ask_fleet(group, COUNTS, {"since": since, **query})
             failures |= page.failures
             for name, answer in page.answers.items():
-                if following := answer.pop("next"):
-                    waiting[following].append(name)
-                sites.setdefault(name, answer | {"site": name, "rows": []})["rows"] += answer["rows"]
+                if answer.next:
+                    waiting[answer.next].append(name)
+                if name in sites:
+                    sites[name].rows += answer.rows
+                else:
+                    del answer.next
+                    answer.site = name
+                    sites[name] = answer
     for group in waiting.values():
         failures |= dict.fromkeys(group, AtollError("it has too many rows", mend="ask for fewer days"))
     return FleetAnswers({name: site for name, site in sites.items() if name not in failures}, failures)
 
 
-def count_rows(sites: Sequence[Json], silent: Iterable[str]) -> Iterator[Json]:
+def count_rows(sites: Sequence[CountPage], silent: Iterable[str]) -> Iterator[Json]:
     """Yield the rows of the table, including one for each withheld source and silent site."""
     for site in sites:
-        for row in sorted(site["rows"], key=lambda row: (row["stream"], row["source"], row["kind"], row["name"])):
-            state = "blind" if row["in"] is None else "partial" if row["blind_s"] else "complete"
-            yield row | {"site": site["site"], "day": row["start"][:10], "state": state}
-        yield from ({"site": site["site"], "source": source, "state": "withheld"} for source in site["withheld"])
+        for row in sorted(site.rows, key=lambda row: (row.stream, row.source, row.kind, row.name)):
+            state = "blind" if row.in_ is None else "partial" if row.blind_s else "complete"
+            yield row | {"site": site.site, "day": row.start[:10], "state": state}
+        yield from ({"site": site.site, "source": source, "state": "withheld"} for source in site.withheld)
     yield from ({"site": name, "state": "no answer"} for name in silent)
 
 

@@ -8,12 +8,14 @@ from functools import cache
 
 from agent.cli.models.catalog_hooks import CatalogHooks
 from agent.cli.shared.catalog_document_submission import unpack_body
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
+from agent.features.streams.logic.answers import ModelOfStream
 from agent.foundation.errors import NotFound, UsageError
+from agent.wire.answers.catalog import Documents
 from agent.wire.catalog_documents import Body, Deployment
 from agent.wire.documents.stream import Stream
 
@@ -26,17 +28,17 @@ def check_streams(client: AdminClient, bodies: Sequence[Body]) -> None:
     """Raise ``UsageError`` if a stream among these documents cannot work with its model."""
 
     @cache
-    def fetch_model_details(model: str, source: str) -> Json:
+    def fetch_model_details(model: str, source: str) -> ModelOfStream | None:
         with suppress(NotFound):  # an older agent
-            return client.get("/1/stream-model", model=model, source=source)
-        return {}
+            return ModelOfStream.read(client.get("/1/stream-model", model=model, source=source))
+        return None
 
     deployed = {body.model: f"{body.model}:{body.version}" for body in bodies if isinstance(body, Deployment)}
     cases = []
     for stream in (body for body in bodies if isinstance(body, Stream) and body.is_active):
         found = fetch_model_details(model := deployed.get(stream.model, stream.model), stream.source)
-        if found.get("metadata"):
-            cases.append((stream, found["metadata"], found["has_frames"]))
+        if found and found.metadata:
+            cases.append((stream, found.metadata, found.has_frames))
         else:
             _note(f"stream {stream.name} is checked once a site serves {model}; see `atoll stream list --fleet`")
     if error := next(_misfits(cases), None):
@@ -45,7 +47,7 @@ def check_streams(client: AdminClient, bodies: Sequence[Body]) -> None:
 
 def warn_of_unfit_streams(client: AdminClient, model: str, metadata: str) -> None:
     """Name the streams that a new version would stop. A refusal would leave no order in which to change both."""
-    bodies = (unpack_body(row["body"]) for row in client.get("/1/documents", kind="stream")["documents"])
+    bodies = (unpack_body(row.body) for row in Documents.read(client.get("/1/documents", kind="stream")).documents)
     streams = (body for body in bodies if isinstance(body, Stream) and body.is_active and body.model == model)
     for error in _misfits([(stream, metadata, False) for stream in streams]):
         _note(str(error))

@@ -6,7 +6,7 @@ import sys
 from dataclasses import asdict
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import abridged, clean, print_json
@@ -15,6 +15,7 @@ from agent.config.settings import SiteSettings
 from agent.drivers.system.extras import require
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
+from agent.features.streams.logic.answers import StreamTrial
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
 from agent.features.streams.settings.sections import SourcePart
 from agent.foundation.errors import UsageError
@@ -55,7 +56,9 @@ def try_stream(args: argparse.Namespace) -> int:
         is_elsewhere = "may not leave its site" in outcome.reason
         mend = f"try it at a site that serves {stream.model}; `atoll model list` names them" if is_elsewhere else ""
         raise UsageError(f"stream {stream.name} could not be tried", why=clean(outcome.reason), mend=mend)
-    found = {"stream": stream.name, "source": source, **json.loads(outcome.output), **files}
+    found = StreamTrial(
+        stream=stream.name, source=source, **json.loads(outcome.output), events_file=str(events), video_file=str(video)
+    )
     if args.json:
         print_json(found)
     else:
@@ -97,12 +100,12 @@ def _show_progress(text: bytes) -> None:
         print(text.partition(b"\n")[0].decode(errors="replace"), end="", file=sys.stderr, flush=True)
 
 
-def _print_summary(found: dict[str, Any]) -> None:
-    print(f"model    {found['model']}, {found['model_ms']:g} ms a frame")
-    print(f"frames   {found['analysed']} analysed, {found['still']} still, {found['damaged']} damaged")
-    print(f"source   {found['source'] or 'none matches at this site, so there are no lines or zones'}")
-    print(f"classes  {clean(abridged(found['classes'], CLASSES_SHOWN)) or 'none seen'}")
-    print(f"video    {found['video_file']}")
-    print(f"events   {found['events_file']}")
-    for kind, count in sorted(found["events"].items()) or [("events", 0)]:
+def _print_summary(found: StreamTrial) -> None:
+    print(f"model    {found.model}, {found.model_ms:g} ms a frame")
+    print(f"frames   {found.analysed} analysed, {found.still} still, {found.damaged} damaged")
+    print(f"source   {found.source or 'none matches at this site, so there are no lines or zones'}")
+    print(f"classes  {clean(abridged(found.classes, CLASSES_SHOWN)) or 'none seen'}")
+    print(f"video    {found.video_file}")
+    print(f"events   {found.events_file}")
+    for kind, count in sorted(found.events.items()) or [("events", 0)]:
         print(f"{count:>7}  {clean(kind)}")

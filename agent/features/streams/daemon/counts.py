@@ -1,18 +1,18 @@
 """Answers the question ``counts`` from the stored totals, also while no stream runs, and makes today's metrics."""
 
 import asyncio
+import json
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, tzinfo
 from fnmatch import fnmatchcase
 from itertools import islice, pairwise
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, cast
 from zoneinfo import ZoneInfo
 
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import RECIPIENT, Derived
-from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.derived import RECIPIENT, derived, encode
 from agent.daemon.core.findings import Finding, for_each
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.features.streams.drivers.totals_store import TotalsStore, existing_totals
@@ -22,16 +22,25 @@ from agent.features.streams.logic.totals import KEPT_DAYS, Series, quarter_of
 from agent.features.streams.settings.sections import SourcePart
 from agent.foundation.errors import StoreFault, UsageError
 from agent.foundation.toml_reading import LengthLimit, keys_of, listed, read_table
+from agent.wire.answers.streams import CountedPeriod, CountPage, CountRow
 from agent.wire.origin import Origin
 
 ROWS_MAX: Final = 1200
 """So many fit into one answer to another site. Its ``next`` is the ``since`` of the rest."""
-_METRICS: Final = (
-    ("atoll_stream_in_today", "Entries since local midnight", "in"),
-    ("atoll_stream_out_today", "Exits since local midnight", "out"),
-    ("atoll_stream_occupancy", "Objects inside a line or zone", "occupancy"),
-    ("atoll_stream_spent_today_seconds", "Time that all objects have spent inside since local midnight", "spent_s"),
-    ("atoll_stream_blind_today_seconds", "Time since local midnight in which nothing could be counted", "blind_s"),
+_METRICS: Final[tuple[tuple[str, str, Callable[[CountRow], float | None]], ...]] = (
+    ("atoll_stream_in_today", "Entries since local midnight", lambda row: row.in_),
+    ("atoll_stream_out_today", "Exits since local midnight", lambda row: row.out),
+    ("atoll_stream_occupancy", "Objects inside a line or zone", lambda row: row.occupancy),
+    (
+        "atoll_stream_spent_today_seconds",
+        "Time that all objects have spent inside since local midnight",
+        lambda row: row.spent_s,
+    ),
+    (
+        "atoll_stream_blind_today_seconds",
+        "Time since local midnight in which nothing could be counted",
+        lambda row: row.blind_s,
+    ),
 )
 
 
@@ -53,7 +62,7 @@ class Counts:
     """By stream and source: the shapes that should be counted now."""
     now: float
 
-    async def answer(self, arguments: Mapping[str, Any]) -> Json:
+    async def answer(self, arguments: Mapping[str, Any]) -> CountPage:
         """Return the rows that the present recipient may get; docs/streams/counts.md explains their keys."""
         known = {key: value for key, value in arguments.items() if key in _Query.__annotations__ and value}
         query, problems = read_table(keys_of(_Query), _Query, known)
@@ -64,14 +73,13 @@ class Counts:
     async def metrics(self) -> str:
         """Return Prometheus text. A figure that is not known has no sample."""
         try:
-            answer = await self.answer({})
-            rows = [row.told() for row in answer["rows"]]
+            rows = CountPage.read(json.loads(encode(await self.answer({})))).rows
         except StoreFault:  # the stream worker reports it
             return ""
         by_labels = {_format_labels(row): row for row in rows}
         families = []
-        for name, description, key in _METRICS:
-            samples = {labels: row[key] for labels, row in by_labels.items() if row[key] is not None}
+        for name, description, figure in _METRICS:
+            samples = {labels: value for labels, row in by_labels.items() if (value := figure(row)) is not None}
             if samples:
                 families.append(metric_family(name, "gauge", description, samples))
         return "".join(families)
@@ -87,7 +95,7 @@ class Counts:
     def _zone(self) -> tzinfo | None:
         return ZoneInfo(name) if (name := self.settings.maintenance.time_zone) else None
 
-    def _answer(self, query: _Query) -> Json:
+    def _answer(self, query: _Query) -> CountPage:
         current = self._list_current_series()
         with existing_totals(self.settings.totals_path) as store:
             origins = self._find_origins(store, current, query.stream)
@@ -96,19 +104,20 @@ class Counts:
             remaining_spans = periods(start, end, query.by, self._zone)
             spans_max = max(1, ROWS_MAX // max(1, len(groups)))
             spans = list(islice(remaining_spans, spans_max))
-            rows = []
+            rows: list[CountRow] = []
             for group, members in groups.items():
                 group_origins = [origin for series in members for origin in origins[series]]
                 group_rows = self._read_rows(store, group, members, current, spans, query.by)
-                rows += [Derived(row, group_origins) for row in group_rows]
+                # The groups are those that the recipient may get, so no row is encoded as null.
+                rows += [cast("CountRow", derived(row, group_origins, None)) for row in group_rows]
         later_starts = (self._text(at) for at, _ in remaining_spans)
-        return {
-            "time_zone": self.settings.maintenance.time_zone or local(self.now, None).tzname(),
-            "rows": rows,
-            "withheld": withheld,
-            "notes": list(dict.fromkeys(self._notes(query))),
-            "next": next(later_starts, None) if groups else None,
-        }
+        return CountPage(
+            time_zone=self.settings.maintenance.time_zone or local(self.now, None).tzname(),
+            rows=rows,
+            withheld=withheld,
+            notes=list(dict.fromkeys(self._notes(query))),
+            next=next(later_starts, None) if groups else None,
+        )
 
     def _list_current_series(self) -> set[Series]:
         current: set[Series] = set()
@@ -135,7 +144,7 @@ class Counts:
         current: set[Series],
         spans: list[tuple[int, int]],
         by: str,
-    ) -> Iterator[Json]:
+    ) -> Iterator[CountRow]:
         """Yield a row for each span. A group that is no longer counted has rows only where it has figures."""
         if not spans:
             return
@@ -149,8 +158,9 @@ class Counts:
         is_current = not current.isdisjoint(members)
         rows = figures(group.kind, totals, spans, days, self.now, has_other_doors=has_other_doors)
         for (at, _), row in zip(spans, rows, strict=True):
-            if is_current or row["in"] is not None:
-                yield {**group._asdict(), "start": self._text(at), **row}
+            if is_current or row.in_ is not None:
+                period = CountedPeriod(**group._asdict(), start=self._text(at))
+                yield CountRow.merge(period, row)
 
     def _read_door(
         self, store: TotalsStore, series: Series, start: int, end: int, by: str, *, is_current: bool
@@ -215,8 +225,8 @@ class Counts:
                 yield f"source {source}: inside.{name} is not set, so going {side} over that line counts as in"
 
 
-def _format_labels(row: Json) -> str:
-    return ",".join(f'{key}="{row[key]}"' for key in Series._fields)
+def _format_labels(row: CountRow) -> str:
+    return f'stream="{row.stream}",source="{row.source}",kind="{row.kind}",name="{row.name}"'
 
 
 def _told_groups(origins: Mapping[Series, list[Origin]], pattern: str) -> tuple[dict[Series, list[Series]], list[str]]:

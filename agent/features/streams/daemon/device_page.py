@@ -17,6 +17,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.drivers.processes.worker_client import WorkerClient
 from agent.drivers.system.clock import wall_s
 from agent.features.streams.daemon.normal_answers import dataset_of, normal_answers
+from agent.features.streams.logic.answers import DeviceCurves, DeviceFacts, DeviceState, DeviceView
 from agent.features.streams.logic.device_alarms import AlarmRule
 from agent.features.streams.logic.device_history import DeviceHistory, KeptReading
 from agent.features.streams.logic.kept_readings_route import DEVICE_PATH
@@ -51,7 +52,7 @@ class DevicePage:
 
     async def content(
         self, requester: Requester, source: str, arguments: Mapping[str, Any], remembered: Json
-    ) -> tuple[Json, Sequence[Origin]]:
+    ) -> tuple[DeviceView, Sequence[Origin]]:
         """Return the page, and the origins of the samples in it. ``remembered`` is the stream worker's answer."""
         settings = self._core.settings
         stream = self._stream(str(arguments.get("stream", "")), source)
@@ -61,7 +62,7 @@ class DevicePage:
         if not remembered:
             raise Unreachable(f"stream {stream.name} does not run now", mend="see its state under Streams")
         now = wall_s()
-        state = remembered["state"] or {}
+        state = DeviceState.read(remembered["state"]) if remembered["state"] else None
         history = DeviceHistory(
             since=now - 3600 * hours,
             now=now,
@@ -69,8 +70,8 @@ class DevicePage:
             gap_s=settings.get_tables(SourcePart)[source].silent_after_s or SILENT_AFTER_S,
             recent=remembered["recent"],
             changes=remembered["changes"],
-            missing=state.get("missing", ()),
-            is_silent=not state.get("alive", True),
+            missing=state.missing if state else (),
+            is_silent=state is not None and not state.alive,
         )
         kept = _Kept()
         if dataset := dataset_of(settings, stream):
@@ -78,17 +79,17 @@ class DevicePage:
             query = {"source": source, "device": str(arguments.get("device", "")), "since": history.since}
             kept = await self._kept(requester, dataset, query | {"fields": fields, "window": stream.window})
             history = self._with_dataset(history, requester, stream, dataset, kept)
-        content = {
-            "state": remembered["state"],
-            "now": now,
-            "is_metered": bool(arguments.get("is_metered")),
-            "normal": history.rule.normal,
-            "dataset": dataset,
-            "takes_logs": bool(dataset and settings.datasets[dataset].feedback_days),
-            "is_cut": kept.is_cut,
-            "dataset_problem": kept.problem,
-        }
-        return content | await asyncio.to_thread(_drawn, history), kept.origins
+        facts = DeviceFacts(
+            state=state,
+            now=now,
+            is_metered=bool(arguments.get("is_metered")),
+            normal=history.rule.normal,
+            dataset=dataset,
+            takes_logs=bool(dataset and settings.datasets[dataset].feedback_days),
+            is_cut=kept.is_cut,
+            dataset_problem=kept.problem,
+        )
+        return DeviceView.merge(facts, await asyncio.to_thread(_drawn, history)), kept.origins
 
     def _stream(self, name: str, source: str) -> Stream:
         for stream in self._core.site.catalog.of_kind(Stream):
@@ -139,5 +140,5 @@ class DevicePage:
         return replace(history, recent=recent, kept=readings, gap_s=max(history.gap_s, spacing_s))
 
 
-def _drawn(history: DeviceHistory) -> Json:
-    return {"curves": history.curves(), "alarms": history.alarms(), "failures": history.failures()}
+def _drawn(history: DeviceHistory) -> DeviceCurves:
+    return DeviceCurves(curves=history.curves(), alarms=history.alarms(), failures=history.failures())

@@ -18,8 +18,8 @@ from agent.features.streams.daemon.status import StreamStatus
 from agent.features.streams.daemon.supervisor import StreamSupervisor
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
 from agent.features.streams.settings.sections import SourcePart
+from agent.wire.answers.streams import SiteStreams
 from agent.wire.documents.stream import Stream
-from agent.wire.question_types import SiteStreams
 from agent.wire.questions import COUNTS, STREAMS
 
 
@@ -44,13 +44,13 @@ async def wire_streams(core: Core) -> Feature:
             if stream.is_active and not any(map(stream.reads, core.settings.get_tables(SourcePart)))
         }
         rows = status.listing(takes_null=bool(arguments.get("takes_null")))
-        return {
-            "site": core.site.identity.claims.name,
-            "streams": rows["streams"],
-            "sinks": rows["sinks"],
-            "dropped": rows["dropped"],
-            "unmatched": unmatched,
-        }
+        return SiteStreams(
+            site=core.site.identity.claims.name,
+            streams=rows.streams,
+            sinks=rows.sinks,
+            dropped=rows.dropped,
+            unmatched=unmatched,
+        )
 
     async def show(_: web.Request) -> web.Response:
         return answer(await listing({"takes_null": True}))

@@ -18,7 +18,7 @@ browsers, and repeated every second.
 """
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
@@ -36,8 +36,11 @@ from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import name_of
 from agent.drivers.system.clock import monotonic_s
+from agent.features.streams.logic.answers import FleetListing, FleetStream
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
 from agent.foundation.errors import AtollError
+from agent.foundation.json_object import JsonObject
+from agent.wire.answers.streams import CountPage, CountRow, LatestEvents
 from agent.wire.question_types import EventsWanted
 from agent.wire.questions import COUNTS, LATEST_EVENTS, SOURCE, STREAMS, Answer, Arguments, Question
 
@@ -66,15 +69,15 @@ RECENT_POINTS: Final = 20
 @dataclass(slots=True)
 class _Listing:
     query: dict[str, str]
-    content: Json = field(default_factory=dict)
+    content: FleetListing = field(default_factory=FleetListing)
     """Empty until the sites have answered."""
     fresh_until: float = 0.0
     row_count: int = 0
-    metered: dict[str, tuple[float, list[Json]]] = field(default_factory=dict)
+    metered: dict[str, tuple[float, Sequence[JsonObject]]] = field(default_factory=dict)
     """By site: until when its answer is reused, and that answer."""
 
 
-_Reader: TypeAlias = Callable[[str, _Listing], Awaitable[list[Json]]]
+_Reader: TypeAlias = Callable[[str, _Listing], Awaitable[Sequence[JsonObject]]]
 
 
 class PageStreams:
@@ -134,9 +137,10 @@ class PageStreams:
         names = [listing.query["site"]] if "site" in listing.query else [own, *sorted(known - {own})]
         asked = names[:LISTED_MAX]
         listing.metered = {name: kept for name, kept in listing.metered.items() if monotonic_s() < kept[0]}
-        listing.row_count = sum(len(part.get("rows", ())) for _, parts in listing.metered.values() for part in parts)
+        kept_parts = (part for _, parts in listing.metered.values() for part in parts)
+        listing.row_count = sum(len(part.rows) for part in kept_parts if isinstance(part, CountPage))
 
-        async def ask(name: str) -> list[Json]:
+        async def ask(name: str) -> Sequence[JsonObject]:
             if name in listing.metered:
                 return listing.metered[name][1]
             rows = await read(name, listing)
@@ -145,14 +149,14 @@ class PageStreams:
             return rows
 
         found = await ask_fleet(names, ask, at_once=ASKED_AT_ONCE)
-        listing.content = {
-            kind: [row for rows in found.answers.values() for row in rows],
-            "missing": list(found.failures),
-            "site_count": len(names),
-            "asked": len(asked),
-            "metered": sorted(listing.metered),
-            "unanswered": found.list_unanswered(),
-        }
+        sites = FleetListing(
+            missing=list(found.failures),
+            site_count=len(names),
+            asked=len(asked),
+            metered=sorted(listing.metered),
+            unanswered=found.list_unanswered(),
+        )
+        listing.content = FleetListing.merge({kind: [row for rows in found.answers.values() for row in rows]}, sites)
         fresh_s = FRESH_S + FRESH_S_PER_SITE * len(asked) + FRESH_S_PER_ROW * listing.row_count
         listing.fresh_until = monotonic_s() + fresh_s
 
@@ -165,31 +169,35 @@ class PageStreams:
     async def _ask(self, site: str, question: Question[Arguments, Answer], arguments: Arguments) -> Answer:
         return await answer_within(ANSWER_S, self._core.questions.ask(site, question, arguments))
 
-    async def _streams(self, site: str, listing: _Listing) -> list[Json]:
+    async def _streams(self, site: str, listing: _Listing) -> list[FleetStream]:
         reply = await self._ask(site, STREAMS, STREAMS.arguments(takes_null=True))
-        sinks, first = {row["sink"]: row for row in reply["sinks"]}, 0 if "site" in listing.query else -RECENT_POINTS
-        common = {"site": site, "dropped": reply["dropped"]}
-        return [
-            row | common | {"history": row["history"][first:], "delivery": sinks.get(row["sink"])}
-            for row in reply["streams"]
-        ]
+        sinks = {row.sink: row for row in reply.sinks}
+        first = 0 if "site" in listing.query else -RECENT_POINTS
+        rows = [FleetStream.merge(row) for row in reply.streams]
+        for row in rows:
+            row.site = site
+            row.dropped = reply.dropped
+            row.history = row.history[first:]
+            row.delivery = sinks.get(row.sink)
+        return rows
 
-    async def _totals(self, site: str, listing: _Listing) -> list[Json]:
+    async def _totals(self, site: str, listing: _Listing) -> list[CountPage]:
         arguments = {key: value for key, value in listing.query.items() if key not in ("site", "source")}
-        rows: list[Json] = []
+        rows: list[CountRow] = []
         while listing.row_count < ROWS_MAX:
             reply = await self._ask(site, COUNTS, arguments)
-            rows += reply["rows"]
-            listing.row_count += len(reply["rows"]) or 1
-            if not reply["next"]:
-                return [reply | {"site": site, "rows": rows}]
-            arguments["since"] = reply["next"]
-        return [{"site": site, "rows": [], "withheld": [], "notes": [], "is_left_out": True}]
+            rows += reply.rows
+            listing.row_count += len(reply.rows) or 1
+            if not reply.next:
+                reply.site = site
+                reply.rows = rows
+                return [reply]
+            arguments["since"] = reply.next
+        return [CountPage(site=site, rows=[], withheld=[], notes=[], is_left_out=True)]
 
-    async def _latest(self, site: str, listing: _Listing) -> list[Json]:
+    async def _latest(self, site: str, listing: _Listing) -> list[LatestEvents]:
         wanted: EventsWanted = {"source": listing.query.get("source", ""), "stream": listing.query.get("stream", "")}
-        reply = await self._ask(site, LATEST_EVENTS, wanted)
-        return [dict(reply)]
+        return [await self._ask(site, LATEST_EVENTS, wanted)]
 
     async def _show_shapes(self, request: web.Request) -> web.Response:
         return answer(self._sources.shapes(request.match_info["name"]))

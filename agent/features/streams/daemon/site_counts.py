@@ -7,14 +7,16 @@ from typing import TYPE_CHECKING, Any, Final
 from aiohttp import web
 
 from agent.daemon.api.derived import answering
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.core.site_names import name_of
 from agent.drivers.system.clock import wall_s
+from agent.features.streams.logic.answers import CountingSites
 from agent.features.streams.settings.drawn_shapes import DrawnShapes
 from agent.features.streams.settings.sections import SourcePart
 from agent.logic.training.origin_policy import VIEWER
+from agent.wire.answers.streams import CountPage
 from agent.wire.documents.stream import Stream
 
 if TYPE_CHECKING:
@@ -31,17 +33,17 @@ class SiteCounts:
         self._shapes = shapes
         self._metrics = ""
 
-    async def question(self, arguments: Mapping[str, Any], _: str = "") -> Json:
+    async def question(self, arguments: Mapping[str, Any], _: str = "") -> CountPage:
         """Return this site's totals."""
-        return {"site": self._core.site.identity.claims.name, **await self._counts().answer(arguments)}
+        return CountPage.merge({"site": self._core.site.identity.claims.name}, await self._counts().answer(arguments))
 
     async def sites(self, request: web.Request) -> web.Response:
         """Check a query, and name the sites to ask. Those that are off have totals too, and must not go unnoticed."""
         site = self._core.site
-        own = (await self.question(request.query))["site"]
+        own = (await self.question(request.query)).site
         members = {name_of(site, member) for member in site.swim.members() if not site.identities.is_gone(member)}
         away = {identity.claims.name for identity, _ in self._core.away()}
-        return answer({"site": own, "fleet": sorted({own} | members | away)})
+        return answer(CountingSites(site=own, fleet=sorted({own} | members | away)))
 
     def findings(self) -> Iterable[Finding]:
         """Return the warnings about lines and zones."""

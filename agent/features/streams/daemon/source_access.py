@@ -9,21 +9,22 @@ import orjson
 from aiohttp import ClientError, ClientSession, ClientTimeout, UnixConnector
 
 from agent.config.sections.people import is_listed
-from agent.daemon.api.derived import Derived
+from agent.daemon.api.derived import derived
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.requester import Requester
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import wall_s
 from agent.features.streams.daemon.device_page import DevicePage
+from agent.features.streams.logic.answers import Devices, Events, Shapes, Snapshot, SourceShapes, SourceView
 from agent.features.streams.logic.line_sides import inside_of, shape_warnings
 from agent.features.streams.logic.liveness import NAME_CHARS_MAX
 from agent.features.streams.logic.total_periods import local
-from agent.features.streams.settings.drawn_shapes import DrawnShapes, checked_shapes, shapes_of
+from agent.features.streams.settings.drawn_shapes import DrawnShapes, checked_shapes
 from agent.features.streams.settings.sections import SourcePart
 from agent.foundation.errors import NotFound, UsageError
+from agent.wire.answers.streams import LatestEvents, ShownEvent
 from agent.wire.origin import Origin
-from agent.wire.question_types import LatestEvents
 
 WORKER_S: Final = 5.0
 """Less than other sites wait for the answer."""
@@ -65,22 +66,25 @@ class SourceAccess:
         """Also return the origins of the samples in the answer."""
         self._origin(name)
         sample_origins: Sequence[Origin] = ()
+        content: Json
         match arguments:
             case {"action": "shapes", "shapes": dict(shapes)}:
                 return await self._save(requester, name, shapes), ()
             case {"action": "frame"}:
                 content = await self._current(name, arguments)
             case {"action": "devices"}:
-                content = {"devices": [], **await self._ask_worker("devices", name, arguments), "now": wall_s()}
+                listed = await self._ask_worker("devices", name, arguments)
+                content = Devices.merge(Devices(devices=[]), listed, Devices(now=wall_s()))
             case {"action": "device", "device": str(device)} if device:
                 remembered = await self._ask_worker("device", name, arguments)
                 page = DevicePage(self._core, self._access)
-                content, sample_origins = await page.content(requester, name, arguments, remembered)
-                content["events"] = await self._events(name, arguments, _FOR_ADMINS)
+                view, sample_origins = await page.content(requester, name, arguments, remembered)
+                view.events = await self._events(name, arguments, _FOR_ADMINS)
+                content = view
             case {"action": "events"}:
-                content = {"events": await self._events(name, arguments, _FOR_ADMINS)}
+                content = Events(events=await self._events(name, arguments, _FOR_ADMINS))
             case {"action": "snapshot", "event": event} if event:
-                content = {"jpeg": None} | await self._ask_worker("snapshot", name, arguments)
+                content = Snapshot.merge(Snapshot(jpeg=None), await self._ask_worker("snapshot", name, arguments))
             case _:
                 raise UsageError(
                     "expected the action frame, devices, device with its name, events, snapshot with an event's id,"
@@ -93,37 +97,39 @@ class SourceAccess:
         """Return when the latest events were, and of which kind."""
         origin = self._origin(str(arguments.get("source", "")))
         events = await self._events(origin.name, {"stream": arguments.get("stream")}, _FIGURES)
-        return {
-            "source": origin.name,
-            "events": Derived(events, [origin]),
-            "utc_offset_s": Derived(self._utc_offset_s(), [origin]),
-        }
+        return LatestEvents(
+            source=origin.name,
+            events=derived(events, [origin], None),
+            utc_offset_s=derived(self._utc_offset_s(), [origin], None),
+        )
 
     def _utc_offset_s(self) -> float:
         zone = self._core.settings.maintenance.time_zone
         offset = local(wall_s(), ZoneInfo(zone) if zone else None).utcoffset()
         return offset.total_seconds() if offset else 0.0
 
-    def shapes(self, name: str) -> Json:
+    def shapes(self, name: str) -> SourceShapes:
         """Return the shapes in effect and those of the settings, each line with its inside."""
         sources = self._core.settings.get_tables(SourcePart)
         source = self._shapes.applied(sources)[self._origin(name).name]
-        applied, configured = (
-            shapes_of(part)
-            | {"inside": {key: inside_of(line, part.inside.get(key)) for key, line in part.lines.items()}}
-            for part in (source, sources[name])
-        )
         warnings = [*shape_warnings(source.lines, source.zones, source.inside, source.stay_s_max)]
-        return applied | {"configured": configured, "warnings": warnings}
+        applied = _describe_shapes(source)
+        return SourceShapes(
+            lines=applied.lines,
+            zones=applied.zones,
+            inside=applied.inside,
+            configured=_describe_shapes(sources[name]),
+            warnings=warnings,
+        )
 
     def _origin(self, name: str) -> Origin:
         if (source := self._core.settings.get_tables(SourcePart).get(name)) is None:
             raise NotFound(f"this site has no source {name[:80]!r}")
         return Origin("source", name, source.residency)
 
-    async def _save(self, requester: Requester, name: str, shapes: Json) -> Json:
+    async def _save(self, requester: Requester, name: str, shapes: Json) -> SourceShapes:
         async with self._saving:
-            before = self.shapes(name)
+            before: Json = self.shapes(name)
             after = checked_shapes(shapes)
             kinds = after.keys() & shapes.keys() | {"lines", "zones"}
             changed = {
@@ -137,23 +143,20 @@ class SourceAccess:
         self._on_drawn()
         return self.shapes(name)
 
-    async def _current(self, name: str, arguments: Mapping[str, Any]) -> Json:
-        settings = self._core.settings
-        is_metered = bool(arguments.get("is_metered"))
-        return {
-            "jpeg": None,
-            **await self._ask_worker("frame", name, arguments),
-            "now": wall_s(),
-            "utc_offset_s": self._utc_offset_s(),
-            "events": await self._events(name, arguments, _FOR_ADMINS),
-            "shapes": self.shapes(name),
-            "is_metered": is_metered,
-            "snapshot_hours": settings.snapshots.keep_hours * is_listed(name, settings.snapshots.sources),
-        }
+    async def _current(self, name: str, arguments: Mapping[str, Any]) -> SourceView:
+        snapshots = self._core.settings.snapshots
+        view = SourceView.merge(Snapshot(jpeg=None), await self._ask_worker("frame", name, arguments))
+        view.now = wall_s()
+        view.utc_offset_s = self._utc_offset_s()
+        view.events = await self._events(name, arguments, _FOR_ADMINS)
+        view.shapes = self.shapes(name)
+        view.is_metered = bool(arguments.get("is_metered"))
+        view.snapshot_hours = snapshots.keep_hours * is_listed(name, snapshots.sources)
+        return view
 
-    async def _events(self, name: str, arguments: Mapping[str, Any], keys: tuple[str, ...]) -> list[Json]:
+    async def _events(self, name: str, arguments: Mapping[str, Any], keys: tuple[str, ...]) -> list[ShownEvent]:
         events = (await self._ask_worker("latest", name, arguments)).get("events", ())
-        return [{key: event[key] for key in keys if key in event} for event in events]
+        return [ShownEvent.read({key: event[key] for key in keys if key in event}) for event in events]
 
     async def _ask_worker(self, path: str, source: str, arguments: Mapping[str, Any]) -> Json:
         """Return an empty object while the worker does not answer; the stream's state says why."""
@@ -172,3 +175,8 @@ class SourceAccess:
                 return dict(orjson.loads(await response.read()))
         except (ClientError, TimeoutError):
             return {}
+
+
+def _describe_shapes(source: SourcePart) -> Shapes:
+    inside = {name: inside_of(line, source.inside.get(name)) for name, line in source.lines.items()}
+    return Shapes(lines=source.lines, zones=source.zones, inside=inside)

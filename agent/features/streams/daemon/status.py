@@ -7,12 +7,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 from typing import Final
 
-from agent.daemon.api.derived import Derived
+from agent.daemon.api.derived import derived
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, for_each
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.features.streams.daemon.plan import PlannedRun
 from agent.features.streams.logic.stream_messages import RunStatus, StreamProblem, StreamReport
+from agent.wire.answers.streams import SinkRow, StreamFigures, StreamRow
 from agent.wire.origin import Origin
 
 POINT_S: Final = 30
@@ -84,36 +85,50 @@ class StreamStatus:
         has_events = any(sink["waiting"] for sink in self._delivery["sinks"].values())
         return has_events or bool(self._delivery.get("has_status"))
 
-    def listing(self, *, takes_null: bool = True) -> Json:
+    def listing(self, *, takes_null: bool = True) -> StreamFigures:
         """Return the streams and sinks. Older sites lack ``takes_null``, and fail unless two figures are numbers."""
         blank = None if takes_null else 0
-        sinks = [
-            Derived({"sink": name, **row}, self.origins(), dict.fromkeys(row) | {"sink": name, "problem": ""})
-            for name, row in sorted(self._delivery["sinks"].items())
-        ]
+        sinks = []
+        for name, row in sorted(self._delivery["sinks"].items()):
+            withheld = SinkRow(waiting=None, delivered=None, problem="", sink=name)
+            sinks.append(derived(SinkRow(sink=name, **row), self.origins(), withheld))
         streams = [self._row(run, blank) for run in self._runs()]
-        return {
-            "streams": streams,
-            "sinks": sinks,
-            "dropped": Derived(self._delivery["dropped"], self.origins(), blank),
-        }
+        return StreamFigures(
+            streams=streams, sinks=sinks, dropped=derived(self._delivery["dropped"], self.origins(), blank)
+        )
 
-    def _row(self, run: RunStatus, withheld_fps: float | None) -> Derived:
-        key, row = (run.stream, run.source), asdict(run)
-        del row["problems"]
+    def _row(self, run: RunStatus, withheld_fps: float | None) -> StreamRow:
+        key, figures = (run.stream, run.source), asdict(run)
+        del figures["problems"]
         planned = self._plan[key]
-        names = {"stream": run.stream, "source": run.source, "model": planned.stream.model, "sink": planned.stream.sink}
-        problem = Derived(_in_words(run.problems, has_quotes=True), [planned.origin], _in_words(run.problems), "quotes")
-        withheld: Json = {
-            "state": "withheld",
-            "version": "",
-            "served_by": "",
-            "fps": withheld_fps,
-            "history": [],
-            "problem": _in_words([planned.problem] if planned.problem else []),
-        }
-        shown = row | names | {"problem": problem, "history": [*self._history[key]]}
-        return Derived(shown, [planned.origin], dict.fromkeys(row) | names | withheld)
+        stream = planned.stream
+        problem = derived(_in_words(run.problems, has_quotes=True), [planned.origin], _in_words(run.problems), "quotes")
+        shown = StreamRow(
+            **figures, model=stream.model, sink=stream.sink, problem=problem, history=[*self._history[key]]
+        )
+        withheld = StreamRow(
+            stream=run.stream,
+            source=run.source,
+            state="withheld",
+            version="",
+            served_by="",
+            fps=withheld_fps,
+            lag_s=None,
+            analysed=None,
+            still=None,
+            skipped=None,
+            damaged=None,
+            failed=None,
+            events=None,
+            devices=None,
+            silent_devices=None,
+            device_states=None,
+            model=stream.model,
+            sink=stream.sink,
+            history=[],
+            problem=_in_words([planned.problem] if planned.problem else []),
+        )
+        return derived(shown, [planned.origin], withheld)
 
     def findings(self) -> Iterator[Finding]:
         """Yield each problem once, also if several streams have it; nothing at a site without streams."""

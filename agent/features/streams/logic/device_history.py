@@ -6,8 +6,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby, pairwise
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
+from agent.features.streams.logic.answers import Curve
 from agent.features.streams.logic.device_alarms import AlarmRule, DatedClass, Period, periods
 
 CURVES_MAX: Final = 24
@@ -50,7 +51,7 @@ class DeviceHistory:
     """The fields that the device now sends no value for."""
     is_silent: bool = False
 
-    def curves(self) -> list[dict[str, Any]]:
+    def curves(self) -> list[Curve]:
         """Return the ``points`` and the ``gaps`` of each field. The faulty ones come first."""
         fields = defaultdict[str, list[_Point]](list, {name: [] for name in self.missing})
         # Recent readings are as the device has sent them, while a kept one may have a filled gap.
@@ -84,7 +85,7 @@ class DeviceHistory:
             if following_at - at > self.gap_s:
                 yield at, None
 
-    def _curve(self, name: str, points: Sequence[_Point], first_at: float) -> dict[str, Any]:
+    def _curve(self, name: str, points: Sequence[_Point], first_at: float) -> Curve:
         step_s = max(self.now - first_at, 1.0) / STEPS
         gap_s = max(self.gap_s, step_s)
         times = [at for at, _ in points] or [first_at]
@@ -97,4 +98,4 @@ class DeviceHistory:
             by_value = sorted(step, key=itemgetter(1))
             shown |= {by_value[0], by_value[-1]}
         rounded = [(at, float(f"{value:.{DIGITS}g}")) for at, value in sorted(shown)]
-        return {"name": name, "points": rounded, "gaps": gaps}
+        return Curve(name=name, points=rounded, gaps=gaps)

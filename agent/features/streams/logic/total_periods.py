@@ -8,9 +8,10 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from itertools import accumulate, islice, takewhile
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from agent.features.streams.logic.totals import QUARTER_S, Quarter, Totals, quarter_of
+from agent.wire.answers.streams import PeriodFigures
 
 FIGURES: Final = ("in", "out", "occupancy", "occupancy_mean", "spent_s", "stay_s")
 DAY_S_MAX: Final = 26 * 3600
@@ -95,7 +96,7 @@ def figures(
     now: float,
     *,
     has_other_doors: bool,
-) -> Iterator[dict[str, Any]]:
+) -> Iterator[PeriodFigures]:
     """Yield the figures of each span. ``days`` cover the spans, and each begins with nobody inside."""
     levels = _levels_by_quarter(kind, totals, days, now, has_other_doors=has_other_doors)
     for start, planned_end in spans:
@@ -105,13 +106,23 @@ def figures(
         quarters = [totals.quarters[at] for at in starts if at in totals.quarters]
         blind_s = sum(until - since for since, until in gaps)
         seen_s = end - start - blind_s
-        row: dict[str, Any] = dict.fromkeys(FIGURES)
+        row = PeriodFigures(
+            in_=None,
+            out=None,
+            occupancy=None,
+            occupancy_mean=None,
+            spent_s=None,
+            stay_s=None,
+            seen_s=round(seen_s),
+            blind_s=round(blind_s),
+            gaps=_list_longest(gaps),
+        )
         if seen_s > 0 or any(quarter.entered or quarter.exited for quarter in quarters):
             known_s = end - start if kind == "line" else seen_s
-            row |= _sum_up(kind, quarters, [levels[at] for at in starts if at in levels], known_s)
+            _sum_up(row, kind, quarters, [levels[at] for at in starts if at in levels], known_s)
         if gaps and gaps[-1][1] == end and kind == "zone":
-            row["occupancy"] = None
-        yield row | {"seen_s": round(seen_s), "blind_s": round(blind_s), "gaps": _list_longest(gaps)}
+            row.occupancy = None
+        yield row
 
 
 def _levels_by_quarter(
@@ -141,27 +152,29 @@ def _list_longest(gaps: Sequence[tuple[float, float]]) -> list[list[int]]:
     return [[round(since), round(until)] for since, until in sorted(longest) if until - since >= 1]
 
 
-def _sum_up(kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], known_s: float) -> dict[str, Any]:
-    """Return those of a span's ``FIGURES`` that are known."""
+def _sum_up(
+    row: PeriodFigures, kind: str, quarters: Sequence[Quarter], levels: Sequence[_Level], known_s: float
+) -> None:
+    """Set those of a span's ``FIGURES`` that are known."""
     entered = sum(quarter.entered for quarter in quarters)
     exited = sum(quarter.exited for quarter in quarters)
-    row: dict[str, Any] = {"in": entered, "out": exited}
+    row.in_ = entered
+    row.out = exited
     if levels:
-        row["occupancy"] = round(levels[-1].occupancy)
+        row.occupancy = round(levels[-1].occupancy)
     if any(level.spent_s is None for level in levels):
-        return row
+        return
 
     spent_s = sum(level.spent_s or 0.0 for level in levels)
-    row["spent_s"] = round(spent_s, 1)
+    row.spent_s = round(spent_s, 1)
     if known_s > 0:
-        row["occupancy_mean"] = round(spent_s / known_s, 2)
+        row.occupancy_mean = round(spent_s / known_s, 2)
     if kind == "line" and entered:  # Little's law
-        row["stay_s"] = round(spent_s / entered, 1)
+        row.stay_s = round(spent_s / entered, 1)
     elif kind == "zone" and exited > 0:
         stays_s = sum(quarter.exited_s for quarter in quarters)
         if stays_s >= 0:  # a seam's correction may come before the stay's end
-            row["stay_s"] = round(stays_s / exited, 1)
-    return row
+            row.stay_s = round(stays_s / exited, 1)
 
 
 def _balance_day(quarters: Collection[Quarter], *, is_over: bool) -> _Balance:

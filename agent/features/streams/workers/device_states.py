@@ -8,6 +8,7 @@ from typing import Any, Final
 import orjson
 
 from agent.drivers.system.clock import monotonic_s
+from agent.features.streams.logic.answers import Devices, DeviceState
 from agent.features.streams.logic.device_alarms import AlarmRule
 from agent.features.streams.logic.device_history import CURVES_MAX
 from agent.features.streams.logic.device_watch import DeviceWatch
@@ -65,30 +66,30 @@ class DeviceStates:
         if not (rows := self._rows()):
             return None
         # How long a device has been silent changes all the time, and is no news.
-        troubled: list[object] = [row | {"silent_s": None} for row in rows if row["state"] in TROUBLES]
+        troubled: list[object] = [row | {"silent_s": None} for row in rows if row.state in TROUBLES]
         self._revision += troubled != self._troubled
         self._troubled = troubled
-        return DeviceCounts(**Counter(row["state"] for row in rows), revision=self._revision)
+        return DeviceCounts(**Counter(row.state for row in rows), revision=self._revision)
 
-    def listing(self, find: str = "") -> dict[str, Any]:
+    def listing(self, find: str = "") -> Devices:
         """Return the most urgent of the devices whose names contain ``find``; nothing for a source without devices."""
         if not (rows := self._rows()):
-            return {}
-        found = [row for row in rows if find.casefold() in row["device"].casefold()]
-        found.sort(key=lambda row: (STATES.index(row["state"]), row["device"]))
-        return {"devices": found[:DEVICES_SHOWN], "matching": len(found), "normal": self._rule.normal}
+            return Devices()
+        found = [row for row in rows if find.casefold() in row.device.casefold()]
+        found.sort(key=lambda row: (STATES.index(row.state), row.device))
+        return Devices(devices=found[:DEVICES_SHOWN], matching=len(found), normal=self._rule.normal)
 
     def details(self, device: str) -> dict[str, Any]:
         """Return a device's state, which is None if it is not watched, its last readings, and its answers' changes."""
         watch = self._run.watch
         answers = watch.answers(device)
         return {
-            "state": next((row for row in self._rows() if row["device"] == device), None),
+            "state": next((row for row in self._rows() if row.device == device), None),
             "recent": watch.readings(device),
             "changes": [*answers.changes] if answers else [],
         }
 
-    def _rows(self) -> list[dict[str, Any]]:
+    def _rows(self) -> list[DeviceState]:
         run = self._run
         now = monotonic_s()
         # With ``expected_devices``, the silence of other devices is not reported, but their alarms count.
@@ -104,7 +105,7 @@ class DeviceStates:
 
     def _row(
         self, device: str, silent_s: float | None, faults: Mapping[str, tuple[str, ...]], *, is_answering: bool
-    ) -> dict[str, Any]:
+    ) -> DeviceState:
         """Sites of 0.4 read ``alive`` and ``failing``, which is about the sensor."""
         answers = self._run.watch.answers(device)
         since, answer = answers.changes[-1] if answers else (None, None)
@@ -118,14 +119,14 @@ class DeviceStates:
             state = "sensor_fault"
         else:
             state = "normal" if is_answering and answer is not None and self._rule.normal else "unknown"
-        return {
-            "device": device,
-            "state": state,
-            "answer": answer,
-            "since": since,
-            "alive": silent_s is None,
-            "silent_s": silent_s,
-            "failing": is_failing,
-            "missing": [name[:NAME_CHARS_MAX] for name in faults.get(device, ())[:CURVES_MAX]],
-            "frozen": frozen,
-        }
+        return DeviceState(
+            device=device,
+            state=state,
+            answer=answer,
+            since=since,
+            alive=silent_s is None,
+            silent_s=silent_s,
+            failing=is_failing,
+            missing=[name[:NAME_CHARS_MAX] for name in faults.get(device, ())[:CURVES_MAX]],
+            frozen=frozen,
+        )

@@ -14,6 +14,7 @@ from agent.config.settings import SiteSettings
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.streams.daemon.snapshot_files import is_kept, snapshot_path, write_snapshot
+from agent.features.streams.logic.answers import FoundObject, Picture
 from agent.features.streams.logic.events import Event
 from agent.features.streams.logic.liveness import NAME_CHARS_MAX
 from agent.features.streams.logic.previews import SMALL, PreviewSize, preview
@@ -114,9 +115,7 @@ class Pictures:
         return [*map(orjson.loads, await self._delivery.latest(stream, part.residency, before, is_wanted, count))]
 
 
-async def current_picture(
-    newest: Frame, analysed: tuple[Frame, Result, Stream] | None, size: PreviewSize
-) -> dict[str, Any]:
+async def current_picture(newest: Frame, analysed: tuple[Frame, Result, Stream] | None, size: PreviewSize) -> Picture:
     """Return the frame that was analysed last, its time, and its boxes in shares of the picture."""
     frame = newest
     boxes = []
@@ -125,9 +124,9 @@ async def current_picture(
         height, width = frame.pixels.shape[:2]
         for found in result.only(stream.classes, stream.score_min or SCORE_MIN).detections or ():
             box = [round(side, 3) for side in scaled(found.box, 1 / width, 1 / height)]
-            boxes.append({"class": found.label[:TEXT_CHARS_MAX], "box": box})
+            boxes.append(FoundObject(class_=found.label[:TEXT_CHARS_MAX], box=box))
     jpeg = await asyncio.to_thread(_encoded, frame, size)
-    return {"jpeg": b64encode(jpeg).decode(), "at": frame.happened_at, "boxes": boxes}
+    return Picture(jpeg=b64encode(jpeg).decode(), at=frame.happened_at, boxes=boxes)
 
 
 def _encoded(frame: Frame, size: PreviewSize) -> bytes:

@@ -8,17 +8,18 @@ import pytest
 
 from agent.drivers.datasets.data_format_detection import format_of
 from agent.features.learning.cli.labelled_export import write_export
+from agent.features.learning.logic.answers import ListedSample, SamplePage
 from agent.foundation.errors import NotFound, UsageError
 from agent.workers.data.images.coco import read_coco
 from agent.workers.data.images.yolo import read_yolo
 
-CLASSES = {"task": "class", "classes": [], "label_column": "ill"}
+CLASSES = SamplePage.read({"task": "class", "classes": [], "label_column": "ill"})
 
 
 def sample(name, label, cells=None):
     origin = {"labeller": "person", "request": "", "row": 0, "keys": {}, "source": "", "version": "1", "at": 0}
     picture = {"file": "" if cells else f"{name}.jpg", "width": 200, "height": 100}
-    return {"id": name, "label": label, "cells": cells, **picture, **origin}
+    return ListedSample.read({"id": name, "label": label, "cells": cells, **picture, **origin})
 
 
 def picture_of(name):
@@ -33,7 +34,12 @@ def picture_of(name):
 def test_boxes_and_empty_scenes_are_read_back(tmp_path, form, read, corners):
     samples = [sample("a", [{"label": "no: één", "box": [20, 20, 60, 90]}]), sample("b", []), sample("gone", [])]
     folder = tmp_path / "out"
-    assert write_export(folder, {"task": "boxes", "classes": ["car", "no: één"]}, samples, form, picture_of) == 2
+    assert (
+        write_export(
+            folder, SamplePage.read({"task": "boxes", "classes": ["car", "no: één"]}), samples, form, picture_of
+        )
+        == 2
+    )
     assert format_of(folder).name.lower() == form
     files = sorted(path.relative_to(folder) for path in folder.rglob("*.*"))
     full, empty = read(folder, files, [file for file in files if file.suffix == ".jpg"]).samples
@@ -64,6 +70,14 @@ def test_class_numbers_never_depend_on_the_samples(tmp_path):
     samples = [sample("a", [{"label": "car", "box": [20, 20, 60, 90]}])]
     for classes, form in (([], "yolo"), (["bus"], "coco")):
         with pytest.raises(UsageError, match="--classes"):
-            write_export(tmp_path / "out", {"task": "boxes", "classes": classes}, samples, form, picture_of)
-    write_export(tmp_path / "out", {"task": "boxes", "classes": ["N/A", "N/A", "car"]}, samples, "yolo", picture_of)
+            write_export(
+                tmp_path / "out", SamplePage.read({"task": "boxes", "classes": classes}), samples, form, picture_of
+            )
+    write_export(
+        tmp_path / "out",
+        SamplePage.read({"task": "boxes", "classes": ["N/A", "N/A", "car"]}),
+        samples,
+        "yolo",
+        picture_of,
+    )
     assert (tmp_path / "out/labels/a.txt").read_text().startswith("2 ")

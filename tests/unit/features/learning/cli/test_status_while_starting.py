@@ -7,6 +7,7 @@ import pytest
 
 from agent.features.learning.cli import review, status
 from agent.foundation.fleet_answers import FleetAnswers
+from agent.wire.answers.learning import LossAccount
 
 
 def test_a_data_set_that_has_not_reported_is_named(monkeypatch, capsys):
@@ -54,7 +55,9 @@ def test_a_review_does_not_ask_to_wait_or_accept_while_the_required_cases_are_un
 )
 def test_the_loss_has_as_many_decimals_as_its_budget_needs(loss, budget, shown):
     account = {"gain": 0, "labels": 0, "loss": loss, "budget": budget, "obstacle": "", "is_spent": False}
-    assert next(status._describe_account(account)).startswith(f"{shown} of the loss budget of {budget} points")
+    assert next(status._describe_account(LossAccount.read(account))).startswith(
+        f"{shown} of the loss budget of {budget} points"
+    )
 
 
 def test_a_decline_and_the_next_review_say_that_earlier_cases_do_not_count(monkeypatch, capsys):

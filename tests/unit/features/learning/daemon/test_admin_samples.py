@@ -68,7 +68,7 @@ async def test_forgetting_erases_logs_except_those_of_jobs_on_other_data(tmp_pat
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text("P7")
     (tmp_path / "replaced-1").mkdir()
-    client, _ = served(tmp_path, [found(), {"affects_jobs": {"door": True}}])
+    client, _ = served(tmp_path, [found(), {"forgotten": 1, "affects_jobs": {"door": True}}])
     async with client:
         assert "replaced-1" in await (await client.post("/1/samples/door/forget", json={"person": "P7"})).text()
     assert [file.name for file in tmp_path.rglob("*") if file.is_file() and file.read_text()] == ["other.log"]
@@ -117,7 +117,7 @@ async def test_an_erasure_that_fails_is_on_record_as_incomplete(tmp_path):
     subjects, log = [], tmp_path / "model-logs/risk.log"
     log.parent.mkdir()
     log.write_text("P7")
-    answers = [found(), {"affects_jobs": {"door": False}}]
+    answers = [found(), {"forgotten": 1, "affects_jobs": {"door": False}}]
     client, core = served(tmp_path, answers, lambda decision, _: subjects.append(decision.subject))
     core.trainers.erase_rows.side_effect = Busy("the launcher's copy stays")
     async with client:

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from agent.features.learning.daemon.erasure_progress import ErasureProgress
+from agent.features.learning.logic.answers import Forgotten
 from agent.logic.audit.sample_access import AccessReport, access_decision
 
 NOTHING = {"forgotten": 0, "own_data": {"rows": 0, "is_complete": True}}
@@ -20,6 +21,7 @@ class Site:
         return [*self.report.rows.values()]
 
     async def forget(self, person, found, **conditions):
+        found = Forgotten.read(found)
         progress = ErasureProgress(self.folder, "visits", {"person": person, **conditions})
         for detail in filter(None, [await progress.begin(found, is_trial=False), await progress.end(found)]):
             decision, number = access_decision("visits", "forgot", "anna", bytes(32), detail), len(self.rows) + 1
@@ -58,5 +60,5 @@ async def test_a_narrower_command_does_not_complete_an_erasure(tmp_path):
 
 
 async def test_a_dry_run_stores_nothing(tmp_path):
-    await ErasureProgress(tmp_path, "visits", {"person": "P7"}).begin(IN_TABLE, is_trial=True)
+    await ErasureProgress(tmp_path, "visits", {"person": "P7"}).begin(Forgotten.read(IN_TABLE), is_trial=True)
     assert not [*tmp_path.iterdir()]

@@ -10,8 +10,10 @@ from agent.daemon.api.derived import figures_of, itemized
 from agent.daemon.core.outlets import told_findings, told_metrics
 from agent.features.learning.cli import status as command
 from agent.features.learning.daemon.overview import LearningOverview, shown, shown_quality
+from agent.features.learning.logic.answers import WorkerQuality
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.logic.training.origin_policy import ALERT_RECEIVER, OPERATOR, Recipient
+from agent.wire.answers.learning import LearningReport
 from tests.unit.features.learning.workers.test_quality_watch import Rig
 
 OLD = {"model": "m", "version": "2", "served": "1", "begun_s": 0, "verdict": "better", "wins": 7, "obstacle": ""}
@@ -59,7 +61,7 @@ def test_findings_name_no_class_and_go_only_where_the_samples_origins_allow(stat
 
 
 def test_members_get_only_the_models_own_class_names_and_nothing_under_a_floor(status):
-    quality = shown_quality(status["quality"], is_here=False)
+    quality = shown_quality(WorkerQuality.read(status["quality"]), is_here=False)
     assert quality["versions"][0]["recalls"] == {"class #1": 0, "ok": 1}
     assert "fraud" not in json.dumps(quality)
     row = shown(status, has_figures=False)
@@ -72,7 +74,7 @@ def test_the_command_prints_a_new_and_an_older_site(status, monkeypatch, capsys)
     old = {key: new[key] for key in new.keys() - {"quality", "bias", "waiting"}} | {"comparisons": [OLD]}
     client = SimpleNamespace(
         get=lambda _: {"site": "new", "datasets": [new], "members": [{"name": "old", "status": "alive"}]},
-        ask_fleet=lambda *_: FleetAnswers({"old": {"datasets": [old]}}),
+        ask_fleet=lambda *_: FleetAnswers({"old": LearningReport.read({"datasets": [old]})}),
     )
     monkeypatch.setattr(command, "admin_client", lambda _: client)
     assert command.status(SimpleNamespace(fleet=True, json=False, model=None)) == 0
