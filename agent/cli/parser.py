@@ -137,10 +137,11 @@ class _DocumentKinds:
 
 
 @cache
-def build(*, is_asking: bool = False, is_raising: bool = False) -> argparse.ArgumentParser:
-    """Build the parser of all commands, once per process.
+def build(*, first_word: str = "", is_asking: bool = False, is_raising: bool = False) -> argparse.ArgumentParser:
+    """Build the parser, once per process.
 
     Args:
+        first_word: if it is a verb, the commands of the other verbs are left out, which saves most of the time.
         is_asking: there is a terminal, so options marked ``asked`` may be left out.
         is_raising: wrong usage raises ``UsageError``.
     """
@@ -156,7 +157,9 @@ def build(*, is_asking: bool = False, is_raising: bool = False) -> argparse.Argu
     top.add_argument("--version", action="version", version=f"atoll {__version__}")
     parsers = {"": top}
     verbs = {"": top.add_subparsers(dest="verb", metavar="VERB", required=True)}
-    for head, lines in _commands():
+    commands = _commands()
+    of_verb = [(head, lines) for head, lines in commands if head.partition(" ")[0] == first_word]
+    for head, lines in of_verb or commands:
         path, run, about = head.split("  ", 2)
         group, _, word = path.rpartition(" ")
         if group not in verbs:  # of a command that runs without another word, too
@@ -278,6 +281,8 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     What follows a verb that has its own parser is passed on untouched.
     """
     is_asking = sys.stdin is not None and sys.stdin.isatty()
+    if arguments and not build.cache_info().currsize:  # most processes run only this command
+        return _parse(build(first_word=arguments[0], is_asking=is_asking), arguments)
     # ``build(is_asking=False)`` would miss what the cache holds for ``build()``.
     return _parse(build(is_asking=True) if is_asking else build(), arguments)
 

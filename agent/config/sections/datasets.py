@@ -3,7 +3,7 @@
 import operator
 from dataclasses import fields
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
 from agent.config.field_validators import (
     IS_JURISDICTION,
@@ -19,9 +19,11 @@ from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, section, 
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.logic.bundles.notation import parse_notation
 from agent.logic.training.privacy_floor import PrivacyFloor
-from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_minimum import Minimum
 from agent.wire.internal.collected_data import CollectionTerms
+
+if TYPE_CHECKING:
+    from agent.logic.training.trainer_messages import LocalData
 
 NO_PATH = Path()
 """The path of a data set that names none. ``SiteSettings`` replaces it if the data set collects."""
@@ -169,8 +171,10 @@ class DatasetPart(Struct):
             name, self.collect, *(getattr(self, field.name) for field in fields(CollectionTerms)[2:])
         )
 
-    def local_data(self) -> LocalData:
+    def local_data(self) -> "LocalData":
         """Return what a trainer reads."""
+        from agent.logic.training.trainer_messages import LocalData  # noqa: PLC0415 - commands read settings too
+
         has_floor = self.privacy.is_set
         needs_approval = self.code == "approved"
         minimum = Minimum(
