@@ -1,6 +1,5 @@
 """Wires what every site needs: the wall clock, systemd's watchdog, and questions to other sites."""
 
-import asyncio
 import logging
 
 from agent.daemon.api import site_questions
@@ -10,6 +9,7 @@ from agent.daemon.core.reachability import clock_check
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.garbage_collection import keep_collecting_garbage
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.logic.site.site_events_and_effects import WallClock
 from agent.wire.questions import HOLDINGS
 
@@ -45,4 +45,4 @@ async def _follow_clocks(driver: Driver) -> None:
         if abs(offset_s - reported_s) > WALL_STEP_S or now - reported_at >= WALL_REPORT_S:
             reported_s, reported_at = offset_s, now
             driver.feed(WallClock(offset_s))
-        await asyncio.sleep(WALL_CHECK_S)
+        await sleep_until_tick(WALL_CHECK_S)

@@ -11,6 +11,7 @@ from agent.drivers.hardware.gpu_sensors import GpuSensors
 from agent.drivers.hardware.power_meters import PowerReader
 from agent.drivers.hardware.temperatures import Thermometer, hottest_c
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.logic.hardware.load_shedding import ALL, SHED, GpuHeat, Throttle
 from agent.logic.hardware.machine_type_profiles import ThermalPart
@@ -64,7 +65,7 @@ class MachineSensors:
                 self._on_gpu_heat(heat.at_step(1), heat.at_step(ALL))
             if self._throttle.measured(self.limited_c, self.power_w, monotonic_s()):
                 self._changed()
-            await asyncio.sleep(EVERY_S if self._throttle.is_limited else UNLIMITED_S)
+            await sleep_until_tick(EVERY_S if self._throttle.is_limited else UNLIMITED_S)
 
     def _read(self) -> None:
         others = self._thermometer.read()

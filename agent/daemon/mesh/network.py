@@ -22,6 +22,7 @@ from agent.drivers.mesh.server import MemberHandler, MeshServer
 from agent.drivers.network import tls
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.keystore import SiteKeys
+from agent.drivers.system.ticks import find_next_tick
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.logic.membership.home_selection import HomeSelection
@@ -112,7 +113,8 @@ class MeshNetwork:
             while True:
                 self._changed.clear()
                 self._update(feed)
-                wait_s = min(LOOK_S, self._selection.wake_at - monotonic_s())
+                now = monotonic_s()
+                wait_s = min(find_next_tick(now, LOOK_S), self._selection.wake_at) - now
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(max(wait_s, REST_S)):
                         await self._changed.wait()

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from agent.drivers.system.clock import monotonic_s, thread_cpu_s
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.ids import SiteId
 from agent.logic.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_control_messages import TO_GATEWAY
@@ -71,7 +72,7 @@ class ViewSender:
     async def refresh(self) -> None:
         """Send what changes without an event, until cancelled."""
         while True:
-            await asyncio.sleep(REFRESH_S)
+            await sleep_until_tick(REFRESH_S)
             self.changes.refresh()
             self._due(is_own=monotonic_s() - self._compared_at >= REFRESH_REST * self._cost_s)
 

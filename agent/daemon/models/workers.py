@@ -31,6 +31,7 @@ from agent.daemon.models.worker_process import Supervision, WorkerProcess
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.processes.model_logs import ModelLogs
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.valid_name_patterns import MODEL
@@ -363,7 +364,7 @@ class Workers:
 
     async def _follow_logs(self) -> None:
         while True:
-            await asyncio.sleep(LOGS_EVERY_S)
+            await sleep_until_tick(LOGS_EVERY_S)
             if names := self._names():
                 await asyncio.to_thread(self._logs.shorten, names)
 

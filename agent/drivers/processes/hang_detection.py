@@ -7,6 +7,7 @@ from pathlib import Path
 
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.cpu_starvation import CpuWait
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.hang_criteria import LOOK_S, Condition, Liveness
 
 LATE_S = 0.5
@@ -72,7 +73,8 @@ async def hang_of(pid: int, liveness: Liveness, ask: Callable[[], object] = lamb
         liveness.is_answered = False
         ask()
         looked_at = monotonic_s()
-        await asyncio.sleep(LOOK_S)
+        # A process that has not answered gets the whole time.
+        await (sleep_until_tick(LOOK_S) if progress is None else asyncio.sleep(LOOK_S))
         if liveness.is_answered:
             # Reading /proc each second would take a twentieth of an idle site's CPU time.
             progress = None

@@ -112,14 +112,13 @@ class Channel:
 
     def _queue(self, frame: bytes, descriptors: Sequence[int]) -> None:
         outgoing = _Outgoing(frame, [os.dup(d) for d in descriptors], self._loop.create_future())
-        outgoing.done.add_done_callback(_retrieve)
         self._outgoing.append(outgoing)
         if len(self._outgoing) == 1:
             self._flush()
             if self._is_closed:
                 raise closed_error()
             if self._outgoing:
-                self._loop.add_writer(self._connection.fileno(), self._flush)
+                self._loop.add_writer(self._connection.fileno(), self._flush_rest)
 
     async def receive(self) -> Frame | None:
         """Return the next frame with its descriptors, which the caller owns; None at the end.
@@ -165,6 +164,7 @@ class Channel:
             outgoing.close()
             if not outgoing.done.done():
                 outgoing.done.set_exception(closed_error())
+                outgoing.done.exception()  # or it is logged for a posted frame; ``receive`` reports the closed channel
 
     async def _wait_readable(self) -> None:
         assert self._readable is None, "one task receives"
@@ -207,17 +207,14 @@ class Channel:
         except OSError:
             self._read_rest()
             self._end()
-            return
-        self._loop.remove_writer(self._connection.fileno())
+
+    def _flush_rest(self) -> None:
+        self._flush()
+        if not self._outgoing and not self._is_closed:
+            self._loop.remove_writer(self._connection.fileno())
 
     def _read_rest(self) -> None:
         """Read what the other process sent before it ended; ``receive`` returns it after ``close``, too."""
         with contextlib.suppress(OSError, Malformed):
             while self._assembly.read(self._connection):
                 pass
-
-
-def _retrieve(done: asyncio.Future[None]) -> None:
-    """Mark the exception of a posted frame as retrieved: ``receive`` reports the closed channel."""
-    if not done.cancelled():
-        done.exception()

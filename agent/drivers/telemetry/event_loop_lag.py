@@ -8,6 +8,7 @@ A process that should sleep most of the time has no such timer; it records the d
 
 import asyncio
 
+from agent.drivers.system.ticks import find_next_tick
 from agent.drivers.telemetry.histogram import Histogram
 from agent.drivers.telemetry.prometheus_format import metric_family
 
@@ -33,7 +34,8 @@ class EventLoopLag:
     def start(self) -> None:
         """Start sampling; needs a running loop."""
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_at(loop.time() + EVERY_S, self._tick, loop.time() + EVERY_S)
+        first = find_next_tick(loop.time(), EVERY_S)
+        self._timer = loop.call_at(first, self._tick, first)
 
     def stop(self) -> None:
         """Stop sampling."""

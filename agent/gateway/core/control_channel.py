@@ -22,6 +22,7 @@ from agent.drivers.processes.blocking_channel import FRAME_BYTES_MAX
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.processes.shared_memory import SharedSlots
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.errors import Busy, Malformed, Unreachable
 from agent.foundation.ids import Digest, SiteId, short
 from agent.foundation.read_only_dataclass import read_only
@@ -563,7 +564,7 @@ class ControlChannel:
                 with contextlib.suppress(Busy):  # a control process that is behind gets the next
                     await self._channel.send(FROM_GATEWAY.pack(traffic))
                     reported = traffic
-            await asyncio.sleep(TRAFFIC_EVERY_S)
+            await sleep_until_tick(TRAFFIC_EVERY_S)
 
     def _post_demand(self, counted: DemandCounted) -> None:
         with contextlib.suppress(Busy, Unreachable):  # a lost second only delays a copy
@@ -593,7 +594,7 @@ class ControlChannel:
     async def report_models(self) -> None:
         """Send each model's request counts since the last report, and the refusals, until cancelled."""
         while True:
-            await asyncio.sleep(MODELS_EVERY_S)
+            await sleep_until_tick(MODELS_EVERY_S)
             used = self._counts_since_report()
             with contextlib.suppress(Busy):  # the control process is behind, and misses these
                 while some := tuple(islice(used, KNOWN_MAX)):
@@ -607,7 +608,7 @@ class ControlChannel:
         """Send the requests for the site's history, until cancelled."""
         self._state.history.on_new_label = self.report_history
         while True:
-            await asyncio.sleep(MODELS_EVERY_S)
+            await sleep_until_tick(MODELS_EVERY_S)
             self.report_history()
 
     def report_history(self) -> None:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any
 
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s
@@ -38,7 +39,7 @@ class HealthChecker:
         checks, polls = self._state.checks, self._state.router.polls
         try:
             while True:
-                await asyncio.sleep(LOOK_S)
+                await sleep_until_tick(LOOK_S)
                 now_s = monotonic_s()
                 for remote in checks.due(now_s) if now_s >= checks.wake_at() else ():
                     self._start(self._check(remote))
