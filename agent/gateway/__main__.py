@@ -10,7 +10,6 @@ import sys
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING
 
 import uvloop
 
@@ -35,6 +34,7 @@ from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.features import add_routes
 from agent.gateway.forwarding.peer_health_checks import HealthChecker
+from agent.gateway.grpc.server import GrpcServer
 from agent.gateway.requests.authorization import Authorizer
 from agent.gateway.requests.bodies import BodyReader
 from agent.gateway.requests.body_heap import KEPT_FREE_BYTES
@@ -52,9 +52,6 @@ from agent.gateway.rest.routes import Ports, served_at
 from agent.wire.gateway_control_messages import TO_GATEWAY, ViewChange
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.live_settings import updated
-
-if TYPE_CHECKING:
-    from agent.gateway.grpc.server import GrpcServer
 
 _log = logging.getLogger("gateway")
 
@@ -183,8 +180,6 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     )
     control.on_adopt, control.on_relay = data.adopt, relaying.start
     if settings.grpc_port is not None:
-        from agent.gateway.grpc.server import GrpcServer  # noqa: PLC0415 - 12 MiB that not every site needs
-
         grpc = GrpcServer(state, authorizer, inference, server_metadata, repository)
         kept = _inherited(settings.grpc_fd)
         await grpc.open(settings.http_host, settings.grpc_port, certificate, kept)
@@ -242,7 +237,7 @@ async def _until_stopped(control: ControlChannel, state: SiteState) -> None:
             state.spans.close()
 
 
-async def _start_when_settled(state: SiteState, within_s: float, listener: "Listener | GrpcServer") -> None:
+async def _start_when_settled(state: SiteState, within_s: float, listener: Listener | GrpcServer) -> None:
     """Accept connections of applications when the models are loaded: clients have waited for them since the restart."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(within_s):

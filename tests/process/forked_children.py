@@ -40,7 +40,7 @@ MODULES = (
 )
 PACKAGES = ("agent", "agent.gateway")
 """Started by their ``__main__``."""
-IMPORTED_LATE = ("agent.gateway.grpc.server", "sklearn.datasets", "sklearn.metrics")
+IMPORTED_LATE = ("agent.gateway.grpc.service", "sklearn.datasets", "sklearn.metrics")
 """What they import when they run, and the code of examples."""
 STREAMS = ((6, 0), (9, 1), (11, 2))
 """Positions of the child's streams in the arguments of ``fork_exec``, and their descriptors."""

@@ -36,8 +36,8 @@ from preloaded_command import read_exit_code, request, send_signal
 ROOT = Path(__file__).parents[2]
 REQUEST_BYTES_MAX = 1 << 20
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
-IMPORTED_LATE = ("cryptography.hazmat.backends.openssl", "encodings.idna")
-"""What libraries import at their first use."""
+IMPORTED_LATE = ("agent.drivers.mesh.mdns", "cryptography.hazmat.backends.openssl", "encodings.idna")
+"""What the agent and its libraries import at their first use."""
 CHEAP_SCRYPT_N = 2
 """Cost of scrypt for the root keys of tests. The real one takes a tenth of a second; booted systems use it."""
 CHEAP_BACKUP_WORK = 4

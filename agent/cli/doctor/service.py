@@ -26,7 +26,7 @@ from agent.drivers.system.short_process import run_process
 from agent.logic.training.privacy_floor import PrivacyFloor
 
 UNIT = "atoll.service"
-PROGRAMS = ("agent.daemon.run", "agent.gateway.__main__")
+PROGRAMS = ("agent.daemon.run", "agent.drivers.mesh.mdns", "agent.gateway.__main__", "agent.gateway.grpc.service")
 """What the agent consists of, beside the workers, whose packages are checked by name."""
 SYSTEMD = Path("/run/systemd/system")
 """This folder exists if systemd runs this machine (sd_booted(3))."""

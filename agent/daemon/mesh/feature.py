@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import SystemRandom
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from agent.config.announced_addresses import Location
 from agent.daemon.api.derived import no_data, open_to_members
@@ -21,12 +21,14 @@ from agent.daemon.mesh.network import MeshNetwork
 from agent.daemon.mesh.network_changes import NetworkChanges
 from agent.daemon.mesh.network_status import AdminNetwork
 from agent.daemon.mesh.peer_listing import counters
-from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.mesh.server import Enrol, Join, MeshServer
 from agent.drivers.mesh.traffic import MeshTraffic, TrafficBytes
 from agent.drivers.system.clock import monotonic_s
 from agent.logic.site.site_events_and_effects import Discovered
 from agent.wire.membership_records import Endpoint
+
+if TYPE_CHECKING:
+    from agent.drivers.mesh.mdns import Mdns
 
 VIEWS = [View("sites", "Sites", "sites.js", "viewer", position=10)]
 
@@ -137,7 +139,9 @@ async def _open_traffic(core: Core, network: MeshNetwork) -> MonthlyTraffic:
     return traffic
 
 
-def _mdns(core: Core) -> Mdns:
+def _mdns(core: Core) -> "Mdns":
+    from agent.drivers.mesh.mdns import Mdns  # noqa: PLC0415 - 3 MiB that a site without mDNS does not need
+
     return Mdns(
         core.site.me,
         core.first_keys.cluster,
@@ -146,7 +150,7 @@ def _mdns(core: Core) -> Mdns:
     )
 
 
-def _announce(core: Core, network: MeshNetwork, joining: Admission, mdns: Mdns | None) -> None:
+def _announce(core: Core, network: MeshNetwork, joining: Admission, mdns: "Mdns | None") -> None:
     """Announce this site's addresses, now and when they change."""
 
     def moved(where: Location) -> None:

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import itemgetter
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -13,7 +14,6 @@ from agent.daemon.api.site_listing import SiteFilter, by_region
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.mesh.network_status import NO_CONNECTION, AdminNetwork
 from agent.daemon.mesh.peer_listing import peer_rows
-from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
 from agent.foundation.countries import folded
 from agent.foundation.errors import UsageError
@@ -28,6 +28,9 @@ from agent.logic.site.site import Site
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Endpoint, Served, SiteRecord
 
+if TYPE_CHECKING:
+    from agent.drivers.mesh.mdns import Mdns
+
 
 class AdminMembers:
     """Lists the other sites as this one sees them."""
@@ -36,7 +39,7 @@ class AdminMembers:
         self,
         site: Site,
         network: AdminNetwork,
-        mdns: Mdns | None,
+        mdns: "Mdns | None",
         away: Callable[[], list[tuple[Identity, Endpoint]]],
         obstacles: Callable[[Iterable[Member]], Mapping[SiteId, str]],
     ) -> None:

@@ -9,15 +9,17 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from ipaddress import ip_address
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from agent.config.address_detection import LOOPBACK, Announced, announced_host, usable_addresses
 from agent.config.announced_addresses import AddressPlan, Location, look_up
-from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.network.interfaces import Choice, Interface, InterfaceWatcher, choose_interfaces, read_interfaces
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import NetworkChanged
 from agent.wire.membership_records import Endpoint
+
+if TYPE_CHECKING:
+    from agent.drivers.mesh.mdns import Mdns
 
 LOOK_UP_AGAIN_S = 30.0
 """Pause between look-ups of announced names. Only sites of older releases need them; others resolve names."""
@@ -33,7 +35,7 @@ class NetworkChanges:
         plan: AddressPlan,
         resolved: Mapping[str, str],
         site: Site,
-        mdns: Mdns | None,
+        mdns: "Mdns | None",
         feed: Callable[[NetworkChanged], None],
         moved: Callable[[Location], None],
         spawn: Callable[[Coroutine[Any, Any, Any]], Any],

@@ -2,20 +2,23 @@
 
 from collections.abc import Iterator
 from dataclasses import asdict
+from typing import TYPE_CHECKING
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.listen_checks import host_port
-from agent.drivers.mesh.mdns import Mdns
 from agent.foundation.ids import SiteId
 from agent.logic.site.mesh.peer_candidate_addresses import Hint
 from agent.logic.site.site import Site
 from agent.logic.site.unreachable_reason_codes import REACHED, UnreachableReason, remedy
 
+if TYPE_CHECKING:
+    from agent.drivers.mesh.mdns import Mdns
+
 SHOWN_AS = {"book": "peer-book"}
 _FIREWALL = "if sites beside this one are not found, open UDP port 5353 (multicast DNS) here and there"
 
 
-def peer_rows(site: Site, mdns: Mdns | None, now: float, wall_offset_s: float) -> list[Json]:
+def peer_rows(site: Site, mdns: "Mdns | None", now: float, wall_offset_s: float) -> list[Json]:
     """One row for each interface, each address of each mechanism, and each partly reachable member.
 
     Args:
@@ -31,7 +34,7 @@ def peer_rows(site: Site, mdns: Mdns | None, now: float, wall_offset_s: float) -
     return rows
 
 
-def counters(site: Site, mdns: Mdns | None) -> Json:
+def counters(site: Site, mdns: "Mdns | None") -> Json:
     """Counts for scripts and metrics; all except ``hints`` only rise."""
     found: Json = {
         "hints": len(site.discovery.hints),
@@ -68,7 +71,7 @@ def _row(source: str, target: str, outcome: str, cause: str, reason: str, remedy
     }
 
 
-def _interfaces(mdns: Mdns | None) -> Iterator[Json]:
+def _interfaces(mdns: "Mdns | None") -> Iterator[Json]:
     if mdns is None:
         yield _row("mdns", "every interface", "off", "switched off", "[discovery] mdns = false")
         return

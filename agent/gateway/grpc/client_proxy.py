@@ -12,11 +12,12 @@ Once a second, if more than ``CROWDED`` clients are connected, those that have b
 import asyncio
 import logging
 import socket
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import cast
 
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.errors import Busy
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.grpc.goaway import GoawayInserter
@@ -161,9 +162,12 @@ def closable(clients: Collection[Client], now: float) -> list[Client]:
 class ClientProxy:
     """All clients of the gRPC port."""
 
-    def __init__(self, library: str, shutdown: Shutdown) -> None:
-        """``library``: the name of its abstract Unix socket. Needs a running loop."""
-        self._library, self._shutdown = library, shutdown
+    def __init__(self, library: str, shutdown: Shutdown, start_library: Callable[[], Awaitable[None]]) -> None:
+        """Needs a running loop.
+
+        ``library``: the name of its abstract Unix socket. ``start_library`` returns when it listens there.
+        """
+        self._library, self._shutdown, self._start_library = library, shutdown, start_library
         self._clients: dict[Client, asyncio.Task[None]] = {}
         self._by_peer: dict[str, Client] = {}
         self._leaving: set[asyncio.Task[None]] | None = None
@@ -217,6 +221,7 @@ class ClientProxy:
     async def _serve(self, client: Client) -> None:
         peer = ""
         try:
+            await self._start_library()
             with socket.socket(socket.AF_UNIX) as to_library:
                 to_library.setblocking(False)
                 to_library.bind("")  # the kernel chooses a name
@@ -224,7 +229,7 @@ class ClientProxy:
                 peer = SCHEME + to_library.getsockname()[1:].decode()
                 self._by_peer[peer] = client
                 await client.copy(socket.socket(fileno=to_library.detach()))
-        except OSError as error:
+        except (OSError, ImportError) as error:
             _log.warning("a gRPC connection cannot be served: %s", error)
         finally:
             del self._clients[client]
@@ -233,13 +238,14 @@ class ClientProxy:
             client.abort()
 
     async def _leave(self, client: Client) -> None:
-        with suppress(Busy, TimeoutError), self._shutdown.request(has_begun=True):
+        with suppress(Busy, TimeoutError, ImportError), self._shutdown.request(has_begun=True):
             async with asyncio.timeout(LEAVE_S_MAX):
+                await self._start_library()  # or the client, which waits for the library, would count as silent
                 await client.leave()
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await sleep_until_tick(LOOK_EVERY_S)
             if silent := closable(self._clients, monotonic_s()):
                 _log.info("closed %d silent gRPC connections to make room", len(silent))
                 for client in silent:

@@ -5,6 +5,7 @@ import secrets
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -44,7 +45,7 @@ async def rig(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Rig]:
         monkeypatch.setattr(client_proxy, name, value)
     monkeypatch.setattr(shutdown_module, "LATE_S", 0.01)
     name, shutdown, arrived = secrets.token_hex(16), Shutdown(), asyncio.Queue[Stream]()
-    proxy = ClientProxy(name, shutdown)
+    proxy = ClientProxy(name, shutdown, AsyncMock())
     shutdown.leave_connections.append(proxy.leave_connections)
     library = await asyncio.start_unix_server(lambda *ends: arrived.put_nowait(ends), f"\0{name}")
     port = await asyncio.get_running_loop().create_server(proxy.accept, "127.0.0.1", 0)

@@ -7,7 +7,7 @@ import pytest
 
 from agent.foundation.errors import Busy
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.grpc import server
+from agent.gateway.grpc import service
 from agent.gateway.grpc.message_classes import METHODS
 from agent.gateway.requests import authorization
 from agent.gateway.requests.authorization import ANYONE, READ_MODEL, RUN_MODEL, Authorizer
@@ -73,7 +73,7 @@ def test_the_name_of_the_application_is_that_of_its_token() -> None:
 
 def test_every_operation_says_what_a_token_must_be_for_alike_over_http_and_grpc() -> None:
     over_http = {getattr(route.handler, "func", route.handler).__name__: route.scope for route in ROUTES}
-    assert set(METHODS) == set(server._SCOPES)
+    assert set(METHODS) == set(service._SCOPES)
     alike = {
         "ServerLive": "live",
         "ServerReady": "ready",
@@ -87,7 +87,7 @@ def test_every_operation_says_what_a_token_must_be_for_alike_over_http_and_grpc(
         "RepositoryIndex": "repository_index",
     }
     for method, handler in alike.items():
-        assert server._SCOPES[method] == over_http[handler], method
+        assert service._SCOPES[method] == over_http[handler], method
 
 
 def test_who_loads_a_model_is_told_by_the_tokens_name() -> None:
