@@ -2,7 +2,6 @@
 
 import time
 from datetime import UTC, datetime
-from zoneinfo import ZoneInfo
 
 
 def monotonic_s() -> float:
@@ -22,6 +21,8 @@ def thread_cpu_s() -> float:
 
 def second_of_day(unix_s: float, time_zone: str = "") -> float:
     """Return the seconds since midnight in a time zone; by default in this machine's."""
+    from zoneinfo import ZoneInfo  # noqa: PLC0415 - only the control process needs it
+
     local = datetime.fromtimestamp(unix_s, ZoneInfo(time_zone) if time_zone else None)
     return local.hour * 3600.0 + local.minute * 60 + local.second
 

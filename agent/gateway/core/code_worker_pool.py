@@ -23,9 +23,9 @@ from agent.gateway.core.model_to_model_connection import CallsLink
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone, WorkerLink
 from agent.logic.routing.decisions.attempt_log import RunHere
 from agent.logic.routing.decisions.situation import extended_deadline
-from agent.logic.serving.admission import Admission, QueueTooLong, Ticket, flow_requests_max
+from agent.logic.serving.admission import Admission, QueueTooLong, Ticket
 from agent.logic.serving.error_responses import OK, DeadlineExceeded, RequestLost
-from agent.logic.serving.fair_queue import QueueTurn
+from agent.logic.serving.fair_queue import QueueTurn, flow_requests_max
 from agent.logic.serving.language.model_interface import UPSTREAM
 from agent.logic.serving.language.token_cost import FADE_S, SLOWING, STALL_S, TokenMeter, TokenTimes
 from agent.logic.serving.model_signature import LANGUAGE, signature_of_metadata

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
 from agent.drivers.system.clock import monotonic_s
-from agent.logic.serving.admission import application_requests_max, flow_requests_max
+from agent.logic.serving.admission import application_requests_max
 from agent.logic.serving.error_responses import deadline_exceeded
-from agent.logic.serving.fair_queue import FairQueue, Priority, QueueTurn
+from agent.logic.serving.fair_queue import FairQueue, Priority, QueueTurn, flow_requests_max
 
 Place = TypeVar("Place")
 Key = TypeVar("Key")

@@ -37,8 +37,9 @@ from agent.logic.routing.retry_budget import new_hedge_budget, new_retry_budget
 from agent.logic.routing.router import Router
 from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
 from agent.logic.routing.view import View
-from agent.logic.serving.admission import RESERVED_PART, Admission, QueueTooLong
+from agent.logic.serving.admission import Admission, QueueTooLong
 from agent.logic.serving.error_responses import deadline_exceeded, site_starting
+from agent.logic.serving.fair_queue import RESERVED_PART
 from agent.logic.serving.tenants import Tenants
 from agent.logic.serving.token_authentication import SECRET_BYTES, TokenAuthenticator
 from agent.wire.documents.application import ApplicationEntry

@@ -20,7 +20,14 @@ from math import sqrt
 
 from agent.foundation.errors import Busy
 from agent.foundation.read_only_dataclass import read_only
-from agent.logic.serving.fair_queue import APPLICATIONS_MAX, DEFAULT_WEIGHT, PRIORITY_WEIGHTS, Priority, QueueTurn
+from agent.logic.serving.fair_queue import (
+    APPLICATIONS_MAX,
+    DEFAULT_WEIGHT,
+    PRIORITY_WEIGHTS,
+    Priority,
+    QueueTurn,
+    flow_requests_max,
+)
 from agent.logic.serving.run_times import RunTimes
 from agent.logic.serving.tenants import Tenants, has_room
 
@@ -31,8 +38,6 @@ MARGIN_DEVIATIONS = 4
 RETRY_AFTER_S_MIN = 0.05
 OTHERS = "others"
 """Common name of the applications that have no queue or metrics of their own."""
-RESERVED_PART = 8
-"""A single flow must leave one in this many places free, so that no flow holds all of them."""
 
 
 class QueueTooLong(Busy):
@@ -303,11 +308,6 @@ def _margin_s(wait_s: float, service_us: int, deviation_us: float) -> float:
         return 0.0
     runs = 1 + wait_s * 1e6 / service_us
     return min(MARGIN_DEVIATIONS * deviation_us * sqrt(runs) / 1e6, wait_s)
-
-
-def flow_requests_max(places: int) -> int:
-    """Return how many of ``places`` one flow (an application's requests of one priority) may hold."""
-    return max(1, places - max(1, places // RESERVED_PART))
 
 
 def application_requests_max(places: int, flow_max: int) -> int:

@@ -42,6 +42,8 @@ _TAG = attrgetter("tag")
 Item = TypeVar("Item")
 _NAME = re.compile(APPLICATION_PATTERN)
 _SHARE = re.compile(rf"((?:site )?{APPLICATION_PATTERN})=([1-9][0-9]{{0,3}})")
+RESERVED_PART = 8
+"""A single flow must leave one in this many places free, so that no flow holds all of them."""
 
 
 class Priority(IntEnum):
@@ -290,3 +292,8 @@ def _first(
 def _charge(application: _Application[Item], line: _Line[Item], turn: QueueTurn, cost_us: float) -> None:
     application.tag += cost_us / turn.weight
     line.tag += cost_us / PRIORITY_WEIGHTS[turn.priority]
+
+
+def flow_requests_max(places: int) -> int:
+    """Return how many of ``places`` one flow (an application's requests of one priority) may hold."""
+    return max(1, places - max(1, places // RESERVED_PART))

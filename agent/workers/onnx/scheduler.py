@@ -39,9 +39,9 @@ from agent.drivers.processes.shared_memory import SharedSlots
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, UsageError
-from agent.logic.serving.admission import flow_requests_max
 from agent.logic.serving.batch_selection import BatchSettings, BatchSizes, groups
 from agent.logic.serving.error_responses import MemoryShortage
+from agent.logic.serving.fair_queue import flow_requests_max
 from agent.logic.serving.onnx.parallel_run_choice import ParallelChoice
 from agent.logic.serving.onnx.ultralytics_signature import ANSWER
 from agent.logic.serving.request import InferRequest, RequestParser

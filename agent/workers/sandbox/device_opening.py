@@ -21,10 +21,8 @@ from pathlib import Path
 from typing import Final
 
 from agent.drivers.system.python_command import module_command
-from agent.drivers.system.short_process import run_process
 from agent.wire.worker_settings import GPU_START_S_MAX, DeviceSettings
 from agent.workers.sandbox import gpu_files
-from agent.workers.sandbox.refusal_tracing import refusals
 from agent.workers.sandbox.sandbox import confine, prepare_for_threads, runtime_paths
 from agent.workers.sandbox.system_call_filter import DENIED, UNCOUNTED
 
@@ -106,6 +104,8 @@ def further_files(loaded: Iterable[Path], settings: DeviceSettings) -> Sequence[
 
 def rehearse(module: str, device: str, settings: DeviceSettings) -> str:
     """Open a device and close the sandbox in a short process; return why it does not compute there, or nothing."""
+    from agent.drivers.system.short_process import run_process  # noqa: PLC0415 - 4 MiB, and most workers have no GPU
+
     command = module_command(_NAME, module, device, json.dumps(asdict(settings)))
     done = run_process(command, REHEARSAL_S_MAX, env=os.environ)
     if done.is_late:
@@ -118,6 +118,8 @@ def rehearse(module: str, device: str, settings: DeviceSettings) -> str:
 
 def with_refusals(failure: str, command: Sequence[str]) -> str:
     """Add to the description of a command's failure what was refused to it."""
+    from agent.workers.sandbox.refusal_tracing import refusals  # noqa: PLC0415 - as in ``rehearse``
+
     found = refusals(command)
     mend = _MEND if "/" in found and failure.startswith(INSIDE) else ""
     return "; ".join(filter(None, (failure, found, mend)))[:CAUSE_CHARS_MAX]

@@ -10,7 +10,6 @@ from typing import Final
 import orjson
 
 from agent.logic.serving.datatypes import DATATYPES
-from agent.logic.serving.form_data import MULTIPART, read_multipart
 from agent.logic.serving.input_file_type_detection import may_be_image
 from agent.logic.serving.model_signature import PLATFORM, PYTHON, Signature, TensorSpec
 
@@ -38,6 +37,8 @@ def signature_for_body(signature: Signature, body: bytes, content_type: str) -> 
     """Return the signature that a body at ``ask`` is meant for."""
     if (pictures := picture_signature(signature)) is None:
         return signature
+    from agent.logic.serving.form_data import MULTIPART, read_multipart  # noqa: PLC0415 - 2 MiB in each worker
+
     if content_type.lower().startswith(MULTIPART):
         has_picture = any(
             field.name != "images" or may_be_image(field.content) for field in read_multipart(body, content_type)

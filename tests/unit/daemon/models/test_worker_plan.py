@@ -12,7 +12,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.models.worker_plan import WorkerPlan, find_worker, worker_plan
 from agent.drivers.processes.shared_memory import SLOTS_MAX
 from agent.foundation.errors import NotFound
-from agent.logic.serving.admission import flow_requests_max
+from agent.logic.serving.fair_queue import flow_requests_max
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, PIPELINE, UPSTREAM, ModelKind
 from agent.wire.worker_messages import TO_WORKER

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from agent.foundation.errors import Busy
-from agent.logic.serving.admission import OTHERS, SERVICE_US_UNKNOWN, Admission, QueueTooLong, Ticket, flow_requests_max
-from agent.logic.serving.fair_queue import APPLICATIONS_MAX, Priority
+from agent.logic.serving.admission import OTHERS, SERVICE_US_UNKNOWN, Admission, QueueTooLong, Ticket
+from agent.logic.serving.fair_queue import APPLICATIONS_MAX, Priority, flow_requests_max
 from agent.logic.serving.tenants import Tenants
 
 KEY = b"k" * 8

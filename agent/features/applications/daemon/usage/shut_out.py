@@ -13,6 +13,7 @@ from typing import Final
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.mesh.unreachable_reason import cause_of_refusal
 from agent.drivers.system.state_files import replace_file
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.state_entries import StateFile
 from agent.logic.identity.certificates import issuer_removed
 from agent.logic.site.unreachable_reason_codes import UnreachableReason
@@ -44,7 +45,7 @@ class ShutOut:
     async def keep_looking(self) -> None:
         """Run until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await sleep_until_tick(LOOK_EVERY_S)
             # One member's word is not enough while another still talks to this site.
             is_shut_out = (self._is_shut_out or self._is_refused()) and not self._is_answered()
             if is_shut_out != self._is_shut_out:
