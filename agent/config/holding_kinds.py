@@ -6,10 +6,11 @@ and restore also need them while no agent runs.
 
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from agent.config.settings import SiteSettings
 from agent.foundation.frozen_struct import Struct
+from agent.wire.answers.holdings import HoldingRow
 
 Operation = Literal["deploy", "drain", "move", "retire", "backup", "restore"]
 """``deploy`` is any change of the catalog: push, apply, rollback, and the removal or retirement of a model."""
@@ -62,14 +63,14 @@ class HoldingKind(Struct, kw_only=True):
         found: Outcome = getattr(self, operation)
         return found
 
-    def row(self, operation: Operation, names: Sequence[str] = (), *, doubt: str = "") -> dict[str, Any]:
+    def row(self, operation: Operation, names: Sequence[str] = (), *, doubt: str = "") -> HoldingRow:
         """Describe what happens to these things. ``doubt``: why it is not known whether the site has any."""
         action, consequence = self.outcome(operation)
         more = len(names) - NAMES_SHOWN_MAX
         shown = ", ".join(names[:NAMES_SHOWN_MAX]) + f" and {more} more" * (more > 0)
         what = (self.statement or f"{self.title} ({{}})").format(shown) if shown else self.title
         text = "; ".join(filter(None, (f"it may have {what}: {doubt}" if doubt else what, consequence)))
-        return {"kind": self.name, "action": action, "names": [*names], "text": text}
+        return HoldingRow(kind=self.name, action=action, names=[*names], text=text)
 
 
 LOCAL_MODELS: Final = HoldingKind(
@@ -308,8 +309,8 @@ KINDS: Final = {kind.name: kind for kind in [*globals().values()] if isinstance(
 """All of the above, in their order."""
 
 
-def unknown_row(operation: Operation, why: str) -> dict[str, Any]:
+def unknown_row(operation: Operation, why: str) -> HoldingRow:
     """Describe a site that cannot be asked: it may hold everything that the operation would harm."""
     own = (kind for kind in KINDS.values() if not kind.is_known_to_members)
     titles = ", ".join(kind.title for kind in own if kind.outcome(operation).action in ("warn", "refuse"))
-    return {"kind": "", "action": "unknown", "names": [], "text": f"{why}, so it is not known whether it has {titles}"}
+    return HoldingRow(kind="", action="unknown", names=[], text=f"{why}, so it is not known whether it has {titles}")

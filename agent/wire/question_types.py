@@ -9,7 +9,7 @@ from types import UnionType
 from typing import Any, NotRequired, TypeAlias, TypedDict, Union, get_args, get_origin, is_typeddict
 
 from agent.foundation.fleet_answers import Unanswered
-from agent.foundation.json_object import is_declared
+from agent.foundation.json_object import JsonObject, is_declared
 
 Json: TypeAlias = dict[str, Any]
 """An object whose keys vary, or that is passed on unread. The function that makes it documents them."""
@@ -19,14 +19,14 @@ class Nothing(TypedDict):
     """No arguments, or an answer that only says that the site has acted."""
 
 
-class Challenge(TypedDict):
+class Challenge(JsonObject):
     """What an admin must sign, in hexadecimal; empty at the asker's own site."""
 
     site: str
     challenge: str
 
 
-class LoginAddress(TypedDict):
+class LoginAddress(JsonObject):
     """Where a site takes logins; ``host`` is empty if it takes none."""
 
     site: str
@@ -51,12 +51,6 @@ class LastBackup(TypedDict):
     """When the newest backup that it holds of each absent site was made."""
 
 
-class Checks(TypedDict):
-    """The findings of ``atoll doctor``."""
-
-    checks: Sequence[Any]
-
-
 class LogWanted(TypedDict, total=False):
     """``since`` is a Unix time, and ``after`` that of the last answer."""
 
@@ -65,15 +59,7 @@ class LogWanted(TypedDict, total=False):
     after: str
 
 
-class Log(TypedDict):
-    """Records of the site's recent log."""
-
-    records: list[Any]
-    after: str
-    is_withheld: NotRequired[bool]
-
-
-class Settings(TypedDict):
+class Settings(JsonObject):
     """The settings in effect, without secrets."""
 
     settings: Any
@@ -85,14 +71,7 @@ class DrainWanted(TypedDict, total=False):
     keep: bool
 
 
-class Draining(TypedDict):
-    """Whether the site drains from now on, and whether that outlasts a restart."""
-
-    draining: bool
-    is_kept: NotRequired[bool]
-
-
-class Reloaded(TypedDict):
+class Reloaded(JsonObject):
     """The keys of the settings that have changed."""
 
     applied: Sequence[str]
@@ -106,7 +85,7 @@ class RestartWanted(TypedDict, total=False):
     now: bool
 
 
-class Restarting(TypedDict):
+class Restarting(JsonObject):
     """The run that is about to end."""
 
     boot_epoch: int
@@ -134,27 +113,12 @@ class HoldingsWanted(TypedDict):
     stream_models: dict[str, str]
 
 
-class SiteHoldings(TypedDict):
-    """The site's id, and rows of ``HoldingKind.row``."""
-
-    site: str
-    holdings: list[Json]
-
-
 class MoveWanted(TypedDict, total=False):
     """Without arguments, the question is about the pending move."""
 
     region: str
     jurisdiction: str
     now: bool
-
-
-class MoveEffects(TypedDict):
-    """``moves`` counts those that the site has made."""
-
-    moves: int
-    waits_for: Sequence[str]
-    deletes: NotRequired[Sequence[str]]
 
 
 class SentAlerts(TypedDict):
@@ -189,7 +153,7 @@ class AboutName(TypedDict):
     name: str
 
 
-class Passports(TypedDict):
+class Passports(JsonObject):
     """Each is packed, in hexadecimal."""
 
     passports: list[str]
@@ -201,7 +165,7 @@ class AboutSite(TypedDict):
     site: str
 
 
-class AlarmEnded(TypedDict):
+class AlarmEnded(JsonObject):
     """Whether the witness had objected to the audit log."""
 
     was_alarm: bool
@@ -219,7 +183,7 @@ class TokenWanted(TypedDict):
     life_s: NotRequired[float]
 
 
-class KnownIssuers(TypedDict):
+class KnownIssuers(JsonObject):
     """The site's own issuer, and how many running members it knows with each issuer."""
 
     issuer: str
@@ -233,7 +197,7 @@ class AdmissionsWanted(TypedDict, total=False):
     after: int
 
 
-class AdmissionsPage(TypedDict):
+class AdmissionsPage(JsonObject):
     """Packed admissions in hexadecimal."""
 
     run: str
@@ -242,22 +206,16 @@ class AdmissionsPage(TypedDict):
     under_way: list[str]
 
 
-class AdmissionsCopied(TypedDict):
+class AdmissionsCopied(JsonObject):
     """The issuers whose admissions are missing. Releases before 0.5 do not tell."""
 
-    unanswered: NotRequired[list[Unanswered]]
+    unanswered: Sequence[Unanswered] = ()
 
 
-class KeyUses(TypedDict):
+class KeyUses(JsonObject):
     """The number of admitted machines by the name of the enrolment key."""
 
     used: dict[str, int]
-
-
-class Machines(TypedDict):
-    """The machines that wait for an admin."""
-
-    machines: list[Json]
 
 
 class MachineChoice(TypedDict):
@@ -266,13 +224,6 @@ class MachineChoice(TypedDict):
     machine: str
     name: NotRequired[str | None]
     replace: NotRequired[bool]
-
-
-class MachineDecided(TypedDict):
-    """An accepted machine has a ``name``."""
-
-    machine: str
-    name: NotRequired[str]
 
 
 class SettingsReasons(TypedDict):

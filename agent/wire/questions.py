@@ -5,8 +5,15 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, Literal, TypeVar
 
 from agent.wire import question_types as types
+from agent.wire.answers.audit import Flows
+from agent.wire.answers.enrolment import MachineDecided, Machines
+from agent.wire.answers.health import Checks, Draining, Log
+from agent.wire.answers.holdings import SiteHoldings
 from agent.wire.answers.learning import LearningReport, PersonDatasets
+from agent.wire.answers.moves import MoveEffects
+from agent.wire.answers.status import Certificate, Status
 from agent.wire.answers.streams import CountPage, LatestEvents, SiteStreams
+from agent.wire.answers.trust import CreatedToken
 from agent.wire.capability_levels import Capability
 
 Arguments = TypeVar("Arguments", bound=Mapping[str, Any])
@@ -40,17 +47,18 @@ _SINCE_0_4: Final = Capability.QUESTIONS_OF_0_4
 
 # Health and operation
 CHALLENGE = Question("challenge", types.Nothing, types.Challenge, "members", "no data", _SINCE_0_1)
+# It gives ``answers.status.Report``. Nothing checks that, because the web UI shows whatever it can read of a report.
 REPORT = Question("report", types.Nothing, types.Json, "members", "itemized", _SINCE_0_1)
-STATUS = Question("status", types.Nothing, types.Json, "admins", "itemized", _SINCE_0_1)
-DOCTOR = Question("doctor", types.Nothing, types.Checks, "admins", "itemized", _SINCE_0_1)
-LOG = Question("log", types.LogWanted, types.Log, "admins", "itemized", _SINCE_0_1)
-DRAIN = Question("drain", types.DrainWanted, types.Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
-UNDRAIN = Question("undrain", types.Nothing, types.Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
+STATUS = Question("status", types.Nothing, Status, "admins", "itemized", _SINCE_0_1)
+DOCTOR = Question("doctor", types.Nothing, Checks, "admins", "itemized", _SINCE_0_1)
+LOG = Question("log", types.LogWanted, Log, "admins", "itemized", _SINCE_0_1)
+DRAIN = Question("drain", types.DrainWanted, Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
+UNDRAIN = Question("undrain", types.Nothing, Draining, "admins", "no data", _SINCE_0_1, is_audited=True)
 RELOAD = Question("reload", types.Nothing, types.Reloaded, "admins", "no data", _SINCE_0_2, is_audited=True)
 RESTART = Question("restart", types.RestartWanted, types.Restarting, "admins", "no data", _SINCE_0_2, is_audited=True)
 HISTORY = Question("history", types.HistoryWanted, types.History, "members", "itemized", _SINCE_0_2)
-SITE_MOVE = Question("move", types.MoveWanted, types.MoveEffects, "members", "itemized", _SINCE_0_3)
-HOLDINGS = Question("holdings", types.HoldingsWanted, types.SiteHoldings, "members", "itemized", _SINCE_0_4)
+SITE_MOVE = Question("move", types.MoveWanted, MoveEffects, "members", "itemized", _SINCE_0_3)
+HOLDINGS = Question("holdings", types.HoldingsWanted, SiteHoldings, "members", "itemized", _SINCE_0_4)
 LAST_BACKUP = Question(
     "last-backup", types.AbsentSites, types.LastBackup, "members", "open to members", Capability.RECOVERY
 )
@@ -67,14 +75,14 @@ TELL_OPERATOR = Question("tell-operator", types.AlertMessage, types.Nothing, "me
 STILL_WRONG = Question("still-wrong", types.OpenAlerts, types.Nothing, "members", "itemized", _SINCE_0_2)
 
 # The audit log is about what has left the site, and admins anywhere must be able to check that.
-DATA_FLOWS = Question("data-flows", types.FlowsWanted, types.Json, "admins", "open to members", _SINCE_0_1)
+DATA_FLOWS = Question("data-flows", types.FlowsWanted, Flows, "admins", "open to members", _SINCE_0_1)
 ACCEPT_AUDIT_LOG = Question(
     "accept-audit-log", types.AboutSite, types.AlarmEnded, "admins", "no data", _SINCE_0_1, is_audited=True
 )
 
 # Certificates
-TOKEN = Question("token", types.TokenWanted, types.Json, "admins", "no data", _SINCE_0_2, is_audited=True)
-RENEW = Question("renew", types.Nothing, types.Json, "admins", "no data", _SINCE_0_3, is_audited=True)
+TOKEN = Question("token", types.TokenWanted, CreatedToken, "admins", "no data", _SINCE_0_2, is_audited=True)
+RENEW = Question("renew", types.Nothing, Certificate, "admins", "no data", _SINCE_0_3, is_audited=True)
 SYNC_CERTIFICATES = Question("sync-certificates", types.Nothing, types.KnownIssuers, "admins", "no data", _SINCE_0_3)
 NAMESAKES = Question("namesakes", types.AboutName, types.Passports, "members", "no data", Capability.RECOVERY)
 LOGIN_ADDRESS = Question("login-address", types.Nothing, types.LoginAddress, "members", "no data", Capability.LOGINS)
@@ -82,9 +90,9 @@ LOGIN_ADDRESS = Question("login-address", types.Nothing, types.LoginAddress, "me
 # Enrolment. Only admins see waiting machines, because with a serial number a thief of the key could pose as one.
 ADMISSIONS = Question("admissions", types.AdmissionsWanted, types.AdmissionsPage, "members", "no data", _SINCE_0_2)
 ENROLLED = Question("enrolled", types.Nothing, types.KeyUses, "members", "no data", _SINCE_0_2)
-WAITING = Question("waiting", types.Nothing, types.Machines, "admins", "no data", _SINCE_0_2)
-ACCEPT = Question("accept", types.MachineChoice, types.MachineDecided, "admins", "no data", _SINCE_0_2, is_audited=True)
-REJECT = Question("reject", types.MachineChoice, types.MachineDecided, "admins", "no data", _SINCE_0_2, is_audited=True)
+WAITING = Question("waiting", types.Nothing, Machines, "admins", "no data", _SINCE_0_2)
+ACCEPT = Question("accept", types.MachineChoice, MachineDecided, "admins", "no data", _SINCE_0_2, is_audited=True)
+REJECT = Question("reject", types.MachineChoice, MachineDecided, "admins", "no data", _SINCE_0_2, is_audited=True)
 COPY_ADMISSIONS = Question("copy-admissions", types.Nothing, types.AdmissionsCopied, "admins", "no data", _SINCE_0_3)
 
 # Models. The last two answer by MODEL:VERSION.

@@ -20,6 +20,7 @@ from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.logic.identity.admin_challenges import CHALLENGE_BYTES, Challenges
 from agent.logic.identity.document_signing import check_document
+from agent.wire.answers.members import MemberRow
 from agent.wire.catalog_documents import Body, Document, Release, Rollout, Stamp
 from agent.wire.mesh_calls import AdminProof, SiteAsked
 from agent.wire.messagepack_codec import unpack
@@ -51,7 +52,7 @@ class SimulatedSites:
 
     def __init__(self, seed: int = 1) -> None:
         self._random = Random(seed)
-        self.rows: list[dict[str, Any]] = []
+        self.rows: list[MemberRow] = []
         self.places: dict[str, tuple[float, ...]] = {}
         for region, (country, latitude, longitude, count) in REGIONS.items():
             for number in range(1, count + 1):
@@ -76,34 +77,34 @@ class SimulatedSites:
             kind = "reversed" if country == "DE" else "relayed"
         host = f"198.51.100.{len(self.rows) + 1}"
         self.rows.append(
-            {
-                "connection": kind,
-                "via": hub if kind == "relayed" else "",
-                "hidden": is_hidden,
-                "homes": [hub, f"hub-{region}-7"] if is_hidden else [],
-                "address": host if is_hidden else f"{host}:7411",
-                "endpoint": f"{host}:7411",
-                "last_heard_at": wall_s() - (3 * 86_400 if state == "dead" else 0),
-                "site": site,
-                "name": name,
-                "region": region,
-                "tier": ("edge", "edge", "regional", "core")[number % 4],
-                "jurisdiction": country,
-                "status": state if self.rows else "alive",
-                "rtt_ms": None if state == "dead" else self._random.uniform(0.8, 1.3) * far,
-                "load": self._random.random() * 0.7,
-                "serving": ["double:2", "digits:7"][: number % 3],
-                "unreachable": "no request gets there: port 7412 is closed" if name == "shop-paris-5" else "",
-                "away": "its certificate expired 3 days ago" if state == "dead" else "",
-                "self": False,
-            }
+            MemberRow(
+                connection=kind,
+                via=hub if kind == "relayed" else "",
+                hidden=is_hidden,
+                homes=[hub, f"hub-{region}-7"] if is_hidden else [],
+                address=host if is_hidden else f"{host}:7411",
+                endpoint=f"{host}:7411",
+                last_heard_at=wall_s() - (3 * 86_400 if state == "dead" else 0),
+                site=site,
+                name=name,
+                region=region,
+                tier=("edge", "edge", "regional", "core")[number % 4],
+                jurisdiction=country,
+                status=state if self.rows else "alive",
+                rtt_ms=None if state == "dead" else self._random.uniform(0.8, 1.3) * far,
+                load=self._random.random() * 0.7,
+                serving=["double:2", "digits:7"][: number % 3],
+                unreachable="no request gets there: port 7412 is closed" if name == "shop-paris-5" else "",
+                away="its certificate expired 3 days ago" if state == "dead" else "",
+                self_=False,
+            )
         )
 
-    def briefs(self) -> list[dict[str, Any]]:
+    def briefs(self) -> list[MemberRow]:
         """Every site."""
         return self.rows
 
-    def members(self, only: Sequence[dict[str, Any]] | None = None) -> Sequence[dict[str, Any]]:
+    def members(self, only: Sequence[MemberRow] | None = None) -> Sequence[MemberRow]:
         """The brief rows have all keys."""
         return self.rows if only is None else only
 

@@ -11,10 +11,24 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client, settings
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import clean, print_json, print_table, size, utc
+from agent.cli.shared.site_queries import list_members, read_status
 from agent.cli.shared.text_files import create_private, open_text, unreadable, unwritable
 from agent.features.privacy.cli.privacy_tables import print_ledgers
 from agent.foundation.errors import AtollError, ConfigError, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
+from agent.wire.answers.audit import (
+    AccessRow,
+    AuditEntries,
+    AuditEntryRow,
+    AuditProof,
+    AuditReport,
+    AuditVerification,
+    CommandRow,
+    RelayedRow,
+    ReviewRow,
+    SentRow,
+    Transfers,
+)
 
 WITNESSES_ASKED = 12
 """A site has three witnesses; others may have taken their place since."""
@@ -25,13 +39,13 @@ NOT_RECORDED = (
 _ALLOWED = {True: "yes", False: "NO", None: "unknown"}
 """By the receiver's jurisdiction when the data left. Unknown: an older version did not record it, and
 the receiver is no longer known."""
-_RELAYED_KEYS = (
+_RELAYED_COLUMNS = (
     "kind",
     "label",
     "relay",
-    "relay_jurisdiction",
+    "relay jurisdiction",
     "sender",
-    "sender_jurisdiction",
+    "sender jurisdiction",
     "receiver",
     "jurisdiction",
     "entries",
@@ -46,17 +60,17 @@ def verify(args: argparse.Namespace) -> int:
         return _verify_file(args)
     if sys.stderr.isatty():
         print("reading the whole log: half a million entries take a minute or two", file=sys.stderr)
-    found = admin_client(args).get("/1/audit/verify")
+    found = AuditVerification.read(admin_client(args).get("/1/audit/verify"))
     if args.json:
         print_json(found)
     else:
-        has_entries = f"entries {found['first']} to {found['last']} of this site's audit log"
-        print(has_entries if found["last"] else "this site's audit log has no entries yet")
-        for witness in found["witnesses"]:
-            _print_witness(witness["name"], witness["sequence"], witness["seen_at"])
-        for text in found["alarms"]:
+        has_entries = f"entries {found.first} to {found.last} of this site's audit log"
+        print(has_entries if found.last else "this site's audit log has no entries yet")
+        for witness in found.witnesses:
+            _print_witness(witness.name, witness.sequence, witness.seen_at)
+        for text in found.alarms:
             print(f"alarm: {clean(text)}")
-    return _conclude(found["findings"], len(found["witnesses"]), as_json=args.json)
+    return _conclude(found.findings, len(found.witnesses), as_json=args.json)
 
 
 def accept(args: argparse.Namespace) -> int:
@@ -66,22 +80,18 @@ def accept(args: argparse.Namespace) -> int:
     from agent.wire.questions import ACCEPT_AUDIT_LOG  # noqa: PLC0415
 
     client = admin_client(args)
-    wanted = args.site or client.get("/1/status")["name"]
-    members = {
-        SiteId(bytes.fromhex(member["site"])): member
-        for member in client.get("/1/members")["members"]
-        if member["status"] != "left"
-    }
-    site = next((site for site, member in members.items() if member["name"] == wanted), None)
+    wanted = args.site or read_status(client).name
+    members = {SiteId(bytes.fromhex(member.site)): member for member in list_members(client) if member.status != "left"}
+    site = next((site for site, member in members.items() if member.name == wanted), None)
     if site is None:
         raise NotFound(f"there is no site {wanted}", mend="atoll members lists all sites")
-    others = [site_id for site_id in members if site_id != site and members[site_id]["status"] == "alive"]
+    others = [site_id for site_id in members if site_id != site and members[site_id].status == "alive"]
     accepted, silent = [], []
     for witness in choose(site, others, WITNESSES_ASKED):
-        name = members[witness]["name"]
+        name = members[witness].name
         try:
             answer = SiteAsker(args, name).ask(ACCEPT_AUDIT_LOG, ACCEPT_AUDIT_LOG.arguments(site=site.hex()))
-            accepted += [name] if answer["was_alarm"] else []
+            accepted += [name] if answer.was_alarm else []
         except ConfigError:
             raise  # there is no admin key
         except AtollError as error:
@@ -172,31 +182,29 @@ def report(args: argparse.Namespace) -> int:
     for name in ("since", "until"):
         if (day := getattr(args, name)) is not None:
             query[name] = str(day.timestamp())
-    answer = admin_client(args).get("/1/audit/report", **query)
-    rows: list[dict[str, Any]] = answer["rows"]
-    relayed = answer.get("relayed", [])  # the agent may be of an older release
-    reviews, ledgers = answer.get("reviews", []), _ledgers(args)
+    answer = AuditReport.read(admin_client(args).get("/1/audit/report", **query))
+    rows = answer.rows
+    relayed = answer.relayed  # the agent may be of an older release
+    reviews, ledgers = answer.reviews, _ledgers(args)
     columns = ("kind", "label", "receiver", "jurisdiction", "entries", "bytes", "answered", "bytes back", "allowed")
     plain = [
         (
-            row["kind"],
+            row.kind,
             _label(row),
-            row["name"],
-            row["jurisdiction"],
-            row["entries"],
-            row["bytes"],
-            row["answered"] if row["kind"] == "forward" else "-",
-            row["bytes_back"],
-            _ALLOWED[row["is_within"]],
+            row.name,
+            row.jurisdiction,
+            row.entries,
+            row.bytes,
+            row.answered if row.kind == "forward" else "-",
+            row.bytes_back,
+            _ALLOWED[row.is_within],
         )
         for row in rows
     ]
     if args.json:
         print_json({"rows": rows, "relayed": relayed, "reviews": reviews, "datasets": ledgers} | answer)
     elif args.relays_csv:
-        cells = ({**row, "receiver": row["name"], "label": _label(row)} for row in relayed)
-        header = [key.replace("_", " ") for key in _RELAYED_KEYS]
-        print(csv_text(header, ([row[key] for key in _RELAYED_KEYS] for row in cells), "\r\n"), end="")
+        print(csv_text(_RELAYED_COLUMNS, map(_relayed_cells, relayed), "\r\n"), end="")
     elif args.csv:
         print(csv_text(columns, plain, "\r\n"), end="")
     else:
@@ -204,23 +212,41 @@ def report(args: argparse.Namespace) -> int:
         what = f"Nothing with {args.jurisdiction} in its label" if args.jurisdiction else "Nothing"
         when = " in that time" if args.since or args.until else ""
         own = " of its own" if relayed else ""
-        _print_sent(answer.get("sent", []))
+        _print_sent(answer.sent)
         print_table(columns, shown, nothing=f"{what}{own} has left this site{when}.")
         _print_relayed(relayed, "this site")
         _print_reviews(reviews)
-        _print_commands(answer.get("commands", []))
-        _print_access(answer.get("access", []))
+        _print_commands(answer.commands)
+        _print_access(answer.access)
         print_ledgers(ledgers)
         print(f"\n{NOT_RECORDED}")
-    return 1 if any(row["is_within"] is False for row in rows) else 0
+    return 1 if any(row.is_within is False for row in rows) else 0
 
 
-def _print_sent(sent: Sequence[dict[str, Any]]) -> None:
+def _relayed_cells(row: RelayedRow) -> list[object]:
+    return [
+        row.kind,
+        _label(row),
+        row.relay,
+        row.relay_jurisdiction,
+        row.sender,
+        row.sender_jurisdiction,
+        row.name,
+        row.jurisdiction,
+        row.entries,
+        row.bytes,
+        row.unmeasured,
+    ]
+
+
+def _print_sent(sent: Sequence[SentRow]) -> None:
     if not sent:
         return
     print("What has left this site, and where to:")
-    keys = ("name", "jurisdiction", "what", "entries")
-    rows = [(*map(row.get, keys), size(row["bytes"]), utc(row["first_at"]), utc(row["last_at"])) for row in sent]
+    rows = [
+        (row.name, row.jurisdiction, row.what, row.entries, size(row.bytes), utc(row.first_at), utc(row.last_at))
+        for row in sent
+    ]
     print_table(("to", "in", "what", "entries", "bytes", "first", "last"), rows, nothing="", optional=("first", "last"))
     print("\nWhether the residency labels allowed it:")
 
@@ -242,16 +268,16 @@ def _ledgers(args: argparse.Namespace) -> list[dict[str, Any]]:
     return [ledger | {"accounts": [*filter(is_within, ledger["accounts"])]} for ledger in ledgers]
 
 
-def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
+def _print_reviews(reviews: Sequence[ReviewRow]) -> None:
     if not reviews:
         return
     rows = [
         (
-            utc(review["at"], with_seconds=True),
-            review["digest"][:12],
-            "approved" if review["approved"] else "no longer approved",
-            review["reviewer"],
-            review["key"][:16],
+            utc(review.at, with_seconds=True),
+            review.digest[:12],
+            "approved" if review.approved else "no longer approved",
+            review.reviewer,
+            review.key[:16],
         )
         for review in reviews
     ]
@@ -259,61 +285,61 @@ def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
     print_table(("time", "code", "state", "reviewer", "public key"), rows, nothing="")
 
 
-def _print_commands(commands: Sequence[dict[str, Any]]) -> None:
+def _print_commands(commands: Sequence[CommandRow]) -> None:
     if commands:
         print("\nWhat admins have ordered from other sites or in the web UI, and recoveries of jobs:")
-        rows = [
-            (utc(command["at"], with_seconds=True), command["command"], command["by"], command["site"])
-            for command in commands
-        ]
+        rows = [(utc(command.at, with_seconds=True), command.command, command.by, command.site) for command in commands]
         print_table(("time", "command", "by", "from"), rows, nothing="")
 
 
-def _print_access(access: Sequence[dict[str, Any]]) -> None:
+def _print_access(access: Sequence[AccessRow]) -> None:
     if access:
         print("\nWho has used collected samples or the images of sources:")
-        keys = ("by", "action", "dataset", "entries")
-        rows = [(utc(row["at"]), utc(row["last_at"]), *(row[key] for key in keys), _detail(row)) for row in access]
+        rows = [
+            (utc(row.at), utc(row.last_at), row.by, row.action, row.dataset, row.entries, _detail(row))
+            for row in access
+        ]
         print_table(("first", "last", "by", "action", "dataset", "entries", "detail"), rows, nothing="")
 
 
-def _detail(row: dict[str, Any]) -> str:
-    is_completed_later = row.get("completed_at") not in (None, row["at"])
-    return f"{row['detail']} (completed {utc(row['completed_at'])})" if is_completed_later else str(row["detail"])
+def _detail(row: AccessRow) -> str:
+    if row.completed_at is None or row.completed_at == row.at:
+        return row.detail
+    return f"{row.detail} (completed {utc(row.completed_at)})"
 
 
-def _label(row: dict[str, Any]) -> str:
+def _label(row: Transfers) -> str:
     """Return a row's label as it is printed. A relay cannot see the labels of what it carries."""
-    return ",".join(row["label"]) or ("unknown" if row["kind"] == "carried" else "anywhere")
+    return ",".join(row.label) or ("unknown" if row.kind == "carried" else "anywhere")
 
 
-def _print_relayed(rows: Sequence[dict[str, Any]], site: str) -> bool:
+def _print_relayed(rows: Sequence[RelayedRow], site: str) -> bool:
     """Print what a site sent through relays, and what it carried as a relay; return whether there was anything."""
     sent = [
         (
-            row["relay"],
-            row["relay_jurisdiction"] or "unknown",
-            row["kind"],
+            row.relay,
+            row.relay_jurisdiction or "unknown",
+            row.kind,
             _label(row),
-            row["name"],
-            row["jurisdiction"],
-            row["entries"],
-            size(row["bytes"]),
+            row.name,
+            row.jurisdiction,
+            row.entries,
+            size(row.bytes),
         )
         for row in rows
-        if row["kind"] != "carried"
+        if row.kind != "carried"
     ]
     carried = [
         (
-            row["sender"],
-            row["sender_jurisdiction"],
-            row["name"],
-            row["jurisdiction"],
-            row["entries"],
-            ("at least " if row["unmeasured"] else "") + size(row["bytes"]),
+            row.sender,
+            row.sender_jurisdiction,
+            row.name,
+            row.jurisdiction,
+            row.entries,
+            ("at least " if row.unmeasured else "") + size(row.bytes),
         )
         for row in rows
-        if row["kind"] == "carried"
+        if row.kind == "carried"
     ]
     if sent:
         print(f"\nOf what left {clean(site)}, this passed a relay, which cannot decrypt it:")
@@ -330,8 +356,8 @@ def export(args: argparse.Namespace) -> int:
     from agent.logic.audit.export_verification import first_line  # noqa: PLC0415 - imports cryptography
 
     client = admin_client(args)
-    cluster = bytes.fromhex(client.get("/1/status")["cluster"])
-    proof = client.get("/1/audit/proof")
+    cluster = bytes.fromhex(read_status(client).cluster)
+    proof = AuditProof.read(client.get("/1/audit/proof"))
     count = 0
     try:
         with create_private(args.file) as file:  # the log says who asked whom for what
@@ -347,14 +373,14 @@ def export(args: argparse.Namespace) -> int:
         print_json({"file": str(args.file), "entries": count})
     else:
         print(
-            f"{count} entries and the receipts of {len(proof['receipts'])} witnesses in {args.file};"
+            f"{count} entries and the receipts of {len(proof.receipts)} witnesses in {args.file};"
             f" verify them anywhere: atoll audit verify {args.file} --cluster {cluster.hex()}"
         )
     return 0
 
 
-def _rows(client: AdminClient) -> Iterator[dict[str, Any]]:
+def _rows(client: AdminClient) -> Iterator[AuditEntryRow]:
     after = 0
-    while rows := client.get("/1/audit/entries", after=str(after))["rows"]:
+    while rows := AuditEntries.read(client.get("/1/audit/entries", after=str(after))).rows:
         yield from rows
-        after = rows[-1]["sequence"]
+        after = rows[-1].sequence

@@ -5,6 +5,7 @@ import argparse
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import clean, format_site_note, print_json, print_table
+from agent.cli.shared.site_queries import list_members
 from agent.config.sections.site import HardwarePart
 from agent.drivers.hardware.detect import judge_facts, read_machine
 from agent.logic.hardware.facts import source_of
@@ -30,7 +31,7 @@ def hardware(args: argparse.Namespace) -> int:
     rows = [(name, value, source_of(name)) for name, value in sorted(facts.values.items())]
     if args.json:
         listed = [{"name": name, "value": value, "source": source} for name, value, source in rows]
-        print_json({**found.summary(), "facts": listed})
+        print_json(found.summary() | {"facts": listed})
         return 0
     name = UNPROFILED if found.profile == GENERIC else found.profile
     print(f"profile   {clean(name)}: {clean(found.title)}")
@@ -48,7 +49,7 @@ def hardware(args: argparse.Namespace) -> int:
 
 def _drift(args: argparse.Namespace, found: Hardware) -> int:
     if args.json:
-        print_json({"drift": found.summary()["drift"], "versions": dict(found.versions)})
+        print_json({"drift": found.summary().drift, "versions": dict(found.versions)})
         return 0
     judged = {drift.name: drift for drift in found.drift}
     rows = [
@@ -61,7 +62,7 @@ def _drift(args: argparse.Namespace, found: Hardware) -> int:
 
 def _fleet(args: argparse.Namespace) -> int:
     client = admin_client(args)
-    names = [str(member["name"]) for member in client.get("/1/members")["members"]]
+    names = [member.name for member in list_members(client)]
     found = client.ask_fleet(names, REPORT, NOTHING)
     sites = [read_report(name, answer.get("hardware")) for name, answer in found.answers.items()]
     notes = differences(sites)

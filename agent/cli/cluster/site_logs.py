@@ -5,7 +5,6 @@ import json
 import sys
 import time
 from datetime import UTC, datetime
-from typing import Any
 
 from agent.cli.shared.config_lookup import settings
 from agent.cli.shared.context_choice import chosen_context
@@ -14,7 +13,7 @@ from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, Unreachable
 from agent.logic.training.origin_policy import OPERATOR, WITHHELD
-from agent.wire.question_types import Log
+from agent.wire.answers.health import Log, LogRecord
 from agent.wire.questions import LOG
 
 FOLLOW_S = 1.0
@@ -37,14 +36,14 @@ def logs(args: argparse.Namespace) -> int:
     if args.json and not args.follow:
         print_json(answer)
         return 0
-    if answer.get("is_withheld"):
+    if answer.is_withheld:
         print(f"atoll: records about inputs and alerts are {WITHHELD}; read them at that site", file=sys.stderr)
-    _show(args, answer["records"])
+    _show(args, answer.records)
     last_error = ""
     while args.follow:
         time.sleep(FOLLOW_S)
         try:
-            answer = asker.ask(LOG, LOG.arguments(lines=FOLLOWED_MAX, after=answer["after"]))
+            answer = asker.ask(LOG, LOG.arguments(lines=FOLLOWED_MAX, after=answer.after))
         except (Busy, OutcomeUnknown, Unreachable) as error:
             if str(error) != last_error:
                 print(f"atoll: {error}; trying again", file=sys.stderr)
@@ -52,7 +51,7 @@ def logs(args: argparse.Namespace) -> int:
             time.sleep(RETRY_S)
         else:
             last_error = ""
-            _show(args, answer["records"])
+            _show(args, answer.records)
     return 0
 
 
@@ -64,16 +63,16 @@ def _read_here(args: argparse.Namespace, since: float, error: AtollError) -> Log
     if not records:
         raise error
     print("atoll: the agent is not running; these are its last records", file=sys.stderr)
-    return {"records": records, "after": mark}
+    return Log(records=records, after=mark)
 
 
-def _show(args: argparse.Namespace, records: list[dict[str, Any]]) -> None:
+def _show(args: argparse.Namespace, records: list[LogRecord]) -> None:
     for record in records:
         print(json.dumps(record) if args.json else line_of(record), flush=True)
 
 
-def line_of(record: dict[str, Any]) -> str:
+def line_of(record: LogRecord) -> str:
     """A record for a person; further lines of its text are indented."""
-    at = datetime.fromtimestamp(record["at"], UTC)
-    text = clean_lines(record["text"]).replace("\n", "\n    ")
-    return f"{at:%Y-%m-%d %H:%M:%S}Z {record['process']} {record['level']}: {text}"
+    at = datetime.fromtimestamp(record.at, UTC)
+    text = clean_lines(record.text).replace("\n", "\n    ")
+    return f"{at:%Y-%m-%d %H:%M:%S}Z {record.process} {record.level}: {text}"

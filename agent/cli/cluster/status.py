@@ -2,12 +2,12 @@
 
 import argparse
 import itertools
-from typing import Any
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, size, span, utc
+from agent.wire.answers.models import GpuUse
+from agent.wire.answers.status import Certificate, Link, Network, Process, Status
 
-STATES = ("alive", "suspect", "dead", "left")
 SCREEN_LINES = 24
 GPU_MODELS_MAX = 4
 """Names that fit the line of a GPU."""
@@ -18,7 +18,7 @@ LINES_PER_LIST_MAX = 3
 def status(args: argparse.Namespace) -> int:
     """Print the state of this site or another."""
     if args.site is None:
-        answer = admin_client(args).get("/1/status")
+        answer = Status.read(admin_client(args).get("/1/status"))
     else:
         from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - cryptography, for other sites
         from agent.wire.questions import NOTHING, STATUS  # noqa: PLC0415
@@ -31,117 +31,117 @@ def status(args: argparse.Namespace) -> int:
     return 0
 
 
-def lines(answer: dict[str, Any]) -> list[str]:
+def lines(answer: Status) -> list[str]:
     """The screen."""
-    members = answer["members"]
-    hardware = answer["hardware"]
-    provided = clean(hardware["providers"])
-    place = ", ".join(clean(answer[key]) for key in ("region", "tier", "jurisdiction"))
-    counts = ", ".join(f"{members[state]} {state}" for state in STATES)
-    age = span(answer["uptime_s"])
+    members = answer.members
+    hardware = answer.hardware
+    provided = clean(hardware.providers)
+    place = ", ".join(map(clean, (answer.region, answer.tier, answer.jurisdiction)))
+    counts = f"{members.alive} alive, {members.suspect} suspect, {members.dead} dead, {members.left} left"
+    age = span(answer.uptime_s)
     found = [
-        f"{clean(answer['name'])} is {clean(answer['state'])} (up {age}, Atoll {clean(answer['version'])})",
-        *(f"  note     {clean(reason)}" for reason in answer["reasons"][:LINES_PER_LIST_MAX]),
-        f"site      {clean(answer['site'][:16])}  {place}",
-        f"cluster   {clean(answer['cluster'][:16])}  {counts}",
-        *_network(answer.get("network")),
-        *_link(answer.get("link")),
-        f"http      {clean(answer['http'])}",
-        f"identity  {_certificate(answer['certificate'])}",
-        f"hardware  {clean(hardware['profile'])} ({clean(hardware['why'])}); {provided}" + _sensor_readings(answer),
+        f"{clean(answer.name)} is {clean(answer.state)} (up {age}, Atoll {clean(answer.version)})",
+        *(f"  note     {clean(reason)}" for reason in answer.reasons[:LINES_PER_LIST_MAX]),
+        f"site      {clean(answer.site[:16])}  {place}",
+        f"cluster   {clean(answer.cluster[:16])}  {counts}",
+        *_network(answer.network),
+        *_link(answer.link),
+        f"http      {clean(answer.http)}",
+        f"identity  {_certificate(answer.certificate)}",
+        f"hardware  {clean(hardware.profile)} ({clean(hardware.why)}); {provided}" + _sensor_readings(answer),
     ]
-    if traffic := answer.get("traffic"):  # older sites do not count it
-        sent, received = size(traffic["sent_bytes"]), size(traffic["received_bytes"])
+    if traffic := answer.traffic:  # older sites do not count it
+        sent, received = size(traffic.sent_bytes), size(traffic.received_bytes)
         found.append(f"traffic   {sent} to other sites and {received} from them this month")
     found += _list(
         "process",
         [
-            f"{clean(row['name'])} {clean(row['state'])}"
-            f"  pid {clean(row['pid'])}, {size(row['rss_bytes'] or 0)}, {row['restarts']} restarts" + _text_memory(row)
-            for row in answer["processes"]
-            if "worker" not in row
+            f"{clean(row.name)} {clean(row.state)}"
+            f"  pid {clean(row.pid)}, {size(row.rss_bytes or 0)}, {row.restarts} restarts" + _text_memory(row)
+            for row in answer.processes
+            if row.worker is None
         ],
     )
-    found += _list("worker", [_worker(row) for row in answer["processes"] if "worker" in row])
+    found += _list("worker", [_worker(row) for row in answer.processes if row.worker is not None])
     found += _list(
         "model",
         [
-            f"{clean(row['name'])}:{clean(row['version'])} {clean(row['state'])}"
-            + (f" on {clean(row['device'])}" if row.get("device") else "")
-            + (f"  {clean(row['fallback'])}" if row.get("fallback") else "")
-            + (f"  {clean(row['reason'])}" if row.get("reason") else "")
-            for row in sorted(answer["models"], key=lambda row: bool(row["state"] == "ready"))
+            f"{clean(row.name)}:{clean(row.version)} {clean(row.state)}"
+            + (f" on {clean(row.device)}" if row.device else "")
+            + (f"  {clean(row.fallback)}" if row.fallback else "")
+            + (f"  {clean(row.reason)}" if row.reason else "")
+            for row in sorted(answer.models, key=lambda row: row.state == "ready")
         ],
     )
     found += _list(
         "job",
         [
-            f"{clean(row['id'])} {clean(row['state'])}  round {row['round']}/{row['rounds']},"
-            f" election {row['epoch']}, aggregator {clean(row['aggregator'])}"
-            for row in answer["jobs"]
+            f"{clean(row.id)} {clean(row.state)}  round {row.round}/{row.rounds},"
+            f" election {row.epoch}, aggregator {clean(row.aggregator)}"
+            for row in answer.jobs
         ],
     )
-    found += [f"store     {clean(finding)}" for finding in answer["store"][:LINES_PER_LIST_MAX]]
-    gpus = answer.get("gpus", [])  # older sites do not tell them
+    found += [f"store     {clean(finding)}" for finding in answer.store[:LINES_PER_LIST_MAX]]
+    gpus = answer.gpus  # older sites do not tell them
     return found[:SCREEN_LINES] + _list("gpu", [*map(_gpu, gpus)], len(gpus))
 
 
-def _gpu(row: dict[str, Any]) -> str:
+def _gpu(row: GpuUse) -> str:
     """A GPU's memory and models."""
-    total, names = row["total_bytes"], [clean(model["model"]) for model in row["models"]]
-    memory = f"{size(total - row['free_bytes'])} of {size(total)} used" if total else "memory unknown"
+    total, names = row.total_bytes, [clean(model.model) for model in row.models]
+    memory = f"{size(total - row.free_bytes)} of {size(total)} used" if total else "memory unknown"
     more = f" and {len(names) - GPU_MODELS_MAX} more" * (len(names) > GPU_MODELS_MAX)
-    notes = "; trains" * bool(row["trains"]) + "; too hot" * bool(row["is_hot"])
-    return f"{clean(row['gpu'])}  {memory}{notes}; {', '.join(names[:GPU_MODELS_MAX]) or 'no models'}{more}"
+    notes = "; trains" * row.trains + "; too hot" * row.is_hot
+    return f"{clean(row.gpu)}  {memory}{notes}; {', '.join(names[:GPU_MODELS_MAX]) or 'no models'}{more}"
 
 
-def _network(network: dict[str, Any] | None) -> list[str]:
+def _network(network: Network | None) -> list[str]:
     """Return a line about the network for a hidden site or a home; sites of older releases do not report it."""
-    if network and network["hidden"]:
-        homes = " and ".join(map(clean, network["homes"]))
+    if network and network.hidden:
+        homes = " and ".join(map(clean, network.homes))
         way = f"reached through {homes}" if homes else "no home relay is connected (see atoll doctor)"
         return [f"network   accepts no calls; {way}"]
-    if network and (guests := network["guests"]):
+    if network and (guests := network.guests):
         return [f"network   home relay of {guests} site{'s' * (guests != 1)}"]
     return []
 
 
-def _link(link: dict[str, Any] | None) -> list[str]:
+def _link(link: Link | None) -> list[str]:
     """Return a line about the measured link; sites of older releases do not report it."""
-    if not link or link["round_trip_ms"] is None:
+    if not link or link.round_trip_ms is None:
         return []
-    distant = link["distant_sites"]
+    distant = link.distant_sites
     outside = f"; {distant} site{'s' * (distant != 1)} outside this LAN" if distant else ""
-    return [f"link      {link['round_trip_ms']:g} ms to the nearest site and back ({clean(link['setting'])}){outside}"]
+    return [f"link      {link.round_trip_ms:g} ms to the nearest site and back ({clean(link.setting)}){outside}"]
 
 
-def _sensor_readings(answer: dict[str, Any]) -> str:
+def _sensor_readings(answer: Status) -> str:
     """Temperature and power, as far as they are known; older sites do not tell them."""
-    readings = ((answer.get("temperature_c"), "°C"), (answer.get("power_w"), "W"))
+    readings = ((answer.temperature_c, "°C"), (answer.power_w, "W"))
     return "".join(f"; {value:.0f} {unit}" for value, unit in readings if value is not None)
 
 
-def _certificate(certificate: dict[str, Any]) -> str:
-    until = f"{utc(certificate['expires_at'])}, renewed from {utc(certificate['renew_at'])} on"
-    by = f", last by {clean(certificate['renewed_by'])}" if certificate["renewed_by"] else ""
+def _certificate(certificate: Certificate) -> str:
+    until = f"{utc(certificate.expires_at)}, renewed from {utc(certificate.renew_at)} on"
+    by = f", last by {clean(certificate.renewed_by)}" if certificate.renewed_by else ""
     return f"certificate until {until}{by}"
 
 
-def _text_memory(row: dict[str, Any]) -> str:
+def _text_memory(row: Process) -> str:
     """Memory of a language model's texts."""
-    if "text_bytes" not in row:
+    if row.text_bytes is None:
         return ""
-    return f"; texts take {size(row['text_bytes'])} of {size(row['text_bytes_max'])}"
+    return f"; texts take {size(row.text_bytes)} of {size(row.text_bytes_max)}"
 
 
-def _worker(row: dict[str, Any]) -> str:
+def _worker(row: Process) -> str:
     """A model worker, its process, and what it runs on."""
-    device = f"GPU {clean(row['device'])}" if row["device"] else ""
-    loading = f"{clean(row['loading'])} being loaded" if row["loading"] else ""
-    more = [loading, device, *(clean(provider) for provider in row["providers"]), clean(row["sandbox"])]
+    device = f"GPU {clean(row.device)}" if row.device else ""
+    loading = f"{clean(row.loading)} being loaded" if row.loading else ""
+    more = [loading, device, *(clean(provider) for provider in row.providers), clean(row.sandbox)]
     return (
-        f"{clean(row['worker'])} {clean(row['state'])}  pid {clean(row['pid'])},"
-        f" {size(row['rss_bytes'] or 0)}, {clean(row['restarts'])} restarts, {clean(row['models'])} models"
+        f"{clean(row.worker)} {clean(row.state)}  pid {clean(row.pid)},"
+        f" {size(row.rss_bytes or 0)}, {clean(row.restarts)} restarts, {clean(row.models)} models"
         + "".join(f"; {text}" for text in more if text)
     )
 

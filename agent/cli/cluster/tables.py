@@ -2,31 +2,32 @@
 
 import argparse
 from dataclasses import asdict
-from typing import Any
 
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, rounded, size, span
 from agent.daemon.api.site_listing import STATUSES, SiteFilter
 from agent.drivers.system.clock import wall_s
+from agent.wire.answers.members import MemberRow, Members, Peers
+from agent.wire.answers.models import ListedVersion, ModelAtSite, ModelList
 
 NAMES_MAX = 3
 
 
-def read_members(client: AdminClient, args: argparse.Namespace) -> Json:
+def read_members(client: AdminClient, args: argparse.Namespace) -> Members:
     """Return the sites that ``atoll members`` asks for, or ``regions`` if they are too many for a person."""
     wanted = SiteFilter(args.region or "", args.status or "", args.find or "")
     is_whole = args.json or args.all or wanted != SiteFilter()
-    answer = client.get("/1/members", **asdict(wanted), rows_max="" if is_whole else str(ROWS_MAX))
-    if "regions" not in answer:
-        answer["members"] = wanted.apply(answer["members"])  # older agents send all
+    answer = Members.read(client.get("/1/members", **asdict(wanted), rows_max="" if is_whole else str(ROWS_MAX)))
+    if not answer.regions:
+        answer.members = wanted.apply(answer.members)  # older agents send all
     return answer
 
 
 def members(args: argparse.Namespace) -> int:
     """Print the sites of the cluster; in a large cluster, only their numbers by region."""
     answer = read_members(admin_client(args), args)
-    if "regions" in answer:
+    if answer.regions:
         _print_regions(answer)
         return 0
     if args.json:
@@ -49,69 +50,69 @@ def members(args: argparse.Namespace) -> int:
         ),
         [
             (
-                row["site"][:8],
-                row["name"] + (" (here)" if row["self"] else ""),
-                row["tier"],
-                row["region"],
-                row["jurisdiction"],
-                "unreachable" if _is_unreachable(row) else row["status"],
-                ("~" if row["rtt_is_estimated"] else "") + rounded(row["rtt_ms"], 1),
-                rounded(row["load"], 2),
+                row.site[:8],
+                row.name + (" (here)" if row.self_ else ""),
+                row.tier,
+                row.region,
+                row.jurisdiction,
+                "unreachable" if _is_unreachable(row) else row.status,
+                ("~" if row.rtt_is_estimated else "") + rounded(row.rtt_ms, 1),
+                rounded(row.load, 2),
                 _connection(row),
-                row.get("address") or row["endpoint"],
+                row.address or row.endpoint,
                 _heard(row),
-                row["serving"],
+                row.serving,
             )
-            for row in answer["members"]
+            for row in answer.members
         ],
         nothing="No site matches." if args.region or args.status or args.find else "No members.",
         optional=("tier", "load", "site", "region", "jurisdiction", "serving"),
     )
-    for row in answer["members"]:
+    for row in answer.members:
         if _is_unreachable(row):
-            whom = "other sites cannot call this one" if row["self"] else "it cannot be called"
-            print(f"{clean(row['name'])}: {whom}: {clean(row['unreachable'])}")
-        if row.get("away"):
-            print(f"{clean(row['name'])}: {clean(row['away'])}")
+            whom = "other sites cannot call this one" if row.self_ else "it cannot be called"
+            print(f"{clean(row.name)}: {whom}: {clean(row.unreachable)}")
+        if row.away:
+            print(f"{clean(row.name)}: {clean(row.away)}")
     return 0
 
 
-def _print_regions(answer: dict[str, Any]) -> None:
+def _print_regions(answer: Members) -> None:
     states = (*STATUSES, "unreachable")
-    regions = answer["regions"]
+    regions = answer.regions
     print_table(
         ("region", "jurisdictions", "sites", *states),
         [
             (
-                row["region"],
-                abridged(row["jurisdictions"], NAMES_MAX),
-                row["sites"],
-                *(row["states"].get(state, 0) for state in states),
+                row.region,
+                abridged(row.jurisdictions, NAMES_MAX),
+                row.sites,
+                *(row.states.get(state, 0) for state in states),
             )
             for row in regions
         ],
         nothing="",
     )
-    sums = ((sum(row["states"].get(state, 0) for row in regions), state) for state in states)
-    print(f"{answer['total']} sites: {', '.join(f'{count} {state}' for count, state in sums if count)}")
+    sums = ((sum(row.states.get(state, 0) for row in regions), state) for state in states)
+    print(f"{answer.total} sites: {', '.join(f'{count} {state}' for count, state in sums if count)}")
     print("To list sites, add --region NAME, --status dead, --find TEXT, or --all.")
 
 
-def _connection(row: dict[str, Any]) -> str:
+def _connection(row: MemberRow) -> str:
     """Describe how a member is reached; an agent of an older release does not report that."""
-    if row["self"] and row.get("homes"):
-        return f"home relays: {', '.join(row['homes'])}"
-    return f"relayed by {row['via']}" if row.get("via") else str(row.get("connection", ""))
+    if row.self_ and row.homes:
+        return f"home relays: {', '.join(row.homes)}"
+    return f"relayed by {row.via}" if row.via else row.connection
 
 
-def _heard(row: dict[str, Any]) -> str:
-    at = row.get("last_heard_at")
+def _heard(row: MemberRow) -> str:
+    at = row.last_heard_at
     return "" if at is None else f"{span(max(wall_s() - at, 0.0))} ago"
 
 
 def peers(args: argparse.Namespace) -> int:
     """Print how other sites were looked for, and with ``--why`` what came of it."""
-    answer = admin_client(args).get("/1/peers")
+    answer = Peers.read(admin_client(args).get("/1/peers"))
     if args.json:
         print_json(answer)
         return 0
@@ -119,18 +120,18 @@ def peers(args: argparse.Namespace) -> int:
     if args.why:
         columns += ["details", "try"]
     rows = []
-    for row in answer["peers"]:
+    for row in answer.peers:
         cells = [
-            row["source"],
-            row["target"],
-            row["name"] or (row["site"] or "")[:8],
-            row["outcome"],
-            row.get("cause", ""),
-            "never" if row["last_at"] is None else f"{span(wall_s() - row['last_at'])} ago",
-            row["attempts"],
+            row.source,
+            row.target,
+            row.name or (row.site or "")[:8],
+            row.outcome,
+            row.cause,
+            "never" if row.last_at is None else f"{span(wall_s() - row.last_at)} ago",
+            row.attempts,
         ]
-        words = "" if row["reason"] == row.get("cause") else row["reason"]
-        rows.append([*cells, words, row["mend"]] if args.why else cells)
+        words = "" if row.reason == row.cause else row.reason
+        rows.append([*cells, words, row.mend] if args.why else cells)
     print_table(
         columns,
         rows,
@@ -142,7 +143,7 @@ def peers(args: argparse.Namespace) -> int:
 
 def models(args: argparse.Namespace) -> int:
     """Print the model versions and where each is ready."""
-    answer = admin_client(args).get("/1/models")
+    answer = ModelList.read(admin_client(args).get("/1/models"))
     if args.json:
         print_json(answer)
         return 0
@@ -150,51 +151,51 @@ def models(args: argparse.Namespace) -> int:
         ("model", "version", "default", "size", "residency", "digest", "sites"),
         [
             (
-                row["name"],
-                row["version"],
-                row["deployed"],
-                size(row["bytes"]),
-                row["residency"] or "anywhere",
-                row["digest"][:12],
-                _places(row["sites"]) or _why_nowhere(row),
+                row.name,
+                row.version,
+                row.deployed,
+                size(row.bytes),
+                row.residency or "anywhere",
+                row.digest[:12],
+                _places(row.sites) or _why_nowhere(row),
             )
-            for row in answer["models"]
+            for row in answer.models
         ],
         nothing="No models; `atoll model push` publishes one.",
     )
     return 0
 
 
-def _why_nowhere(version: dict[str, Any]) -> str:
-    if version["is_retired"]:
+def _why_nowhere(version: ListedVersion) -> str:
+    if version.is_retired:
         return "retired"
-    return "loaded on request" if version["deployed"] and version.get("follows_demand") else ""
+    return "loaded on request" if version.deployed and version.follows_demand else ""
 
 
-def _is_unreachable(row: dict[str, Any]) -> bool:
+def _is_unreachable(row: MemberRow) -> bool:
     """Whether the site is alive but no request reaches it; agents of older versions do not report it."""
-    return row["status"] != "dead" and bool(row.get("unreachable"))
+    return row.status != "dead" and bool(row.unreachable)
 
 
-def _places(sites: list[dict[str, Any]]) -> list[str]:
+def _places(sites: list[ModelAtSite]) -> list[str]:
     """List each site with its state; if there are many, the number in each state and some sites that are not ready."""
     if len(sites) <= ROWS_MAX:
         return [_place(site) for site in sites]
     states: dict[str, list[str]] = {}
     for site in sites:
-        states.setdefault(_state(site), []).append(site["name"])
+        states.setdefault(_state(site), []).append(site.name)
     return [
         f"{len(names)} {state}" + ("" if state in ("ready", "ready on gpu") else f" ({abridged(names, NAMES_MAX)})")
         for state, names in sorted(states.items())
     ]
 
 
-def _place(site: dict[str, Any]) -> str:
-    reason = site["reason"] or site.get("fallback")
-    return f"{site['name']} {_state(site)}" + (f" ({reason})" if reason else "")
+def _place(site: ModelAtSite) -> str:
+    reason = site.reason or site.fallback
+    return f"{site.name} {_state(site)}" + (f" ({reason})" if reason else "")
 
 
-def _state(site: dict[str, Any]) -> str:
+def _state(site: ModelAtSite) -> str:
     """With the device, unless that is the CPU as intended."""
-    device = site.get("device", "")
-    return f"{site['state']} on {device}" if device not in ("", "cpu") else str(site["state"])
+    device = site.device
+    return f"{site.state} on {device}" if device not in ("", "cpu") else site.state

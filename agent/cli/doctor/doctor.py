@@ -16,6 +16,8 @@ from agent.cli.shared.config_lookup import admin_client, config_path, effective_
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.foundation.errors import AtollError, ConfigError, Unreachable, UsageError
+from agent.wire.answers.health import Checks
+from agent.wire.answers.status import Status
 
 
 def doctor(args: argparse.Namespace) -> int:
@@ -141,15 +143,15 @@ def _of_other_site(args: argparse.Namespace) -> list[Finding]:
 
     checks = SiteAsker(args, args.site).ask(DOCTOR, NOTHING)
     machine = not_measured("its machine, files and datasets are checked only by `atoll doctor` at that site")
-    return [*read_findings({**checks}), replace(machine, check="machine")]
+    return [*read_findings(checks), replace(machine, check="machine")]
 
 
 def _agent(args: argparse.Namespace, query: str) -> tuple[list[Finding], bool]:
     """What the agent says of itself, and whether it answered."""
     try:
         client = admin_client(args)
-        status = client.get(f"/1/status{query}")
-        checks = read_findings(client.get(f"/1/doctor{query}"))
+        status = Status.read(client.get(f"/1/status{query}"))
+        checks = read_findings(Checks.read(client.get(f"/1/doctor{query}")))
     except Unreachable as error:
         # No problem: the doctor is also for a machine that is not started yet.
         return [
@@ -157,15 +159,14 @@ def _agent(args: argparse.Namespace, query: str) -> tuple[list[Finding], bool]:
         ], False
     except (AtollError, ImportError) as error:
         return [Finding("agent", ok=False, evidence=str(error), mend="")], False
-    is_well = status["state"] in ("ready", "draining")
+    is_well = status.state in ("ready", "draining")
     agent = Finding(
         "agent",
         ok=is_well,
-        evidence=f"{status['state']}, version {status['version']}"
-        + "".join(f"; {reason}" for reason in status["reasons"]),
+        evidence=f"{status.state}, version {status.version}" + "".join(f"; {reason}" for reason in status.reasons),
         mend="" if is_well else "`atoll peers --why` shows what was tried",
     )
-    return [agent, *_version(str(status["version"])), *checks], True
+    return [agent, *_version(status.version), *checks], True
 
 
 def _version(running: str) -> list[Finding]:

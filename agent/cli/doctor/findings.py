@@ -2,10 +2,10 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any
 
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError
+from agent.wire.answers.health import CheckRow, Checks
 
 _NOT_ALLOWED = (
     "run `sudo atoll doctor`. If that fails too, the file belongs to another user: make the agent's user"
@@ -41,9 +41,9 @@ class Finding:
             return self.result.text
         return "advice" if self.mend else "ok"
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> CheckRow:
         """Return its row in ``--json``."""
-        return {"check": self.check, "ok": self.ok, "evidence": self.evidence, "mend": self.mend, "result": self.result}
+        return CheckRow(check=self.check, ok=self.ok, evidence=self.evidence, mend=self.mend, result=self.result)
 
 
 def fine(evidence: str, advice: str = "") -> Finding:
@@ -72,11 +72,11 @@ def failed_with(check: str, error: AtollError) -> Finding:
     return Finding(check, ok=False, evidence=f"{error.what}{why}", mend=error.mend)
 
 
-def read_findings(answer: dict[str, Any]) -> list[Finding]:
+def read_findings(answer: Checks) -> list[Finding]:
     """The findings in the JSON of an agent, or of ``atoll doctor --json``."""
     return [
-        Finding(row["check"], row["ok"], row["evidence"], row["mend"], row.get("result") != CheckResult.NOT_MEASURED)
-        for row in answer["checks"]
+        Finding(row.check, row.ok, row.evidence, row.mend, row.result != CheckResult.NOT_MEASURED)
+        for row in answer.checks
     ]
 
 

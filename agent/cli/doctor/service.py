@@ -23,7 +23,9 @@ from agent.config.settings import SiteSettings
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE, why_fixed
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
+from agent.foundation.errors import Malformed
 from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.wire.answers.health import Checks
 
 UNIT = "atoll.service"
 PROGRAMS = ("agent.daemon.run", "agent.drivers.mesh.mdns", "agent.gateway.__main__", "agent.gateway.grpc.service")
@@ -105,8 +107,8 @@ def as_service_user(settings: SiteSettings, config: Path, *options: str) -> tupl
     command = [*start, "doctor", *options, "--json", "--config", str(config.absolute())]
     done = run_process(command, DOCTOR_TIMEOUT_S, user=uid, group=gid, extra_groups=groups, cwd="/")
     try:
-        found = read_findings(json.loads(done.output))
-    except (ValueError, KeyError, TypeError) as error:
+        found = read_findings(Checks.read(json.loads(done.output)))
+    except (ValueError, TypeError, AttributeError, Malformed) as error:
         return [
             Finding(
                 "user",

@@ -114,7 +114,7 @@ def _hardware(_: argparse.Namespace, found: SiteSettings) -> dict[str, Any]:
     part = found.hardware
     facts, findings = read_machine()
     judged = judge_facts(facts, findings, part.profile, part.profiles_dir).summary()
-    return {**judged, "facts": facts.values}
+    return judged | {"facts": facts.values}
 
 
 def _sizes(_: argparse.Namespace, found: SiteSettings) -> dict[str, Any]:

@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.site_queries import list_members, read_status
 from agent.foundation.errors import ConfigError, TooOld, UsageError
 from agent.foundation.ids import SiteId
 from agent.logic.identity.invitations import SITES_MAX, Invitation, LoginSite, encode_invitation
+from agent.wire.answers.trust import RootCertificate
 from agent.wire.membership_records import Address
 from agent.wire.questions import LOGIN_ADDRESS, NOTHING
 
@@ -48,20 +50,20 @@ def make_invitation(client: AdminClient, names: Sequence[str] = ()) -> Invitatio
         if not isinstance(error, TooOld):
             print(f"atoll: {clean(name)} is not in the invitation: {clean(error.what)}", file=sys.stderr)
     sites = [
-        LoginSite(name, SiteId(bytes.fromhex(answer["site"])), Address(answer["host"], answer["port"]))
+        LoginSite(name, SiteId(bytes.fromhex(answer.site)), Address(answer.host, answer.port))
         for name, answer in answers.answers.items()
-        if answer["host"]
+        if answer.host
     ]
-    if closed := [name for name in names if not answers.answers[name]["host"]]:
+    if closed := [name for name in names if not answers.answers[name].host]:
         raise ConfigError(f"{', '.join(closed)} takes no logins", mend=_SWITCH_ON)
     if not sites:
         raise ConfigError("no site takes logins", why="each site's operator decides that", mend=_SWITCH_ON)
-    root = bytes.fromhex(client.get("/1/root-certificate")["certificate"])
+    root = bytes.fromhex(RootCertificate.read(client.get("/1/root-certificate")).certificate)
     return Invitation(root, tuple(sites[:SITES_MAX]), sites[0].name)
 
 
 def _candidates(client: AdminClient) -> list[str]:
-    here = client.get("/1/status")["name"]
-    living = [row for row in client.get("/1/members")["members"] if row["status"] not in ("dead", "left")]
-    living.sort(key=lambda row: (row["name"] != here, _TIERS.index(row["tier"]), row["name"]))
-    return [row["name"] for row in living[:ASKED_MAX]]
+    here = read_status(client).name
+    living = [row for row in list_members(client) if row.status not in ("dead", "left")]
+    living.sort(key=lambda row: (row.name != here, _TIERS.index(row.tier), row.name))
+    return [row.name for row in living[:ASKED_MAX]]

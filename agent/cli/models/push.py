@@ -33,6 +33,7 @@ from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.catalog.rollout import is_rollout
 from agent.logic.identity.publisher_scope import check_model, check_place, check_upstream
+from agent.wire.answers.catalog import SubmittedDocument
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import ONNX, UPSTREAM
 
@@ -52,7 +53,7 @@ class PushSigner(Protocol):
     def find_signer(self) -> Ed25519PrivateKey | None:
         """Return the key; None if it is unknown until the documents are signed."""
 
-    def publish(self, bodies: Sequence[Body]) -> list[Json]:
+    def publish(self, bodies: Sequence[Body]) -> list[SubmittedDocument]:
         """Sign the documents and submit them, and return what the site says of each."""
 
 
@@ -68,7 +69,7 @@ class KeySigner:
         """Return the key."""
         return self._caller.signer
 
-    def publish(self, bodies: Sequence[Body]) -> list[Json]:
+    def publish(self, bodies: Sequence[Body]) -> list[SubmittedDocument]:
         """Sign the documents and submit them."""
         return submit_bodies(self._caller.client, self._caller.signer, bodies)
 
@@ -80,7 +81,7 @@ class PushResult:
     name: str
     version: str
     digest: str
-    documents: list[Json]
+    documents: list[SubmittedDocument]
     """What the site has said of each document; empty if the catalog had them already."""
     facts: Mapping[str, Any]
     """Further keys for ``--json``, which depend on the model."""
@@ -112,7 +113,7 @@ class _Published:
 
     plan: PushPlan
     changed: list[Body]
-    documents: list[Json]
+    documents: list[SubmittedDocument]
     expected: dict[str, str]
     """The ids of the sites that are going to serve it, by their names."""
     lacking: Sequence[str]

@@ -12,6 +12,8 @@ from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.state_files import read_state_file, replace_file, require_type
 from agent.foundation.errors import AtollError, Corruption
+from agent.wire.answers.catalog import NextStamp
+from agent.wire.answers.models import ModelList
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 
 PUSHES_KEPT = 4
@@ -83,7 +85,7 @@ def deploy_again(site: LocalSite, name: str, fingerprint: str, timeout_s: float)
         return False
     wanted = Deployment(name, number, ())
     if find_body(site.admin, Deployment, "deployment", name) != wanted:
-        now_ms = int(site.admin.get("/1/stamp")["wall_ms"])
+        now_ms = NextStamp.read(site.admin.get("/1/stamp")).wall_ms
         _submit(site, [replace(version, expected_tensors=b"", tensors_confirmed_ms=now_ms), wanted])
     return _becomes_ready(site, name, number, timeout_s)
 
@@ -117,8 +119,8 @@ def _becomes_ready(site: LocalSite, name: str, number: str, timeout_s: float) ->
     site.wait_until_ready()
     began_at = monotonic_s()
     while (waited_s := monotonic_s() - began_at) < timeout_s:
-        rows = site.admin.get("/1/models", model=name)["models"]
-        states = [place["state"] for row in rows if row["version"] == number for place in row["sites"]]
+        rows = ModelList.read(site.admin.get("/1/models", model=name)).models
+        states = [place.state for row in rows if row.version == number for place in row.sites]
         if "ready" in states:
             return True
         if "loading" not in states and ("refused" in states or waited_s > FILES_WAIT_S):

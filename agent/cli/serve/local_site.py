@@ -20,13 +20,14 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from agent.cli.serve.site_settings import ADMIN_SOCKET, read_config, write_config
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.local_site_folder import LOCAL, LocalSiteFolder
 from agent.drivers.system.clock import monotonic_s, wall
 from agent.drivers.system.file_locks import FileLock, is_locked
 from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.foundation.errors import AtollError, ConfigError, Unreachable, UsageError
 from agent.foundation.state_entries import StateFolder
+from agent.wire.answers.status import Status
 
 POLL_S = 0.03
 """A start takes about two seconds, and a person waits."""
@@ -90,11 +91,11 @@ class LocalSite:
         """Whether anybody serves a model. Hold the change lock meanwhile."""
         return any(map(is_locked, self.folder.models.glob("*.lock")))
 
-    def wait_until_ready(self) -> Json:
+    def wait_until_ready(self) -> Status:
         """Return the agent's status once it takes requests; raises as ``wait_for_status``."""
-        return self.wait_for_status(lambda status: status["state"] != "starting")
+        return self.wait_for_status(lambda status: status.state != "starting")
 
-    def wait_for_status(self, is_enough: Callable[[Json], bool] = bool) -> Json:
+    def wait_for_status(self, is_enough: Callable[[Status], bool] = bool) -> Status:
         """Return the agent's status as soon as it answers with one that is enough.
 
         Raises:
@@ -103,7 +104,7 @@ class LocalSite:
         until = monotonic_s() + START_S_MAX
         while self.is_running() and monotonic_s() < until:
             with suppress(Unreachable):
-                if is_enough(status := self.admin.get("/1/status")):
+                if is_enough(status := Status.read(self.admin.get("/1/status"))):
                     return status
             time.sleep(POLL_S)
         raise self._failure("the local site does not start")

@@ -77,7 +77,7 @@ class ServedModel:
         with FileLock(site.folder.change_lock):
             self.version = deployments.remember_deployed(site, self.name, source)
         endpoint = endpoint_of(self._site_arguments)
-        self.url = f"{'https' if status['http_certificate'] else 'http'}://{status['http']}"
+        self.url = f"{'https' if status.http_certificate else 'http'}://{status.http}"
         self.example = find_example(endpoint, self.url, self.name, self.version, site.folder.examples)
 
     def page_link(self) -> str:

@@ -8,7 +8,7 @@ import base64
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -22,6 +22,7 @@ from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
 from agent.logic.catalog.hybrid_clock import DIFFERS_MS
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.document_signing import check_names, sign_packed
+from agent.wire.answers.catalog import Documents, NextStamp, SubmittedDocument, SubmittedDocuments
 from agent.wire.catalog_documents import Body, Document, Stamp
 from agent.wire.documents.kinds import BODIES
 from agent.wire.documents.publisher import Publisher
@@ -79,9 +80,9 @@ def check_can_publish(
         AtollError: it does not answer, or would refuse.
     """
     author = "" if signer is None else key_id(signer.public_key()).hex()
-    answer = client.get("/1/stamp", author=author, kind=kind, labels=" ".join(labels), **more)
-    body = unpack_body(answer["publisher"]) if "publisher" in answer else None
-    return SignerScope(body, tuple(answer["too_old"])) if isinstance(body, Publisher) else SignerScope()
+    answer = NextStamp.read(client.get("/1/stamp", author=author, kind=kind, labels=" ".join(labels), **more))
+    body = None if answer.publisher is None else unpack_body(answer.publisher)
+    return SignerScope(body, tuple(answer.too_old)) if isinstance(body, Publisher) else SignerScope()
 
 
 def unpack_body(text: str) -> Body:
@@ -99,8 +100,8 @@ def unpack_body(text: str) -> Body:
 
 def find_bodies(client: AdminClient, of_type: type[B], kind: str, name: str = "") -> list[B]:
     """The catalog's documents of one kind, or only the one with this name."""
-    rows = client.get("/1/documents", kind=kind, name=name)["documents"]
-    bodies = (unpack_body(row["body"]) for row in rows)
+    rows = Documents.read(client.get("/1/documents", kind=kind, name=name)).documents
+    bodies = (unpack_body(row.body) for row in rows)
     return [body for body in bodies if isinstance(body, of_type)]
 
 
@@ -109,7 +110,7 @@ def find_body(client: AdminClient, of_type: type[B], kind: str, name: str) -> B 
     return next(iter(find_bodies(client, of_type, kind, name)), None)
 
 
-def submit_bodies(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[Body]) -> list[dict[str, Any]]:
+def submit_bodies(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[Body]) -> list[SubmittedDocument]:
     """Sign each body with a stamp that is newer than all the site knows, and submit them together.
 
     Raises:
@@ -134,12 +135,12 @@ def requests_of(groups: Iterable[Sequence[bytes]]) -> Iterator[list[bytes]]:
         yield step
 
 
-def submit_packed(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[bytes]) -> list[dict[str, Any]]:
+def submit_packed(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[bytes]) -> list[SubmittedDocument]:
     """As ``submit_bodies``, for packed bodies: fields that this version does not know are kept.
 
     More than fit into one request are submitted in several steps, in their order.
     """
-    results: list[dict[str, Any]] = []
+    results: list[SubmittedDocument] = []
     first = 0
     for step in requests_of([(body,) for body in bodies]):
         try:
@@ -159,18 +160,18 @@ def submit_packed(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequen
 
 def _submit_step(
     client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[bytes], *, is_first: bool
-) -> list[dict[str, Any]]:
-    stamp = client.get("/1/stamp")
+) -> list[SubmittedDocument]:
+    stamp = NextStamp.read(client.get("/1/stamp"))
     if is_first:
-        _warn_of_clock(float(stamp.get("clock_ahead_s", 0.0)), int(stamp.get("clocks_heard", 0)), client)
-    first = Stamp(int(stamp["wall_ms"]), int(stamp["count"]))
+        _warn_of_clock(stamp.clock_ahead_s, stamp.clocks_heard, client)
+    first = Stamp(stamp.wall_ms, stamp.count)
     documents = [
         sign_packed(signer, Stamp(first.wall_ms, first.count + index), body) for index, body in enumerate(bodies)
     ]
     return submit_signed(client, documents)
 
 
-def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[dict[str, Any]]:
+def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[SubmittedDocument]:
     """Give signed documents to the site, ``DOCUMENTS_PER_REQUEST_MAX`` at most.
 
     Raises:
@@ -179,15 +180,15 @@ def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[di
     answer = client.post(
         "/1/documents", {"documents": [base64.b64encode(pack(document)).decode() for document in documents]}
     )
-    results: list[dict[str, Any]] = answer["results"]
+    results = SubmittedDocuments.read(answer).results
     for row in results:
-        if not row["accepted"]:
+        if not row.accepted:
             raise Refused(
-                f"the site did not accept {row['kind']} {row['name']}",
-                why=row["reason"],
+                f"the site did not accept {row.kind} {row.name}",
+                why=row.reason,
                 mend="remove that cause; if somebody has changed it at the same time, check it and try again",
             )
-    if too_old := sorted({clean(site) for row in results for site in row.get("too_old", ())}):
+    if too_old := sorted({clean(site) for row in results for site in row.too_old}):
         note(
             f"atoll: WARNING: {abridged(too_old, SITES_SHOWN_MAX)} cannot check a publisher's signature, and will not"
             " get this before an upgrade"

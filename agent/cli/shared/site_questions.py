@@ -12,6 +12,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.foundation.ids import SiteId
 from agent.foundation.json_object import read_as
 from agent.logic.identity.admin_challenges import sign_question
+from agent.wire.question_types import Challenge
 from agent.wire.questions import CHALLENGE, Answer, Arguments, Question
 
 HERE = "-"
@@ -38,10 +39,10 @@ class SiteAsker:
         """
         text = json.dumps(arguments)
         body: dict[str, Any] = {"arguments": text}
-        found = self._client.post(f"{self._path}/{CHALLENGE.name}")
-        if found["challenge"]:
+        found = Challenge.read(self._client.post(f"{self._path}/{CHALLENGE.name}"))
+        if found.challenge:
             self._key = self._key or load_signer(self._args)
-            site, challenge = (bytes.fromhex(found[key]) for key in ("site", "challenge"))
+            site, challenge = bytes.fromhex(found.site), bytes.fromhex(found.challenge)
             proof = sign_question(self._key, self._name, SiteId(site), question.name, challenge, text.encode())
             body["proof"] = {
                 "author": proof.author.hex(),

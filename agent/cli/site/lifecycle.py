@@ -2,7 +2,6 @@
 
 import argparse
 import sys
-from typing import Any
 
 from agent import __version__
 from agent.cli.shared.config_lookup import admin_client, config_path, own_config
@@ -10,6 +9,8 @@ from agent.cli.shared.output import clean, print_json, utc
 from agent.cli.shared.removal_warnings import holdings_of, print_unharmed, warn_of_site, warnings_of
 from agent.cli.shared.unexpected_errors import explained
 from agent.foundation.errors import Refused
+from agent.wire.answers.health import Draining
+from agent.wire.answers.status import Certificate
 
 
 def run(args: argparse.Namespace) -> int:
@@ -46,18 +47,18 @@ def run(args: argparse.Namespace) -> int:
 def renew(args: argparse.Namespace) -> int:
     """Renew the certificate now, and print how long the new one is valid."""
     if args.site is None:
-        answer = admin_client(args).post("/1/renew")
+        answer = Certificate.read(admin_client(args).post("/1/renew"))
     else:
         from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - loads cryptography
         from agent.wire.questions import NOTHING, RENEW  # noqa: PLC0415
 
         answer = SiteAsker(args, args.site).ask(RENEW, NOTHING)
-        if answer["renewed_by"] == "this site itself":
-            answer["renewed_by"] = args.site
+        if answer.renewed_by == "this site itself":
+            answer.renewed_by = args.site
     if args.json:
         print_json(answer)
     else:
-        print(f"renewed by {clean(answer['renewed_by'])}: good until {utc(answer['expires_at'])}")
+        print(f"renewed by {clean(answer.renewed_by)}: good until {utc(answer.expires_at)}")
     return 0
 
 
@@ -68,7 +69,7 @@ def drain(args: argparse.Namespace) -> int:
         print(f"atoll: WARNING: {text}", file=sys.stderr)
     print_unharmed(args, holdings)
     answer = _set_draining(args, draining=True, keep=args.keep)
-    is_kept = answer.get("is_kept", False)
+    is_kept = answer.is_kept
     if args.keep and not is_kept:
         raise Refused(
             f"{clean(args.site or 'this site')} is drained, but only until it restarts",
@@ -94,14 +95,14 @@ def undrain(args: argparse.Namespace) -> int:
     return 0
 
 
-def _set_draining(args: argparse.Namespace, *, draining: bool, keep: bool = False) -> dict[str, Any]:
+def _set_draining(args: argparse.Namespace, *, draining: bool, keep: bool = False) -> Draining:
     if args.site is None:
-        return dict(admin_client(args).post("/1/draining", {"draining": draining, "keep": keep}))
+        return Draining.read(admin_client(args).post("/1/draining", {"draining": draining, "keep": keep}))
     from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - cryptography, for other sites
     from agent.wire.questions import DRAIN, NOTHING, UNDRAIN  # noqa: PLC0415
 
     asker = SiteAsker(args, args.site)
-    return dict(asker.ask(DRAIN, DRAIN.arguments(keep=keep)) if draining else asker.ask(UNDRAIN, NOTHING))
+    return asker.ask(DRAIN, DRAIN.arguments(keep=keep)) if draining else asker.ask(UNDRAIN, NOTHING)
 
 
 def leave(args: argparse.Namespace) -> int:

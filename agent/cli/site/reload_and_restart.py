@@ -2,13 +2,13 @@
 
 import argparse
 import time
-from typing import Any
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.site_questions import HERE, SiteAsker
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, NotFound, Refused, TooOld, Unreachable
+from agent.wire.answers.status import Report
 from agent.wire.questions import NOTHING, RELOAD, REPORT, RESTART, Answer, Arguments, Question
 
 LOOK_S = 0.5
@@ -22,12 +22,12 @@ def reload(args: argparse.Namespace) -> int:
     if args.json:
         print_json(answer)
         return 0
-    if answer["applied"]:
-        print(f"applied: {clean(', '.join(answer['applied']))}")
-    if answer["needs_restart"]:
+    if answer.applied:
+        print(f"applied: {clean(', '.join(answer.applied))}")
+    if answer.needs_restart:
         command = f"atoll restart {args.site or ''}".strip()
-        print(f"needs a restart ({command}): {clean(', '.join(answer['needs_restart']))}")
-    if not answer["applied"] and not answer["needs_restart"]:
+        print(f"needs a restart ({command}): {clean(', '.join(answer.needs_restart))}")
+    if not answer.applied and not answer.needs_restart:
         print("nothing has changed")
     return 0
 
@@ -35,13 +35,13 @@ def reload(args: argparse.Namespace) -> int:
 def restart(args: argparse.Namespace) -> int:
     """Restart a site, and wait until it is back."""
     began = monotonic_s()
-    former = _ask(args, RESTART, RESTART.arguments(force=args.force, now=args.now))["boot_epoch"]
+    former = _ask(args, RESTART, RESTART.arguments(force=args.force, now=args.now)).boot_epoch
     report = _wait_until_back(args, former)
     took_s = monotonic_s() - began
     if args.json:
-        print_json({"name": report["name"], "state": report["state"], "took_s": took_s})
+        print_json({"name": report.name, "state": report.state, "took_s": took_s})
     else:
-        print(f"{clean(report['name'])} is {clean(report['state'])} again after {took_s:.1f} s")
+        print(f"{clean(report.name)} is {clean(report.state)} again after {took_s:.1f} s")
     return 0
 
 
@@ -62,21 +62,21 @@ def _ask(args: argparse.Namespace, question: Question[Arguments, Answer], argume
         ) from None
 
 
-def _wait_until_back(args: argparse.Namespace, former: int) -> dict[str, Any]:
+def _wait_until_back(args: argparse.Namespace, former: int) -> Report:
     """Return the report of the site's next run, once that run serves; ``former``: boot epoch of the run that ends."""
     client, until = admin_client(args), monotonic_s() + args.timeout
     why = "it still serves the requests that it has begun"
     while monotonic_s() < until:
         time.sleep(LOOK_S)
         try:
-            report = client.post(f"/1/sites/{args.site or HERE}/{REPORT.name}")
+            report = Report.read(client.post(f"/1/sites/{args.site or HERE}/{REPORT.name}"))
         except AtollError as error:
             why = error.why or error.what
             continue
-        if report.get("boot_epoch") == former:
+        if report.boot_epoch == former:
             continue
-        is_loading = any(model["state"] == "loading" for model in report["models"])
-        if report["state"] != "starting" and (not is_loading or report["uptime_s"] > LOADING_S_MAX):
+        is_loading = any(model.state == "loading" for model in report.models)
+        if report.state != "starting" and (not is_loading or report.uptime_s > LOADING_S_MAX):
             return report
         why = "it is starting"
     raise Unreachable(

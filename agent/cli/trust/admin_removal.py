@@ -25,6 +25,7 @@ from agent.logic.identity.publishers import as_unlimited, list_holders
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import RemoveAdmin, read_entry
 from agent.logic.identity.trust_log_signing import sign_entry
+from agent.wire.answers.catalog import Documents
 from agent.wire.catalog_documents import Submitter
 from agent.wire.documents.publisher import KeyClaim, Publisher
 
@@ -109,13 +110,13 @@ def adopt(args: argparse.Namespace) -> int:
     """Take over the documents that this site has of keys that were removed earlier, or of the root."""
     client = admin_client(args)
     log = from_agent(client).log
-    rows = client.get("/1/documents/orphans")["documents"]
+    rows = Documents.read(client.get("/1/documents/orphans")).documents
     signer = _other_admin(args, log, ())
     if signer is not None:
-        catalog = client.get("/1/documents")["documents"]
-        rows += [row for row in catalog if row["author"] == log.cluster.hex()]
-    takeover = _takeover(client, log, {bytes.fromhex(row["author"]) for row in rows})
-    bodies = [unpack_body(row["body"]) for row in rows]
+        catalog = Documents.read(client.get("/1/documents")).documents
+        rows += [row for row in catalog if row.author == log.cluster.hex()]
+    takeover = _takeover(client, log, {bytes.fromhex(row.author) for row in rows})
+    bodies = [unpack_body(row.body) for row in rows]
     takeover.submitters += [body for body in bodies if isinstance(body, Submitter)]
     publishers = [holder.publisher for holder in takeover.holders]
     publishers += [body for body in bodies if isinstance(body, Publisher)]
@@ -205,7 +206,7 @@ def _carry_out(client: AdminClient, takeover: Takeover, signer: Ed25519PrivateKe
 
 
 def _out_of_reach(known: VerifiedTrustLog) -> list[str]:
-    away = [str(site["name"]) for site in known.sites if site.get("is_away")]
+    away = [site.name for site in known.sites if site.is_away]
     if not away:
         return []
     text = (

@@ -152,7 +152,7 @@ def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
         "scopes": list(body.scopes),
         "is_fleet": True,
         "expires_at": float(expires_at_s) or None,
-        "is_in_force": result.get("is_in_force", True),  # a site that still runs 0.4 does not say
+        "is_in_force": result.is_in_force,
     }
 
 

@@ -3,7 +3,6 @@
 import argparse
 import sys
 from dataclasses import replace
-from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -19,6 +18,7 @@ from agent.logic.identity.enrolment.admissions import check_pattern, revocation_
 from agent.logic.identity.enrolment.requests import PrivateEnrolmentKey, encode_key
 from agent.logic.identity.join_tokens import check_terms
 from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction
+from agent.wire.answers.enrolment import Enrolment
 from agent.wire.catalog_documents import ENROLMENT, EnrolmentKey
 
 ENDED = ("revoked", "admin removed")
@@ -32,16 +32,16 @@ def create(args: argparse.Namespace) -> int:
     check_pattern(names)
     expires_at_s = _expiry(args.ttl)
     signer, client = load_signer(args), admin_client(args)
-    cluster = client.get("/1/enrolment")
-    jurisdiction = parse_jurisdiction(args.jurisdiction, cluster["zones"])
+    cluster = read_enrolment(client)
+    jurisdiction = parse_jurisdiction(args.jurisdiction, cluster.zones)
     tier = check_place(args.name, args.region, args.tier, jurisdiction, roles)
-    check_terms(jurisdiction, cluster["jurisdictions"], int(args.life))
+    check_terms(jurisdiction, cluster.jurisdictions, int(args.life))
     if _state(cluster, args.name) not in (None, *ENDED):
         raise UsageError(
             f"there is an enrolment key {args.name} already",
             mend=f"choose another name, or revoke it: atoll enrol key revoke {args.name}",
         )
-    if not (seeds := tuple((host, port) for host, port in cluster["addresses"])):
+    if not (seeds := tuple((host, port) for host, port in cluster.addresses)):
         raise Refused(
             "no machine could use the key",
             why="this site knows no issuer that can be called",
@@ -64,7 +64,7 @@ def create(args: argparse.Namespace) -> int:
         addresses=seeds,
     )
     submit_bodies(client, signer, [terms])
-    text = encode_key(PrivateEnrolmentKey(bytes.fromhex(cluster["cluster"]), secret.private_bytes_raw(), seeds))
+    text = encode_key(PrivateEnrolmentKey(bytes.fromhex(cluster.cluster), secret.private_bytes_raw(), seeds))
     warn_of_issuers(cluster)
     if all(is_private(host) for host, _ in seeds):
         print(
@@ -92,7 +92,7 @@ def change(args: argparse.Namespace) -> int:
         raise UsageError("nothing is to be changed", mend="give --limit or --ttl")
     signer, client = load_signer(args), admin_client(args)
     known = _known(client, args.name)
-    if (state := _state(client.get("/1/enrolment"), args.name)) in ENDED:
+    if (state := _state(read_enrolment(client), args.name)) in ENDED:
         what = "is revoked" if state == "revoked" else "was made by an admin who is removed"
         raise Refused(f"the enrolment key {args.name} {what}", mend="create a new one")
     expires_at_s = known.expires_at_s if args.ttl is None else _expiry(args.ttl)
@@ -110,7 +110,7 @@ def revoke(args: argparse.Namespace) -> int:
     signer, client = load_signer(args), admin_client(args)
     if (known := _known(client, args.name)).is_active:
         submit_bodies(client, signer, [revocation_of(known), replace(known, is_active=False)])
-    warn_of_issuers(client.get("/1/enrolment"))
+    warn_of_issuers(read_enrolment(client))
     if args.json:
         print_json({"name": args.name})
     else:
@@ -120,50 +120,53 @@ def revoke(args: argparse.Namespace) -> int:
 
 def list_all(args: argparse.Namespace) -> int:
     """Print the keys."""
-    cluster = admin_client(args).get("/1/enrolment")
+    cluster = read_enrolment(admin_client(args))
     warn_of_issuers(cluster)
-    for row in cluster["keys"]:
-        if row["state"] == "unreachable":
-            places = ", ".join(
-                f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in row["addresses"]
-            )
+    for row in cluster.keys_:
+        if row.state == "unreachable":
+            places = ", ".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in row.addresses)
             print(
-                f"warning: no running site announces an address of the key {clean(row['name'])} ({clean(places)});"
+                f"warning: no running site announces an address of the key {clean(row.name)} ({clean(places)});"
                 " give one of them to a site, or put a new key into the images",
                 file=sys.stderr,
             )
     if args.json:
-        print_json({"keys": cluster["keys"]})
+        print_json({"keys": cluster.keys_})
         return 0
     print_table(
         ("name", "state", "used", "limit", "expires", "names", "place", "machines"),
         [
             (
-                row["name"],
-                row["state"],
-                row["used"],
-                row["limit"],
-                utc(row["expires_at"]),
-                row["names"],
-                (row["region"], row["tier"], row["jurisdiction"]),
-                "are accepted" if row["accepts_all"] else "wait",
+                row.name,
+                row.state,
+                row.used,
+                row.limit,
+                utc(row.expires_at),
+                row.names,
+                (row.region, row.tier, row.jurisdiction),
+                "are accepted" if row.accepts_all else "wait",
             )
-            for row in cluster["keys"]
+            for row in cluster.keys_
         ],
         nothing="There is no enrolment key; `atoll enrol key create` makes one.",
     )
     return 0
 
 
-def warn_of_issuers(cluster: dict[str, Any]) -> None:
+def read_enrolment(client: AdminClient) -> Enrolment:
+    """Return the cluster's enrolment keys and issuers."""
+    return Enrolment.read(client.get("/1/enrolment"))
+
+
+def warn_of_issuers(cluster: Enrolment) -> None:
     """Name the issuers that do not answer: they may admit machines that nobody here knows of."""
-    for issuer in cluster["issuers"]:
-        if issuer["problem"]:
-            print(f"warning: the issuer {clean(issuer['problem'])}", file=sys.stderr)
+    for issuer in cluster.issuers:
+        if issuer.problem:
+            print(f"warning: the issuer {clean(issuer.problem)}", file=sys.stderr)
 
 
-def _state(cluster: dict[str, Any], name: str) -> str | None:
-    return next((key["state"] for key in cluster["keys"] if key["name"] == name), None)
+def _state(cluster: Enrolment, name: str) -> str | None:
+    return next((key.state for key in cluster.keys_ if key.name == name), None)
 
 
 def _known(client: AdminClient, name: str) -> EnrolmentKey:

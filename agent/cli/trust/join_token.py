@@ -8,8 +8,12 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import abridged, clean, print_json, span
+from agent.cli.shared.site_queries import list_members
 from agent.cli.shared.standard_streams import report
 from agent.foundation.errors import NotFound, UsageError
+from agent.wire.answers.enrolment import Enrolment
+from agent.wire.answers.members import MemberRow
+from agent.wire.answers.trust import CreatedToken, CreatedTokens, RootCertificate
 
 PLACE = ("region", "tier", "jurisdiction")
 WRONG_USAGE = 2
@@ -27,17 +31,17 @@ def create_token(args: argparse.Namespace) -> int:
         report(UsageError(what, mend="give them, or a table with --from FILE"), as_json=args.json)
         return WRONG_USAGE
     client = admin_client(args)
-    living = [row["site"][:8] for row in _living(client) if row["name"] == args.name]
+    living = [row.site[:8] for row in _living(client) if row.name == args.name]
     site = {option: vars(args)[option] for option in ("name", *PLACE, "roles")}
     if args.recover:
         site["is_for_recovery"] = True
-    answer = client.post("/1/tokens", site | _times(args))
-    if warning := answer.get("warning"):
+    answer = CreatedToken.read(client.post("/1/tokens", site | _times(args)))
+    if warning := answer.warning:
         print(f"warning: {clean(warning)}", file=sys.stderr)
     if args.json:
         print_json(answer)
         return 0
-    print(answer["token"])
+    print(answer.token)
     if living:
         print(
             f"note: {args.name} ({', '.join(living)}) is alive now; a site that joins"
@@ -64,13 +68,13 @@ def _take_former_claims(args: argparse.Namespace) -> None:
 
     if args.name is None:
         raise UsageError("--recover needs --name", mend="name the lost site")
-    passports = SiteAsker(args, None).ask(NAMESAKES, NAMESAKES.arguments(name=args.name))["passports"]
+    passports = SiteAsker(args, None).ask(NAMESAKES, NAMESAKES.arguments(name=args.name)).passports
     if not passports and all(vars(args)[option] for option in PLACE):
         return
     if not passports:
         mend = "check the name with atoll members; for a revoked site, add --region, --tier and --jurisdiction"
         raise NotFound(f"this site remembers no other site called {args.name}", mend=mend)
-    root = bytes.fromhex(admin_client(args).get("/1/root-certificate")["certificate"])
+    root = bytes.fromhex(RootCertificate.read(admin_client(args).get("/1/root-certificate")).certificate)
     claims = read_passport(unpack(Passport, bytes.fromhex(passports[0])), root).claims
     for option in (*PLACE, "roles"):
         setattr(args, option, getattr(args, option) or getattr(claims, option))
@@ -83,12 +87,12 @@ def _create_many(args: argparse.Namespace) -> int:
 
     client = admin_client(args)
     defaults = {option: vars(args)[option] or "" for option in PLACE} | {"roles": " ".join(args.roles)}
-    sites = read_sites(vars(args)["from"], defaults, client.get("/1/enrolment")["zones"])
-    answer = client.post("/1/tokens/many", {"sites": [site | _times(args) for site in sites]})
-    rows = [site | {"token": token} for site, token in zip(sites, answer["tokens"], strict=True)]
-    if warning := answer.get("warning"):
+    sites = read_sites(vars(args)["from"], defaults, Enrolment.read(client.get("/1/enrolment")).zones)
+    answer = CreatedTokens.read(client.post("/1/tokens/many", {"sites": [site | _times(args) for site in sites]}))
+    rows = [site | {"token": token} for site, token in zip(sites, answer.tokens, strict=True)]
+    if warning := answer.warning:
         print(f"warning: {clean(warning)}", file=sys.stderr)
-    if living := sorted({row["name"] for row in _living(client)} & {site["name"] for site in sites}):
+    if living := sorted({row.name for row in _living(client)} & {site["name"] for site in sites}):
         print(
             f"note: a site that joins with the token for {abridged(living, NAMED_MAX)} permanently"
             " replaces the one that is alive now",
@@ -103,9 +107,9 @@ def _create_many(args: argparse.Namespace) -> int:
     return 0
 
 
-def _living(client: AdminClient) -> list[dict[str, Any]]:
-    rows = client.get("/1/members")["members"]
-    return [row for row in rows if row["status"] in ("alive", "draining", "suspect")]
+def _living(client: AdminClient) -> list[MemberRow]:
+    rows = list_members(client)
+    return [row for row in rows if row.status in ("alive", "draining", "suspect")]
 
 
 def _times(args: argparse.Namespace) -> dict[str, Any]:

@@ -31,6 +31,7 @@ from agent.logic.identity.reviews import id_of
 from agent.logic.identity.trust_log_entries import AddAdmin, AddIssuer, RemoveIssuer, read_entry
 from agent.logic.identity.trust_log_signing import sign_entry, sign_mend, sign_revocation
 from agent.logic.identity.trust_log_tree import Branch, Fork
+from agent.wire.answers.trust import CertifiedSite, IssuerRow, PackedIssuerRequest
 from agent.wire.messagepack_codec import unpack
 
 TRIES_MAX = 3
@@ -47,7 +48,7 @@ def revoke(args: argparse.Namespace) -> int:
     who = f"{clean(name) if name else 'site'} ({short(site)})"
     if site in known.log.revoked():
         return print_result(args, known, f"{who} is revoked already", {"site": site.hex(), "name": name})
-    if not args.yes and any(row["self"] and row["id"] == site.hex() for row in known.sites):
+    if not args.yes and any(row.self_ and row.id == site.hex() for row in known.sites):
         raise UsageError(f"{who} is this site itself", mend="add --yes to shut it out of the cluster")
     holdings = warn_of_site(args, client, who, site.hex())
 
@@ -55,12 +56,12 @@ def revoke(args: argparse.Namespace) -> int:
         return sign_revocation(now_known.log, site, args.reason, signer, wall(), name)
 
     known = append_entry(client, known, sign)
-    kept = [row for row in known.issuers if row["site"] == site.hex()]
+    kept = [row for row in known.issuers if row.site == site.hex()]
     text = f"{who} is revoked: refused here now, and by every other site as soon as it hears of it"
     if kept:
         text += (
-            f"\nIt keeps issuer key {kept[0]['id'][:8]}, which still admits and renews others:\n"
-            f"  atoll issuer remove {kept[0]['id'][:16]} --root-key FILE"
+            f"\nIt keeps issuer key {kept[0].id[:8]}, which still admits and renews others:\n"
+            f"  atoll issuer remove {kept[0].id[:16]} --root-key FILE"
         )
     fields = {"site": site.hex(), "name": name, "is_issuer": bool(kept), **as_json(holdings)}
     return print_result(args, known, text, fields)
@@ -104,8 +105,8 @@ def remove_issuer(args: argparse.Namespace) -> int:
     client = admin_client(args)
     known = load_log(args, client)
     row = find_issuer(known, args.issuer)
-    issuer, name = bytes.fromhex(row["id"]), clean(row["name"]) if row["name"] else row["id"][:8]
-    locked = [site for site in known.sites if site["issuer"] == row["id"]]
+    issuer, name = bytes.fromhex(row.id), clean(row.name) if row.name else row.id[:8]
+    locked = [site for site in known.sites if site.issuer == row.id]
     if not args.yes:
         _require_consent(known, name, locked)
     root = open_root(args)
@@ -113,7 +114,7 @@ def remove_issuer(args: argparse.Namespace) -> int:
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_entry(now_known.log, RemoveIssuer(issuer), root.private_key, wall())
 
-    fields = {"issuer": row["id"], "name": row["name"], "locked_out": [site["name"] for site in locked]}
+    fields = {"issuer": row.id, "name": row.name, "locked_out": [site.name for site in locked]}
 
     text = f"issuer {name} is removed: its key, and every certificate it signed, is refused"
     if locked:
@@ -192,7 +193,7 @@ def _lost_with_branches(fork: Fork, kept: Branch) -> list[str]:
 
 def _request_of(client: AdminClient, site: SiteId | None) -> bytes:
     body = {"site": "" if site is None else site.hex()}
-    return base64.b64decode(client.post("/1/trust/issuer-request", body)["request"])
+    return base64.b64decode(PackedIssuerRequest.read(client.post("/1/trust/issuer-request", body)).request)
 
 
 def submit_or_write(
@@ -224,24 +225,24 @@ def append_entry(client: AdminClient, known: VerifiedTrustLog, sign: Sign) -> Ve
     raise Busy("the trust log keeps changing", mend="see who else changes it (atoll trust)")
 
 
-def find_issuer(known: VerifiedTrustLog, text: str) -> dict[str, str]:
+def find_issuer(known: VerifiedTrustLog, text: str) -> IssuerRow:
     """Return the issuer with this name, or whose own id or site's id begins with the text."""
-    found = [row for row in known.issuers if text == row["name"]]
-    found = found or [row for row in known.issuers if row["id"].startswith(text) or row["site"].startswith(text)]
+    found = [row for row in known.issuers if text == row.name]
+    found = found or [row for row in known.issuers if row.id.startswith(text) or row.site.startswith(text)]
     if len(found) > 1:
-        which = ", ".join(row["id"][:16] for row in found)
+        which = ", ".join(row.id[:16] for row in found)
         raise UsageError(f"{text} matches several issuers: {which}", mend="give the issuer's id")
     if not found:
         raise NotFound(f"there is no issuer {text}", mend="`atoll trust` lists them")
-    return dict(found[0])
+    return found[0]
 
 
-def _require_consent(known: VerifiedTrustLog, name: str, locked: Sequence[Mapping[str, object]]) -> None:
+def _require_consent(known: VerifiedTrustLog, name: str, locked: Sequence[CertifiedSite]) -> None:
     troubles = []
     if locked:
-        names = abridged([str(site["name"]) for site in locked], NAMES_SHOWN_MAX)
+        names = abridged([site.name for site in locked], NAMES_SHOWN_MAX)
         troubles.append(f"{name} signed the certificates of these sites, so they are locked out: {names}")
-    if away := [str(site["name"]) for site in locked if site.get("is_away")]:
+    if away := [site.name for site in locked if site.is_away]:
         troubles.append(
             f"{abridged(away, NAMES_SHOWN_MAX)} cannot be reached, and cannot renew elsewhere before coming back"
         )
@@ -256,7 +257,7 @@ def _require_consent(known: VerifiedTrustLog, name: str, locked: Sequence[Mappin
         )
 
 
-def _readmission(locked: Sequence[Mapping[str, object]]) -> str:
+def _readmission(locked: Sequence[CertifiedSite]) -> str:
     if not locked:
         return ""
     return (

@@ -21,9 +21,11 @@ from agent.cli.shared.text_files import read_text, unwritable
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, NotFound, UsageError
 from agent.foundation.ids import SiteId, short
+from agent.foundation.json_object import read_as
 from agent.logic.identity.certificates import RootKey, cluster_id
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import Genesis, read_entry
+from agent.wire.answers.trust import CertifiedSite, IssuerRow, RevokedKey, SubmittedEntries, Trust, TrustEntries
 
 LOG_KIND, ENTRIES_KIND = "atoll trust log 1", "atoll trust entries 1"
 FILE_BYTES_MAX = 16 << 20
@@ -35,12 +37,9 @@ class VerifiedTrustLog:
     """The trust log, verified here, and the names of sites."""
 
     log: TrustLog = field(repr=False)
-    sites: tuple[Json, ...]
-    """id, name, issuer and self of each member, even with an expired certificate; is_away if it is unreachable."""
-    issuers: tuple[Json, ...]
-    """See ``agent.daemon.trust.log_report.report``."""
-    revoked: tuple[Json, ...] = ()
-    """See ``agent.daemon.trust.log_report.report``."""
+    sites: tuple[CertifiedSite, ...]
+    issuers: tuple[IssuerRow, ...]
+    revoked: tuple[RevokedKey, ...] = ()
     request: bytes = b""
     """A packed ``IssuerRequest`` that came with it."""
 
@@ -50,17 +49,17 @@ class VerifiedTrustLog:
         Raises:
             NotFound: no member is called so. UsageError: several are.
         """
-        found: list[Json] = []
-        gone = [row for row in self.revoked if row["kind"] == "site"]
+        found: list[CertifiedSite | RevokedKey] = []
+        gone = [row for row in self.revoked if row.kind == "site"]
         for rows in (self.sites, gone):  # a reinstalled site's name means the present one
-            found = found or [row for row in rows if row["name"] == text]
+            found = found or [row for row in rows if row.name == text]
         for rows in (self.sites, gone):
-            found = found or [row for row in rows if str(row["id"]).startswith(text)]
+            found = found or [row for row in rows if row.id.startswith(text)]
         if len(found) > 1:
-            which = ", ".join(f"{row['name']} {str(row['id'])[:16]}" for row in found)
+            which = ", ".join(f"{row.name} {row.id[:16]}" for row in found)
             raise UsageError(f"{text} matches several sites: {which}", mend="give more of the id")
         if found:
-            return SiteId(bytes.fromhex(str(found[0]["id"]))), str(found[0]["name"])
+            return SiteId(bytes.fromhex(found[0].id)), found[0].name
         if re.fullmatch("[0-9a-f]{64}", text):  # a full id need not be known here
             return SiteId(bytes.fromhex(text)), ""
         raise NotFound(
@@ -69,21 +68,25 @@ class VerifiedTrustLog:
         )
 
 
+def read_trust(client: AdminClient) -> Trust:
+    """Return what this site's agent says of the log, unchecked."""
+    return Trust.read(client.get("/1/trust"))
+
+
 def from_agent(client: AdminClient) -> VerifiedTrustLog:
     """As this site's agent knows it.
 
     Raises:
         Malformed: its answer contradicts itself.
     """
-    answer = client.get("/1/trust")
+    answer = read_trust(client)
     entries = entries_of(client)
-    sites, issuers, revoked = (tuple(answer[key]) for key in ("sites", "issuers", "revoked"))
-    return VerifiedTrustLog(_verified(entries), sites, issuers, revoked)
+    return VerifiedTrustLog(_verified(entries), tuple(answer.sites), tuple(answer.issuers), tuple(answer.revoked))
 
 
 def entries_of(client: AdminClient) -> list[bytes]:
     """The entries that this site's agent knows, unchecked."""
-    return _decoded(client.get("/1/trust/entries")["entries"])
+    return _decoded(TrustEntries.read(client.get("/1/trust/entries")).entries)
 
 
 def from_file(path: Path) -> VerifiedTrustLog:
@@ -94,7 +97,8 @@ def from_file(path: Path) -> VerifiedTrustLog:
     """
     value = _read(path, LOG_KIND)
     request = _decoded([value["request"]])[0] if value.get("request") else b""
-    sites, issuers = value.get("sites", []), value.get("issuers", [])
+    sites = read_as(list[CertifiedSite], value.get("sites", []))
+    issuers = read_as(list[IssuerRow], value.get("issuers", []))
     log = _verified(_decoded(value["entries"]))
     return VerifiedTrustLog(log, tuple(sites), tuple(issuers), request=request)
 
@@ -106,12 +110,12 @@ def load_log(args: Namespace, client: AdminClient) -> VerifiedTrustLog:
 
 def write_log(client: AdminClient, out: Path | None, request: bytes = b"") -> None:
     """Write what ``from_file`` reads."""
-    answer = client.get("/1/trust")
-    value = {
+    answer = read_trust(client)
+    value: Json = {
         "kind": LOG_KIND,
-        "entries": client.get("/1/trust/entries")["entries"],
-        "sites": answer["sites"],
-        "issuers": answer["issuers"],
+        "entries": TrustEntries.read(client.get("/1/trust/entries")).entries,
+        "sites": answer.sites,
+        "issuers": answer.issuers,
     }
     if request:
         value["request"] = base64.b64encode(request).decode()
@@ -136,8 +140,8 @@ def read_entries(path: Path) -> list[bytes]:
 def submit(client: AdminClient, entries: Sequence[bytes]) -> str:
     """Submit entries to this site's agent; returns why the first refused one was refused, or an empty text."""
     encoded = [base64.b64encode(entry).decode() for entry in entries]
-    results = client.post("/1/trust/entries", {"entries": encoded})["results"]
-    return next((str(row["reason"]) for row in results if not row["accepted"]), "")
+    results = SubmittedEntries.read(client.post("/1/trust/entries", {"entries": encoded})).results
+    return next((row.reason for row in results if not row.accepted), "")
 
 
 def open_root(args: Namespace) -> RootKey:

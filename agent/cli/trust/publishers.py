@@ -15,6 +15,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, print_json, print_table
 from agent.cli.shared.publisher_keys import PublisherDocuments
 from agent.cli.shared.reporting import note
+from agent.cli.shared.site_queries import list_members
 from agent.cli.trust.admins_and_jurisdictions import KEY_BYTES, public_key
 from agent.cli.trust.log_files import from_agent
 from agent.cli.trust.submitters import is_submitter
@@ -133,13 +134,13 @@ def list_all(args: argparse.Namespace) -> int:
         ("name", "key", "state", "models", "sites", "jobs", "expires"),
         [
             (
-                row["name"],
-                row["id"][:16],
-                row["state"],
-                ",".join(row["models"]),
-                row["place"],
-                "yes" if row["may_submit_jobs"] else "no",
-                format_time(row["expires_at"]) if row["expires_at"] else "never",
+                row.name,
+                row.id[:16],
+                row.state,
+                ",".join(row.models),
+                row.place,
+                "yes" if row.may_submit_jobs else "no",
+                format_time(row.expires_at) if row.expires_at else "never",
             )
             for row in rows
         ],
@@ -203,8 +204,8 @@ def _require_same_scope(former: Publisher, publisher: Publisher) -> None:
 
 def _with_all_names(sites: Sequence[str], client: AdminClient) -> tuple[str, ...]:
     """Deployments may call a renamed site by any of its names, and sites compare them with the key's as text."""
-    members = client.get("/1/members")["members"] if sites else []
-    renamed = ((member["name"], *member["aliases"]) for member in members if member.get("aliases"))
+    members = list_members(client) if sites else []
+    renamed = ((member.name, *member.aliases) for member in members if member.aliases)
     further = [name for names in renamed if {*names}.intersection(sites) for name in names]
     return tuple(dict.fromkeys((*sites, *further)))
 
@@ -234,10 +235,10 @@ def _from_now(duration_s: float, option: str) -> int:
 
 
 def _warn_of_places(client: AdminClient, publisher: Publisher) -> None:
-    members = client.get("/1/members")["members"]
-    names = {name for member in members for name in (member["name"], *member.get("aliases", ()))}
+    members = list_members(client)
+    names = {name for member in members for name in (member.name, *member.aliases)}
     unknown = [f"site {site}" for site in publisher.sites if site not in names]
-    regions = {member["region"] for member in members}
+    regions = {member.region for member in members}
     unknown += [f"region {region}" for region in publisher.regions if region not in regions]
     if unknown:
         note(f"atoll: note: the cluster has no {abridged(unknown, NAMES_SHOWN_MAX)} yet")
@@ -289,7 +290,7 @@ def _print_terms(args: argparse.Namespace, holder: KeyHolder, steps: Sequence[St
     publisher = holder.publisher
     if args.json:
         secret = {"invitation": invitation} if invitation else {}
-        print_json({**publisher_row(holder, int(wall_s() * 1000)), **secret, "documents": rows_of(steps)})
+        print_json(publisher_row(holder, int(wall_s() * 1000)) | secret | {"documents": rows_of(steps)})
         return
     until = f", until {format_time(publisher.expires_at_s)}" if publisher.expires_at_s else ""
     print(f"{holder.name} may {describe_scope(publisher)}{until}")

@@ -18,7 +18,7 @@ from agent.cli.shared.removal_warnings import (
     warnings_of,
 )
 from agent.cli.shared.site_questions import SiteAsker
-from agent.cli.trust.issuer_retirement import hand_over, has_sites_left, plan_hand_over, print_sites
+from agent.cli.trust.issuer_retirement import HandOver, hand_over, has_sites_left, plan_hand_over, print_sites
 from agent.cli.trust.log_changes import append_entry, print_result
 from agent.cli.trust.log_files import VerifiedTrustLog, from_agent, open_root
 from agent.drivers.system.clock import monotonic_s, wall
@@ -26,6 +26,8 @@ from agent.foundation.errors import AtollError, NotFound, Refused, TooOld, Usage
 from agent.logic.identity.certificates import RootKey, key_id
 from agent.logic.identity.trust_log_entries import RemoveIssuer
 from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
+from agent.wire.answers.holdings import HoldingRow
+from agent.wire.answers.trust import IssuerRow
 from agent.wire.questions import CLOSE_USAGE, DRAIN, NOTHING, PRIVACY_SUCCESSION, UNDRAIN
 
 ASK_AGAIN_S = 0.5
@@ -48,27 +50,28 @@ def retire(args: argparse.Namespace) -> int:
     if key_id(signer.public_key()) not in known.log.admins():
         raise Refused("this key is not an admin's", mend="give an admin's key with --admin-key FILE")
     successor = _successor(args, known, site)
-    issuer = next((row for row in known.issuers if row["site"] == site.hex()), None)
+    issuer = next((row for row in known.issuers if row.site == site.hex()), None)
     holdings = holdings_of(client, "retire", site=site.hex())
     result: Json = {"site": site.hex(), "name": name, "is_revoked": False, **as_json(holdings), "warnings": []}
-    if issuer:
-        result |= plan_hand_over(client, who)
+    plan = plan_hand_over(client, who) if issuer else HandOver(issuers=[], warnings=[])
     held_backups = _warn_of_held_backups(client, name)
-    result["warnings"] = [*result["warnings"], *held_backups]
+    plan.warnings += held_backups
+    result["warnings"] = plan.warnings
     must_be_dispensable = _is_running(known, site.hex()) and not args.force
     if must_be_dispensable:
         _require_dispensable(who, holdings)
     root = open_root(args) if issuer else None
-    warn_first(args, [*result["warnings"], *warnings_of(who, holdings)])
+    warn_first(args, [*plan.warnings, *warnings_of(who, holdings)])
     print_unharmed(args, holdings)
     if issuer:
-        hand_over(args, client, issuer, result)
-        _print_hand_over(args, result, who)
-        if has_sites_left(result):
+        hand_over(args, client, issuer, plan)
+        result |= plan.items()
+        _print_hand_over(args, plan, result, who)
+        if has_sites_left(plan):
             return 1
     drained = _drain(args, known, site.hex(), checks_again=must_be_dispensable)
     result |= _settle_budgets(args, site.hex(), successor)
-    result["usage_warnings"] = _close_usage(args, drained) if drained else []
+    usage_warnings = _close_usage(args, drained) if drained else []
     if issuer and root:
         _remove_issuer(client, issuer, root)
     known = from_agent(client)
@@ -76,13 +79,13 @@ def retire(args: argparse.Namespace) -> int:
         known = append_entry(
             client, known, lambda now: sign_revocation(now.log, site, args.reason, signer, wall(), name)
         )
-    advice = _advise_on_machine(holdings, held_backups, result["usage_warnings"])
+    advice = _advise_on_machine(holdings, held_backups, usage_warnings)
     text = f"{who} is revoked{', and its issuer key removed' if issuer else ''}; {advice}"
-    return print_result(args, known, text, result | {"is_revoked": True})
+    return print_result(args, known, text, result | {"is_revoked": True, "usage_warnings": usage_warnings})
 
 
 def _refuse_own_site(known: VerifiedTrustLog, site: str, who: str) -> None:
-    if any(row["self"] and row["id"] == site for row in known.sites):
+    if any(row.self_ and row.id == site for row in known.sites):
         raise UsageError(
             f"{who} is this site itself",
             why="keys that are only on this machine would go with it",
@@ -91,19 +94,19 @@ def _refuse_own_site(known: VerifiedTrustLog, site: str, who: str) -> None:
 
 
 def _is_running(known: VerifiedTrustLog, site: str) -> bool:
-    return any(row["id"] == site and not row.get("is_away") for row in known.sites)
+    return any(row.id == site and not row.is_away for row in known.sites)
 
 
-def _print_hand_over(args: argparse.Namespace, result: Json, who: str) -> None:
+def _print_hand_over(args: argparse.Namespace, plan: HandOver, result: Json, who: str) -> None:
     """Say how the issuer's sites have fared. JSON is printed only once, so only if the command ends here."""
     if not args.json:
-        print_sites(result, who)
-    elif has_sites_left(result):
+        print_sites(plan, who)
+    elif has_sites_left(plan):
         print_json(result)
 
 
-def _advise_on_machine(holdings: list[Json], held_backups: list[str], usage_warnings: list[str]) -> str:
-    may_hold_data = any(holding["action"] in ("refuse", "unknown") for holding in holdings)
+def _advise_on_machine(holdings: list[HoldingRow], held_backups: list[str], usage_warnings: list[str]) -> str:
+    may_hold_data = any(holding.action in ("refuse", "unknown") for holding in holdings)
     if may_hold_data or held_backups or USAGE_LEFT in usage_warnings:
         return "keep its disk until you have dealt with the warnings"
     return "you can switch its machine off"
@@ -115,7 +118,7 @@ def _warn_of_held_backups(client: AdminClient, name: str) -> list[str]:
         rows = client.get("/1/backups/fleet")["sites"]
     except AtollError:  # a site of 0.4 does not know, and a retirement must not depend on it
         return []
-    owners = [clean(row["name"]) for row in rows if row["held_at"] == [name]]
+    owners = [clean(backup["name"]) for backup in rows if backup["held_at"] == [name]]
     if not owners:
         return []
     warning = (
@@ -151,8 +154,8 @@ def _settle_budgets(args: argparse.Namespace, site: str, successor: str | None) 
     return {"successor": successor, "spent": spent}
 
 
-def _require_dispensable(name: str, holdings: list[Json]) -> None:
-    if reasons := [clean(holding["text"]) for holding in holdings if holding["action"] == "refuse"]:
+def _require_dispensable(name: str, holdings: list[HoldingRow]) -> None:
+    if reasons := [clean(holding.text) for holding in holdings if holding.action == "refuse"]:
         raise Refused(
             f"requests would fail or data be lost without {name}",
             why=". Also: ".join(reasons),
@@ -162,13 +165,13 @@ def _require_dispensable(name: str, holdings: list[Json]) -> None:
 
 def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, checks_again: bool) -> str | None:
     """Return the site's name if it is drained."""
-    name = next((row["name"] for row in known.sites if row["id"] == site), None)
+    name = next((row.name for row in known.sites if row.id == site), None)
     if name is None:
         return None  # it is no member, and its name may be another machine's by now
     drained = None
     is_kept = False
     with contextlib.suppress(AtollError):  # a site that is off has no requests
-        is_kept = SiteAsker(args, name).ask(DRAIN, DRAIN.arguments()).get("is_kept", False)
+        is_kept = SiteAsker(args, name).ask(DRAIN, DRAIN.arguments()).is_kept
         drained = name
         if not args.json:
             print(f"{clean(name)} is drained; its requests get {args.grace:g} s to finish", file=sys.stderr)
@@ -222,14 +225,12 @@ def _wait_for_usage(args: argparse.Namespace, name: str) -> list[str]:
     return [USAGE_LEFT, *callers]
 
 
-def _remove_issuer(client: AdminClient, issuer: Json, root: RootKey) -> None:
+def _remove_issuer(client: AdminClient, issuer: IssuerRow, root: RootKey) -> None:
     def sign(known: VerifiedTrustLog) -> bytes:
-        if late := [
-            site["name"] for site in known.sites if site["issuer"] == issuer["id"] and site["id"] != issuer["site"]
-        ]:
+        if late := [site.name for site in known.sites if site.issuer == issuer.id and site.id != issuer.site]:
             raise Refused(
                 f"{abridged(late, NAMES_SHOWN_MAX)} turned up with certificates of that issuer", mend="run this again"
             )
-        return sign_entry(known.log, RemoveIssuer(bytes.fromhex(issuer["id"])), root.private_key, wall())
+        return sign_entry(known.log, RemoveIssuer(bytes.fromhex(issuer.id)), root.private_key, wall())
 
     append_entry(client, from_agent(client), sign)

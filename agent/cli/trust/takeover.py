@@ -25,6 +25,7 @@ from agent.logic.catalog.hybrid_clock import HybridClock
 from agent.logic.identity.document_signing import check_document, sign_packed
 from agent.logic.identity.publishers import holders_in
 from agent.logic.identity.reviews import id_of
+from agent.wire.answers.catalog import DocumentHistory, DocumentRow, Documents
 from agent.wire.catalog_documents import (
     Deployment,
     Document,
@@ -74,26 +75,26 @@ class Takeover:
 
     def signed(self) -> list[Version]:
         """The documents of these keys in the catalog."""
-        rows = self._client.get("/1/documents")["documents"]
-        versions = self.checked(row for row in rows if bytes.fromhex(row["author"]) in self._authors)
+        rows = Documents.read(self._client.get("/1/documents")).documents
+        versions = self.checked(row for row in rows if bytes.fromhex(row.author) in self._authors)
         return list(filter(self.is_affected, versions))
 
-    def checked(self, rows: Iterable[Json]) -> list[Version]:
+    def checked(self, rows: Iterable[DocumentRow]) -> list[Version]:
         """Return the documents with valid signatures, so that a compromised site cannot get forged documents signed."""
         found, now_ms = [], int(wall_s() * 1000)
         submitters = [replace(submitter, is_active=True) for submitter in self.submitters]
         holders = [replace(holder, publisher=replace(holder.publisher, is_active=True)) for holder in self.holders]
         for row in rows:
             document = Document(
-                Stamp(row["wall_ms"], row["count"]),
-                bytes.fromhex(row["author"]),
-                base64.b64decode(row["body"]),
-                bytes.fromhex(row["signature"]),
+                Stamp(row.wall_ms, row.count),
+                bytes.fromhex(row.author),
+                base64.b64decode(row.body),
+                bytes.fromhex(row.signature),
             )
             try:
                 body = check_document(document, self._admins, submitters, holders)
             except AtollError as error:
-                name = abridged([f"{row['kind']} {row['name']}"], 1)
+                name = abridged([f"{row.kind} {row.name}"], 1)
                 print(f"atoll: WARNING: {name} is left out: {error.what}", file=sys.stderr)
                 continue
             if not is_forgotten(document, body, now_ms):
@@ -151,7 +152,7 @@ class Takeover:
         if isinstance(body, Review):
             return [version]
         try:
-            rows = self._client.get("/1/documents/history", kind=key.kind, name=key.name)["history"]
+            rows = DocumentHistory.read(self._client.get("/1/documents/history", kind=key.kind, name=key.name)).history
         except AtollError:
             return [version]  # an orphan, or a kind that this agent keeps no history of
         earlier = [

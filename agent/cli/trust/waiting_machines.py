@@ -3,26 +3,24 @@
 import argparse
 import re
 import sys
-from typing import Any
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, print_json, print_table, span
 from agent.cli.shared.site_questions import SiteAsker
-from agent.cli.trust.enrolment_keys import warn_of_issuers
+from agent.cli.trust.enrolment_keys import read_enrolment, warn_of_issuers
 from agent.cli.trust.site_table import read_serials
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
+from agent.wire.answers.enrolment import MachineDecided, WaitingMachine
 from agent.wire.questions import ACCEPT, NOTHING, REJECT, WAITING
 
 ID_DIGITS = 12
 NAMED_MAX = 5
 
-Row = dict[str, Any]
-
 
 def list_all(args: argparse.Namespace) -> int:
     """Print the machines that wait."""
-    rows = [row for row in _waiting(args) if args.all or not row["is_rejected"]]
+    rows = [row for row in _waiting(args) if args.all or not row.is_rejected]
     if args.json:
         print_json({"machines": rows})
         return 0
@@ -30,14 +28,14 @@ def list_all(args: argparse.Namespace) -> int:
         ("machine", "serial", "MAC", "hardware", "host", "address", "key", "waits"),
         [
             (
-                row["machine"][:ID_DIGITS],
-                row["serial"],
-                row["mac"],
-                row["hardware"],
-                row["host"],
-                row["address"],
-                row["key"],
-                "rejected" if row["is_rejected"] else span(max(0.0, wall_s() - row["since"])),
+                row.machine[:ID_DIGITS],
+                row.serial,
+                row.mac,
+                row.hardware,
+                row.host,
+                row.address,
+                row.key,
+                "rejected" if row.is_rejected else span(max(0.0, wall_s() - row.since)),
             )
             for row in rows
         ],
@@ -68,25 +66,25 @@ def accept(args: argparse.Namespace) -> int:
 def reject(args: argparse.Namespace) -> int:
     """Take a machine off the list."""
     row = _find(_waiting(args), args.machine)
-    done = SiteAsker(args, row["issuer"]).ask(REJECT, REJECT.arguments(machine=row["machine"]))
+    done = SiteAsker(args, row.issuer).ask(REJECT, REJECT.arguments(machine=row.machine))
     if args.json:
         print_json(done)
     else:
-        print(f"{clean(row['machine'][:ID_DIGITS])} is rejected; atoll enrol list --all shows it")
+        print(f"{clean(row.machine[:ID_DIGITS])} is rejected; atoll enrol list --all shows it")
     return 0
 
 
-def _accept(args: argparse.Namespace, row: Row, name: str | None) -> Row:
-    choice = ACCEPT.arguments(machine=row["machine"], name=name, replace=args.replace)
-    done = SiteAsker(args, row["issuer"]).ask(ACCEPT, choice)
+def _accept(args: argparse.Namespace, row: WaitingMachine, name: str | None) -> MachineDecided:
+    choice = ACCEPT.arguments(machine=row.machine, name=name, replace=args.replace)
+    done = SiteAsker(args, row.issuer).ask(ACCEPT, choice)
     if not args.json:
-        print(f"{clean(row['machine'][:ID_DIGITS])} joins as {clean(done['name'])} when it next asks")
-    return dict(done)
+        print(f"{clean(row.machine[:ID_DIGITS])} joins as {clean(done.name)} when it next asks")
+    return done
 
 
 def _accept_many(args: argparse.Namespace, names: dict[str, str]) -> int:
     """``names``: by serial number. Machines that do not wait are no error, so the command can be repeated."""
-    rows = [row for row in _waiting(args) if not row["is_rejected"]]
+    rows = [row for row in _waiting(args) if not row.is_rejected]
     accepted, absent, failed = [], [], []
     for serial, name in names.items():
         if not _matching(rows, serial):
@@ -104,28 +102,30 @@ def _accept_many(args: argparse.Namespace, names: dict[str, str]) -> int:
     return 1 if failed else 0
 
 
-def _waiting(args: argparse.Namespace) -> list[Row]:
+def _waiting(args: argparse.Namespace) -> list[WaitingMachine]:
     """Return the machines that wait at any issuer that answers, each as listed by the issuer that heard it last."""
-    cluster = admin_client(args).get("/1/enrolment")
+    cluster = read_enrolment(admin_client(args))
     warn_of_issuers(cluster)
-    if not (issuers := [issuer["name"] for issuer in cluster["issuers"] if not issuer["problem"]]):
+    if not (issuers := [issuer.name for issuer in cluster.issuers if not issuer.problem]):
         raise Unreachable("no issuer responds", mend="atoll trust lists them")
-    rows = [
-        row | {"issuer": name} for name in issuers for row in SiteAsker(args, name).ask(WAITING, NOTHING)["machines"]
-    ]
-    latest = {row["machine"]: row for row in sorted(rows, key=lambda row: row["heard"])}
-    return sorted(latest.values(), key=lambda row: row["since"])
+    rows = []
+    for name in issuers:
+        for row in SiteAsker(args, name).ask(WAITING, NOTHING).machines:
+            row.issuer = name
+            rows.append(row)
+    latest = {row.machine: row for row in sorted(rows, key=lambda row: row.heard)}
+    return sorted(latest.values(), key=lambda row: row.since)
 
 
-def _matching(rows: list[Row], text: str) -> list[Row]:
+def _matching(rows: list[WaitingMachine], text: str) -> list[WaitingMachine]:
     """Find machines by id, else by serial number or MAC address.
 
     Ids come first, because a machine could give another machine's id as its serial number.
     """
     wanted = text.strip().lower()
-    by_id = [row for row in rows if len(wanted) >= ID_DIGITS and row["machine"].startswith(wanted)]
+    by_id = [row for row in rows if len(wanted) >= ID_DIGITS and row.machine.startswith(wanted)]
     mac = _with_colons(wanted)
-    return by_id or [row for row in rows if wanted and (wanted == row["serial"].lower() or mac == row["mac"].lower())]
+    return by_id or [row for row in rows if wanted and (wanted == row.serial.lower() or mac == row.mac.lower())]
 
 
 def _with_colons(text: str) -> str:
@@ -135,14 +135,14 @@ def _with_colons(text: str) -> str:
     return bytes.fromhex(digits).hex(":") if re.fullmatch("[0-9a-f]{12}", digits) else text
 
 
-def _find(rows: list[Row], text: str) -> Row:
+def _find(rows: list[WaitingMachine], text: str) -> WaitingMachine:
     found = _matching(rows, text)
     if not found:
         raise NotFound(f"no machine {text[:80]!r} waits", mend="atoll enrol list shows who does")
     if len(found) > 1:
         raise UsageError(
             f"{len(found)} machines call themselves {text[:80]!r}",
-            why=abridged([f"{row['machine'][:ID_DIGITS]} at {row['address']}" for row in found], NAMED_MAX),
+            why=abridged([f"{row.machine[:ID_DIGITS]} at {row.address}" for row in found], NAMED_MAX),
             mend="one may be posing as the other: give the id that `journalctl -u atoll-join` shows on the right one",
         )
     return found[0]

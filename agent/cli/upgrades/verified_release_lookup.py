@@ -7,9 +7,7 @@ that it returns, and the cluster's root certificate, from a file that it cannot 
 import argparse
 import base64
 import sys
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 from agent.cli.shared.catalog_document_submission import admin_key_path
 from agent.cli.shared.config_lookup import admin_client, config_path, login_context
@@ -19,6 +17,7 @@ from agent.drivers.system import keystore
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE, read_journal
 from agent.foundation.errors import AtollError, ConfigError, Malformed, NotFound, Refused
 from agent.logic.identity.release_signature import check_release
+from agent.wire.answers.catalog import DocumentRow, Documents
 from agent.wire.catalog_documents import RELEASE, Document, Release, Stamp
 
 
@@ -31,7 +30,7 @@ def newest_release(args: argparse.Namespace) -> Release:
         ConfigError: there is no root certificate to check that with.
     """
     client, root = admin_client(args), _root_certificate(args)
-    rows = client.get("/1/documents", kind=RELEASE)["documents"]
+    rows = Documents.read(client.get("/1/documents", kind=RELEASE)).documents
     if not rows:
         raise NotFound("there has been no upgrade", mend="atoll upgrade FILE begins one")
     journal = read_journal(Path(sys.prefix))  # root's, as is the certificate
@@ -68,10 +67,10 @@ def _root_certificate(args: argparse.Namespace) -> bytes:
     )
 
 
-def _document(row: Mapping[str, Any]) -> Document:
+def _document(row: DocumentRow) -> Document:
     try:
-        author, signature = bytes.fromhex(row["author"]), bytes.fromhex(row["signature"])
-        body = base64.b64decode(row["body"], validate=True)
-        return Document(Stamp(int(row["wall_ms"]), int(row["count"])), author, body, signature)
-    except (KeyError, TypeError, ValueError):
+        author, signature = bytes.fromhex(row.author), bytes.fromhex(row.signature)
+        body = base64.b64decode(row.body, validate=True)
+        return Document(Stamp(int(row.wall_ms), int(row.count)), author, body, signature)
+    except (Malformed, TypeError, ValueError):
         raise Malformed("the agent's response is not a signed resource") from None

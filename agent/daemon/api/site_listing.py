@@ -2,16 +2,17 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from agent.foundation.frozen_struct import Struct
+from agent.wire.answers.members import MemberBrief, RegionSums
 
 Json = dict[str, Any]
 """The same alias as in ``json_bodies``. Importing that module would make the command line load aiohttp."""
 LISTED_MAX = 200
 """Sites that the web UI shows at a time, and asks for their reports; a browser draws them within a few frames."""
 STATUSES = ("alive", "draining", "suspect", "dead", "left")
-_SEARCHED = ("name", "region", "jurisdiction", "endpoint")
+Row = TypeVar("Row", bound=MemberBrief)
 
 
 class SiteFilter(Struct):
@@ -27,34 +28,33 @@ class SiteFilter(Struct):
         """The filter in the query of a request."""
         return cls(*(query.get(key, "") for key in ("region", "status", "find")))
 
-    def apply(self, rows: Sequence[Json]) -> Sequence[Json]:
+    def apply(self, rows: Sequence[Row]) -> Sequence[Row]:
         """The rows that match."""
         if self.region:
-            rows = [row for row in rows if row["region"] == self.region]
+            rows = [row for row in rows if row.region == self.region]
         if self.status:
-            rows = [row for row in rows if row["status"] == self.status]
+            rows = [row for row in rows if row.status == self.status]
         if text := self.find.lower():
-            rows = [row for row in rows if text in "\n".join([row[k] for k in _SEARCHED]).lower()]
+            rows = [
+                row for row in rows if text in f"{row.name}\n{row.region}\n{row.jurisdiction}\n{row.endpoint}".lower()
+            ]
         return rows
 
 
-def by_region(rows: Iterable[Json], state_of: Callable[[Json], str]) -> list[Json]:
-    """Sums for each region, by name.
-
-    Keys: region, jurisdictions (the most common first), sites, states {state: sites}.
-    """
-    regions: dict[str, list[Json]] = {}
+def by_region(rows: Iterable[Row], state_of: Callable[[Row], str]) -> list[RegionSums]:
+    """Sums for each region, by name."""
+    regions: dict[str, list[Row]] = {}
     for row in rows:
-        regions.setdefault(row["region"], []).append(row)
+        regions.setdefault(row.region, []).append(row)
     return [
-        {
-            "region": region,
-            "sites": len(sites),
-            "states": Counter(map(state_of, sites)),
-            "jurisdictions": [
-                jurisdiction for jurisdiction, _ in Counter([row["jurisdiction"] for row in sites]).most_common()
+        RegionSums(
+            region=region,
+            sites=len(sites),
+            states=Counter(map(state_of, sites)),
+            jurisdictions=[
+                jurisdiction for jurisdiction, _ in Counter([row.jurisdiction for row in sites]).most_common()
             ],
-        }
+        )
         for region, sites in sorted(regions.items())
     ]
 

@@ -11,7 +11,6 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.audit.routes import Period
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.site_names import name_of
@@ -25,6 +24,19 @@ from agent.logic.audit.data_flows import DataFlows, Selection
 from agent.logic.audit.egress_report import EgressReport, Receiver, describe
 from agent.logic.audit.hash_chain import Decision, Head, decoded
 from agent.logic.site.site import Site
+from agent.wire.answers.audit import (
+    AuditEntries,
+    AuditEntryRow,
+    AuditProof,
+    AuditReport,
+    AuditVerification,
+    EgressRow,
+    Flows,
+    FlowsOwner,
+    PackedReceipt,
+    ReceiptRow,
+    WitnessedLog,
+)
 from agent.wire.audit_witness_messages import Receipt
 from agent.wire.messagepack_codec import pack
 from agent.wire.residency_matching import is_within
@@ -103,23 +115,23 @@ class AdminEgressAudit:
         self._flows: OrderedDict[Selection, _Counted] = OrderedDict()
         self._counting = asyncio.Lock()
 
-    async def verify(self) -> Json:
+    async def verify(self) -> AuditVerification:
         """See ``AuditOperations.verify``."""
         await self._witnessing.tell_now()
         receipts = await self._witnessing.receipts_now()
         heads = [Head(receipt.testimony.head.sequence, receipt.testimony.head.hash) for receipt in receipts.values()]
         verified = await self._audit.verified(heads)
         first, last = verified.entries
-        return {
-            "site": self._site.me.hex(),
-            "findings": verified.findings(),
-            "first": first,
-            "last": last,
-            "alarms": self._witnessing.reasons(),
-            "witnesses": [self._receipt_json(receipt) for receipt in receipts.values()],
-        }
+        return AuditVerification(
+            site=self._site.me.hex(),
+            findings=verified.findings(),
+            first=first,
+            last=last,
+            alarms=self._witnessing.reasons(),
+            witnesses=[self._receipt_json(receipt) for receipt in receipts.values()],
+        )
 
-    async def report(self, period: Period, jurisdiction: str) -> Json:
+    async def report(self, period: Period, jurisdiction: str) -> AuditReport:
         """See ``AuditOperations.report``."""
         from agent.drivers.database.former_audit_logs import read_pages  # noqa: PLC0415 - loaded on first use
 
@@ -133,31 +145,34 @@ class AdminEgressAudit:
         lines = report.lines(partial(receiver_of, self._site), groups)
         claims = self._site.identity.claims
         own_ids = {self._site.me, *claims.replaces}
-        return {
-            "rows": [
-                {
-                    "kind": line.kind,
-                    "label": list(line.label),
-                    "receiver": line.receiver.hex(),
-                    "name": line.name or short(line.receiver),
-                    "jurisdiction": line.jurisdiction,
-                    "entries": line.total.entries,
-                    "bytes": line.total.bytes,
-                    "answered": line.total.answered,
-                    "bytes_back": line.total.bytes_back,
-                    "is_within": line.is_within,
-                }
+        found = AuditReport(
+            rows=[
+                EgressRow(
+                    kind=line.kind,
+                    label=list(line.label),
+                    receiver=line.receiver.hex(),
+                    name=line.name or short(line.receiver),
+                    jurisdiction=line.jurisdiction,
+                    entries=line.total.entries,
+                    bytes=line.total.bytes,
+                    answered=line.total.answered,
+                    bytes_back=line.total.bytes_back,
+                    is_within=line.is_within,
+                )
                 for line in lines
                 if line.receiver not in own_ids or line.kind != "statistics"  # its own part of a total has not left
             ],
-            "sent": report.sent.rows(self._site.me),
-            "relayed": report.relayed.rows(claims.name, claims.jurisdiction),
-            "reviews": [*report.reviews],
-            **({"commands": [*report.commands]} if report.commands else {}),
-            **({"access": [*report.access.rows.values()]} if report.access.rows else {}),
-        }
+            sent=report.sent.rows(self._site.me),
+            relayed=report.relayed.rows(claims.name, claims.jurisdiction),
+            reviews=[*report.reviews],
+        )
+        if report.commands:
+            found.commands = [*report.commands]
+        if report.access.rows:
+            found.access = [*report.access.rows.values()]
+        return found
 
-    async def flows(self, selection: Selection) -> Json:
+    async def flows(self, selection: Selection) -> Flows:
         """See ``AuditOperations.flows``. A repeated call reads only the new entries."""
         # Counting runs in a thread, and two at once would count entries twice.
         async with self._counting:
@@ -175,66 +190,69 @@ class AdminEgressAudit:
                 self._flows.popitem(last=False)
             sums = counted.flows.as_json(partial(receiver_of, self._site), self._site.identities.groups)
             claims = self._site.identity.claims
-            sums["relayed"] = counted.flows.relayed.rows(claims.name, claims.jurisdiction)
-        return {
-            "site": self._site.me.hex(),
-            "name": claims.name,
-            "jurisdiction": claims.jurisdiction,
-            "until": None if selection.until_s == math.inf else selection.until_s,
-            **sums,
-        }
+            relayed = counted.flows.relayed.rows(claims.name, claims.jurisdiction)
+        owner = FlowsOwner(
+            site=self._site.me.hex(),
+            name=claims.name,
+            jurisdiction=claims.jurisdiction,
+            until=None if selection.until_s == math.inf else selection.until_s,
+        )
+        found = Flows.merge(owner, sums)
+        found.relayed = relayed
+        return found
 
-    async def answer(self, arguments: Mapping[str, Any], _: str) -> Json:
+    async def answer(self, arguments: Mapping[str, Any], _: str) -> Flows:
         """The same for an admin at another site, who asks the question ``data-flows``."""
         since, site, what = (arguments.get(name, "") for name in ("since", "site", "what"))
         if not isinstance(since, int | float) or not isinstance(site, str) or not isinstance(what, str):
             raise UsageError("expected since (a number), site and what (texts)")
         return await self.flows(Selection(since, math.inf, site, what))
 
-    async def entries(self, after: int) -> Json:
+    async def entries(self, after: int) -> AuditEntries:
         """See ``AuditOperations.entries``."""
         async for rows in self._audit.pages(after):
-            return {
-                "rows": [
-                    {"sequence": row["sequence"], "entry": _text(row["entry"]), "hash": _text(row["hash"])}
+            return AuditEntries(
+                rows=[
+                    AuditEntryRow(
+                        sequence=int(str(row["sequence"])), entry=_text(row["entry"]), hash=_text(row["hash"])
+                    )
                     for row in rows
                 ]
-            }
-        return {"rows": []}
+            )
+        return AuditEntries(rows=[])
 
-    async def proof(self) -> Json:
+    async def proof(self) -> AuditProof:
         """See ``AuditOperations.proof``."""
         await self._witnessing.tell_now()
         receipts = await self._witnessing.receipts_now()
         passports = {site: self._site.identities.passport(site) for site in receipts}
-        return {
-            "site": self._site.me.hex(),
-            "root": _text(self._keys().root),
-            "passport": _text(pack(self._keys().passport)),
-            "receipts": [
-                {"receipt": _text(pack(receipt)), "passport": _text(pack(passports[site]))}
+        return AuditProof(
+            site=self._site.me.hex(),
+            root=_text(self._keys().root),
+            passport=_text(pack(self._keys().passport)),
+            receipts=[
+                PackedReceipt(receipt=_text(pack(receipt)), passport=_text(pack(passports[site])))
                 for site, receipt in receipts.items()
                 if passports[site] is not None
             ],
-        }
+        )
 
-    async def witnessed(self, site: SiteId) -> Json:
+    async def witnessed(self, site: SiteId) -> WitnessedLog:
         """See ``AuditOperations.witnessed``."""
         receipt = self._witnessing.receipt_of(site)
-        return {
-            "receipt": None if receipt is None else self._receipt_json(receipt),
-            "alarm": self._witnessing.alarm_of(site),
-        }
+        return WitnessedLog(
+            receipt=None if receipt is None else self._receipt_json(receipt), alarm=self._witnessing.alarm_of(site)
+        )
 
-    def _receipt_json(self, receipt: Receipt) -> dict[str, Any]:
+    def _receipt_json(self, receipt: Receipt) -> ReceiptRow:
         head = receipt.testimony.head
-        return {
-            "witness": receipt.witness.hex(),
-            "name": name_of(self._site, receipt.witness),
-            "sequence": head.sequence,
-            "hash": head.hash.hex(),
-            "seen_at": receipt.seen_ms / 1000,
-        }
+        return ReceiptRow(
+            witness=receipt.witness.hex(),
+            name=name_of(self._site, receipt.witness),
+            sequence=head.sequence,
+            hash=head.hash.hex(),
+            seen_at=receipt.seen_ms / 1000,
+        )
 
 
 def _count(report: EgressReport | DataFlows, rows: Sequence[Mapping[str, Scalar]], period: Period = EVER) -> None:

@@ -16,7 +16,7 @@ from typing import Protocol
 from aiohttp import web
 
 from agent.daemon.api.derived import open_to_members
-from agent.daemon.api.json_bodies import Json, answer, read_hex
+from agent.daemon.api.json_bodies import answer, read_hex
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import UsageError
@@ -24,6 +24,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import ID_BYTES, SiteId
 from agent.foundation.valid_name_patterns import JURISDICTION
 from agent.logic.audit.data_flows import Selection
+from agent.wire.answers.audit import AuditEntries, AuditProof, AuditReport, AuditVerification, Flows, WitnessedLog
 
 FILTER_CHARS_MAX = 200
 
@@ -42,44 +43,28 @@ class Period(Struct):
 class AuditOperations(Protocol):
     """Audit operations that the daemon implements; failures are ``AtollError``."""
 
-    async def verify(self) -> Json:
-        """Check every entry, and compare the log with what other sites have witnessed.
-
-        Keys: site, findings [str] (empty: sound), first, last (entry numbers), alarms [str],
-        witnesses [{witness, name, sequence, hash, seen_at}].
-        """
+    async def verify(self) -> AuditVerification:
+        """Check every entry, and compare the log with what other sites have witnessed."""
         ...
 
-    async def report(self, period: Period, jurisdiction: str) -> Json:
-        """Sums of the data that left, by kind, label and receiver; ``jurisdiction``: only with that label.
-
-        Keys: rows [{kind, label [str], receiver, name, jurisdiction (of the receiver, by its certificate
-        at that time), entries, bytes, answered, bytes_back, is_within}]. ``is_within``: whether the label
-        allowed that jurisdiction; None if nobody knows any more where the receiver was.
-        sent (see ``SentContents.rows``): the same by content.
-        relayed (see ``RelayedTraffic.rows``): the part of ``rows`` that passed a relay, and what this site carried
-        for others, which is not in ``rows``.
-        """
+    async def report(self, period: Period, jurisdiction: str) -> AuditReport:
+        """Sums of the data that left, by kind, label and receiver; ``jurisdiction``: only with that label."""
         ...
 
-    async def flows(self, selection: Selection) -> Json:
-        """What left this site and what was refused, added up for a picture.
-
-        Keys: site, name, jurisdiction (of this site), until, relayed (as in ``report``), and those of
-        ``DataFlows.as_json``.
-        """
+    async def flows(self, selection: Selection) -> Flows:
+        """What left this site and what was refused, added up for a picture."""
         ...
 
-    async def entries(self, after: int) -> Json:
-        """Stored entries after number ``after``. Keys of each: sequence; entry and hash in base64."""
+    async def entries(self, after: int) -> AuditEntries:
+        """Stored entries after number ``after``."""
         ...
 
-    async def proof(self) -> Json:
-        """Keys: site, root, passport, receipts [{receipt, passport}] (base64)."""
+    async def proof(self) -> AuditProof:
+        """What is needed to verify the entries elsewhere."""
         ...
 
-    async def witnessed(self, site: SiteId) -> Json:
-        """Keys: receipt (as in ``verify``, or None), alarm (empty: none)."""
+    async def witnessed(self, site: SiteId) -> WitnessedLog:
+        """What this site has witnessed of another's log."""
         ...
 
 

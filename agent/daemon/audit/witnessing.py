@@ -101,7 +101,7 @@ class AuditWitnessing:
         if alarm:
             await self._store.commit(self._witness.accept(found, int(wall_s() * 1000)))
             _log.warning("audit log of %s: accepted by %s, though %s", short(found), by, alarm)
-        return {"was_alarm": bool(alarm)}
+        return AlarmEnded(was_alarm=bool(alarm))
 
     async def run(self) -> None:
         """Send the head of this site's log to its witnesses every ``TELL_EVERY_S``, until cancelled."""

@@ -282,11 +282,6 @@ class EffectRunner:
                 assert_never(effect)
 
     # --- mesh ------------------------------------------------------------------------------------
-    def gossip_counts(self) -> dict[str, int]:
-        """Number of datagrams since the start, by what became of them."""
-        gossip = self._gossip
-        return {"sent": gossip.sent, "received": gossip.received, "dropped": gossip.dropped, "limited": gossip.limited}
-
     async def _ask(self, effect: Ask, why_not: str) -> None:
         """Call a member, unless ``why_not`` gives a reason against it; always ends in ``CallEnded``."""
         if why_not:

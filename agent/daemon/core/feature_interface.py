@@ -51,6 +51,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.training.processes import Trainers
 from agent.foundation.ids import SiteId
+from agent.foundation.json_object import JsonObject
 from agent.logic.hardware.runtime_settings import Hardware
 from agent.logic.identity.certificates import Identity
 from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
@@ -59,6 +60,7 @@ from agent.logic.membership.member import Member
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import Reconfigured
 from agent.logic.training.origin_policy import ALERT_RECEIVER
+from agent.wire.answers.status import Process
 from agent.wire.catalog_documents import Body
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Reply
@@ -86,9 +88,9 @@ class Feature:
     """Health checks. Their findings are shown by the doctor, the status and the web UI, and are sent as alerts."""
     slow_checks: Sequence[Outlet[Iterable[Finding]]] = ()
     """Checks that run only for the doctor and for alerts, because the status may be read every second."""
-    status: Outlet[Awaitable[Json]] | None = None
-    """Returns the feature's keys of ``atoll status --json``."""
-    processes: Callable[[], list[Json]] = list
+    status: Outlet[Awaitable[JsonObject]] | None = None
+    """Returns the feature's keys of ``atoll status --json``, as an object of its own class."""
+    processes: Callable[[], list[Process]] = list
     """Returns the feature's rows among the ``processes`` of ``atoll status``."""
     documents: Mapping[type[Body], Callable[[], object]] = field(default_factory=dict)
     """For each kind of document that it follows, what to call when such documents have changed in ``site.catalog``.
@@ -226,7 +228,7 @@ class Core:
             if feature.status:
                 is_told = feature.status.is_told()
                 keys = await feature.status()
-                found |= keys if is_told else dict.fromkeys(keys)
+                found.update(keys.items() if is_told else dict.fromkeys(keys))
         return found
 
     def metrics(self) -> str:

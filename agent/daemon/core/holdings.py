@@ -9,7 +9,7 @@ from aiohttp import web
 
 from agent.config.holding_kinds import KINDS, HoldingKind, Operation, unknown_row
 from agent.daemon.api.derived import NO_DATA, RECIPIENT, Origins, declared
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import HERE, SiteQuestions
@@ -18,7 +18,8 @@ from agent.foundation.errors import AtollError, Refused, TooOld, UsageError
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.site.site import Site
-from agent.wire.question_types import HoldingsWanted, SiteHoldings
+from agent.wire.answers.holdings import HoldingRow, HoldingRows, SiteHoldings
+from agent.wire.question_types import HoldingsWanted
 from agent.wire.questions import HOLDINGS
 
 ASKING_S_MAX = 8.0
@@ -58,7 +59,7 @@ def always(_site: SiteId, _change: Change) -> Found:
 
 
 class Holdings:
-    """The holdings of all features. Its answers are rows of ``HoldingKind.row``."""
+    """The holdings of all features."""
 
     def __init__(self, site: Site, questions: SiteQuestions) -> None:
         self._site = site
@@ -71,7 +72,7 @@ class Holdings:
             is_figure = kind.depends_on_data and not kind.is_known_to_members
             self._finders[kind] = finder, declared(finder).origins if is_figure else NO_DATA
 
-    async def of(self, site: SiteId, change: Change, timeout_s: float = ASKING_S_MAX) -> list[Json]:
+    async def of(self, site: SiteId, change: Change, timeout_s: float = ASKING_S_MAX) -> list[HoldingRow]:
         """Return what the operator must be told about this site or another."""
         known, told = await asyncio.gather(
             self._rows(site, change, is_known_to_members=True), self._ask(site, change, timeout_s)
@@ -88,7 +89,7 @@ class Holdings:
         found = finder(site, change)
         return [*(await found if isinstance(found, Awaitable) else found)]
 
-    async def _rows(self, site: SiteId, change: Change, *, is_known_to_members: bool) -> list[Json]:
+    async def _rows(self, site: SiteId, change: Change, *, is_known_to_members: bool) -> list[HoldingRow]:
         rows = []
         operation = change.operation
         for kind in KINDS.values():
@@ -101,7 +102,7 @@ class Holdings:
             rows += [kind.row(operation, sorted(names), doubt=doubt) for doubt, names in by_doubt.items()]
         return rows
 
-    async def _ask(self, site: SiteId, change: Change, timeout_s: float) -> list[Json]:
+    async def _ask(self, site: SiteId, change: Change, timeout_s: float) -> list[HoldingRow]:
         if site == self._site.me:
             return await self._rows(site, change, is_known_to_members=False)
         wanted: HoldingsWanted = {
@@ -113,10 +114,10 @@ class Holdings:
         try:
             async with link_timeout(timeout_s):
                 told = await self._questions.ask(name_of(self._site, site), HOLDINGS, wanted)
-            if told["site"] == site.hex():  # its name may be another machine's by now
+            if told.site == site.hex():  # its name may be another machine's by now
                 return [
-                    {key: str(row[key]) for key in ("kind", "action", "text")} | {"names": [*map(str, row["names"])]}
-                    for row in told["holdings"]
+                    HoldingRow(kind=row.kind, action=row.action, text=row.text, names=row.names)
+                    for row in told.holdings
                 ]
         except TooOld:
             why = "it runs an older version of Atoll"
@@ -124,7 +125,7 @@ class Holdings:
                 why += " (before 0.4.0, a drained site does not serve its own streams and applications either)"
         except Refused as error:
             why = f"it declines to answer: {error.why}"
-        except (AtollError, TimeoutError, KeyError, TypeError):
+        except (AtollError, TimeoutError):
             pass
         return [unknown_row(change.operation, why)]
 
@@ -137,7 +138,7 @@ class Holdings:
         streams = {name: str(model) for name, model in streams.items()}
         change = Change(_operation(arguments), tuple(map(str, lost)), streams)
         me = self._site.me
-        return {"site": me.hex(), "holdings": await self._rows(me, change, is_known_to_members=False)}
+        return SiteHoldings(site=me.hex(), holdings=await self._rows(me, change, is_known_to_members=False))
 
     def routes(self) -> list[web.RouteDef]:
         """``GET /1/holdings?operation=O`` of this site, or of ``site=ID`` or ``name=N``; ``urgent`` halves the wait."""
@@ -145,7 +146,7 @@ class Holdings:
         async def show(request: web.Request) -> web.Response:
             timeout_s = ASKING_S_MAX / 2 if request.query.get("urgent") else ASKING_S_MAX
             change = Change(_operation(request.query))
-            return answer({"holdings": await self.of(self._target(request), change, timeout_s)})
+            return answer(HoldingRows(holdings=await self.of(self._target(request), change, timeout_s)))
 
         async def dependents(request: web.Request) -> web.Response:
             """The form that the commands of earlier releases read."""

@@ -9,6 +9,7 @@ from agent.daemon.core.findings import Finding
 from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.frozen_struct import Struct
+from agent.wire.answers.status import Process
 
 _ENVIRONMENT = {"OPENBLAS_NUM_THREADS": "1"}
 """numpy would start a thread for each core, which these workers never use."""
@@ -72,7 +73,7 @@ class OnDemandWorker:
         self._is_closed = True
         await self._stop()
 
-    def processes(self) -> list[dict[str, Any]]:
+    def processes(self) -> list[Process]:
         """Return its row for ``atoll status``, if it runs."""
         return [] if self.process is None else [self.process.status()]
 

@@ -43,7 +43,7 @@ from agent.logic.training.origin_policy import ANYONE, Recipient
 from agent.wire.capability_levels import supports
 from agent.wire.limits import ANSWER_BYTES_MAX
 from agent.wire.mesh_calls import AdminProof, Call, Declined, Reply, SiteAnswered, SiteAsked
-from agent.wire.question_types import has_type
+from agent.wire.question_types import Challenge, has_type
 from agent.wire.questions import CHALLENGE, QUESTIONS, Answer, Arguments, Question
 
 HERE = "-"
@@ -112,7 +112,7 @@ class SiteQuestions:
         if asked.question == CHALLENGE.name:
             challenge = os.urandom(CHALLENGE_BYTES)
             self._challenges.issue(sender, challenge, now)
-            return {"site": self._site.me.hex(), "challenge": challenge.hex()}
+            return Challenge(site=self._site.me.hex(), challenge=challenge.hex())
         known = self._known(asked.question)
         if known.question.askers == "members":
             person = "".join(filter(str.isprintable, asked.person))
@@ -167,7 +167,7 @@ class SiteQuestions:
         """
         if name in (HERE, self._site.identity.claims.name):
             if question == CHALLENGE.name:
-                return {"site": self._site.me.hex(), "challenge": ""}  # no proof is needed
+                return Challenge(site=self._site.me.hex(), challenge="")  # no proof is needed
             return _object(encode(await self._ask_here(question, _object(arguments))))
         member = self.member(name)
         if member.state in LOST:

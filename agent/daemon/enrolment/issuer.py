@@ -36,17 +36,11 @@ from agent.logic.identity.enrolment.waiting_machines import WaitingMachines
 from agent.logic.membership.member_addresses import addresses_of, is_hidden
 from agent.logic.membership.roster import LOST
 from agent.logic.site.site import Site
+from agent.wire.answers.enrolment import MachineDecided, Machines, WaitingMachine
 from agent.wire.catalog_documents import EnrolmentKey
 from agent.wire.documents.kinds import key_of
 from agent.wire.messagepack_codec import pack, unpack
-from agent.wire.question_types import (
-    AdmissionsCopied,
-    AdmissionsPage,
-    AdmissionsWanted,
-    KeyUses,
-    MachineDecided,
-    Machines,
-)
+from agent.wire.question_types import AdmissionsCopied, AdmissionsPage, AdmissionsWanted, KeyUses
 from agent.wire.questions import ACCEPT, ADMISSIONS, CHALLENGE, COPY_ADMISSIONS, ENROLLED, NOTHING, REJECT, WAITING
 
 ROWS = "enrolled "
@@ -213,7 +207,7 @@ class EnrolmentIssuer:
             answer = await self._questions.ask(present.claims.name, CHALLENGE, NOTHING)
         except Unreachable:
             return False
-        return answer.get("site") == original.site.hex()
+        return answer.site == original.site.hex()
 
     def _to_collect(self, terms: Terms, machine: SiteId) -> Admission | None:
         found = self._admissions.to_collect(terms.key, machine, wall_s())
@@ -273,10 +267,10 @@ class EnrolmentIssuer:
         async def read_pages(name: str) -> None:
             for _ in range(PAGES_MAX):
                 answer = await answer_within(ASK_S, self._questions.ask(name, ADMISSIONS, self._copied.get(name, {})))
-                page = _unpack_admissions(answer["made"])
-                under_way[name] = _unpack_admissions(answer["under_way"])
+                page = _unpack_admissions(answer.made)
+                under_way[name] = _unpack_admissions(answer.under_way)
                 made[name] += page
-                self._copied[name] = {"run": answer["run"], "after": answer["after"]}
+                self._copied[name] = {"run": answer.run, "after": answer.after}
                 if len(page) < PAGE:
                     break
 
@@ -294,16 +288,16 @@ class EnrolmentIssuer:
         if arguments.get("run") != self._run or type(after) is not int or after < 0:
             after = 0
         page = self._admissions.in_order[after : after + PAGE]
-        return {
-            "run": self._run,
-            "after": after + len(page),
-            "made": [pack(admission).hex() for admission in page],
-            "under_way": [pack(admission).hex() for admission in self._under_way],
-        }
+        return AdmissionsPage(
+            run=self._run,
+            after=after + len(page),
+            made=[pack(admission).hex() for admission in page],
+            under_way=[pack(admission).hex() for admission in self._under_way],
+        )
 
     async def _tell_counts(self, _: Mapping[str, Any], by: str) -> KeyUses:  # noqa: ARG002 - the same for all
         keys = self.enrolment_keys()
-        return {"used": {key.name: self._admissions.used[key.public_key] for key in keys}}
+        return KeyUses(used={key.name: self._admissions.used[key.public_key] for key in keys})
 
     # --- admins ----------------------------------------------------------------------------------
     def questions(self) -> list[Answerer]:
@@ -321,27 +315,27 @@ class EnrolmentIssuer:
         """Copy the admissions before a retired issuer is switched off, so that they still count against the limits."""
         async with self._lock:
             _under_way, unanswered = await self._copy_admissions()
-        return {"unanswered": unanswered}
+        return AdmissionsCopied(unanswered=unanswered)
 
     async def _list(self, _: Mapping[str, Any], by: str) -> Machines:  # noqa: ARG002 - the same for all
         rows = [
-            {
-                "machine": site.hex(),
+            WaitingMachine(
+                machine=site.hex(),
                 **asdict(machine.request.machine.printable()),
-                "address": machine.address,
-                "key": machine.terms.title,
-                "names": machine.terms.names,
-                "region": machine.terms.place.region,
-                "tier": machine.terms.place.tier,
-                "jurisdiction": machine.terms.place.jurisdiction,
-                "since": machine.since_s,
-                "heard": machine.heard_s,
-                "is_rejected": machine.is_rejected,
-                "issuer": self._site.identity.claims.name,
-            }
+                address=machine.address,
+                key=machine.terms.title,
+                names=machine.terms.names,
+                region=machine.terms.place.region,
+                tier=machine.terms.place.tier,
+                jurisdiction=machine.terms.place.jurisdiction,
+                since=machine.since_s,
+                heard=machine.heard_s,
+                is_rejected=machine.is_rejected,
+                issuer=self._site.identity.claims.name,
+            )
             for site, machine in self._waiting.listed(wall_s()).items()
         ]
-        return {"machines": rows}
+        return Machines(machines=rows)
 
     async def _accept(self, arguments: Mapping[str, Any], by: str) -> MachineDecided:
         """Accept ``machine``, optionally with ``name`` and ``replace``; answers with the new site's ``name``."""
@@ -355,13 +349,13 @@ class EnrolmentIssuer:
         await self._admit(machine, terms, name, replaces=replaces)
         self._waiting.remove(machine)
         _log.info("machine %s (%s) is accepted as %s by %s", short(machine), terms.title, name, by)
-        return {"machine": machine.hex(), "name": name}
+        return MachineDecided(machine=machine.hex(), name=name)
 
     async def _reject(self, arguments: Mapping[str, Any], by: str) -> MachineDecided:
         machine = SiteId(read_hex(arguments.get("machine"), ID_BYTES, "machine"))
         self._waiting.get(machine, wall_s()).is_rejected = True
         _log.info("machine %s is rejected by %s", short(machine), by)
-        return {"machine": machine.hex()}
+        return MachineDecided(machine=machine.hex())
 
 
 def _unpack_admissions(texts: list[str]) -> list[Admission]:

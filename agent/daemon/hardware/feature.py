@@ -5,7 +5,6 @@ from dataclasses import dataclass, replace
 
 from agent.config.sections.site import HardwarePart
 from agent.daemon.api.derived import open_to_members
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
 from agent.daemon.hardware.machine_sensors import MachineSensors
@@ -13,6 +12,7 @@ from agent.daemon.hardware.power_headroom import follow_power
 from agent.drivers.hardware.detect import detect_hardware
 from agent.drivers.hardware.power_meters import why_unknown
 from agent.logic.hardware.runtime_settings import Hardware
+from agent.wire.answers.status import HardwareStatus
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -34,8 +34,8 @@ def wire_hardware(core: Core) -> HardwareFeature:
             name = f"hardware: {text[:40]}"
             yield Finding("hardware", "problem", text, title=name, alert_key=name)
 
-    async def status() -> Json:
-        return {"hardware": core.hardware.summary(), **sensors.summary()}
+    async def status() -> HardwareStatus:
+        return HardwareStatus.merge(HardwareStatus(hardware=core.hardware.summary()), sensors.summary())
 
     return HardwareFeature(
         checks=[open_to_members(checks)],

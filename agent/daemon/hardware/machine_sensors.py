@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 
-from agent.daemon.api.json_bodies import Json
 from agent.drivers.hardware.gpu_sensors import GpuSensors
 from agent.drivers.hardware.power_meters import PowerReader
 from agent.drivers.hardware.temperatures import Thermometer, hottest_c
@@ -16,6 +15,7 @@ from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.logic.hardware.load_shedding import ALL, SHED, GpuHeat, Throttle
 from agent.logic.hardware.machine_type_profiles import ThermalPart
 from agent.logic.site.site_events_and_effects import Throttled
+from agent.wire.answers.status import SensorReadings, Throttling
 
 EVERY_S = 1.0
 """A site gives up work within two seconds."""
@@ -100,11 +100,11 @@ class MachineSensors:
         of_site = [f"this site {SHED[now.step]}: {now.reason}"] if now.step else []
         return of_site + [f"GPU {gpu} is too hot, so its models move to other devices" for gpu in hot]
 
-    def summary(self) -> Json:
-        """For ``atoll status`` and the site's report; ``throttling``: None, or its step (1 to 3) and the reason."""
+    def summary(self) -> SensorReadings:
+        """For ``atoll status`` and the site's report."""
         now = self._throttle.now
-        throttling = {"step": now.step, "reason": now.reason} if now.step else None
-        return {"temperature_c": self.temperature_c, "power_w": self.power_w, "throttling": throttling}
+        throttling = Throttling(step=now.step, reason=now.reason) if now.step else None
+        return SensorReadings(temperature_c=self.temperature_c, power_w=self.power_w, throttling=throttling)
 
     def metrics(self) -> str:
         """The metrics in the Prometheus text format; what is not known is left out."""

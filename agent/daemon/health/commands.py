@@ -1,17 +1,18 @@
 """Commands that change a site: take signed catalog documents, leave and stop."""
 
 import asyncio
+import base64
 from collections.abc import Mapping, Sequence
 
 from aiohttp import web
 
 from agent.config.layers import problems_of_document
 from agent.daemon.api.http_server import read_base64_list
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.logins import record_for_login
 from agent.daemon.api.roles import LoginRoute, Logins
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.health.publisher_preflight import describe_signer, require_placeable, sites_missing
+from agent.daemon.health.publisher_preflight import find_publisher, name_older_sites, require_placeable, sites_missing
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.logic.catalog.document_lifetime import is_withdrawn
@@ -21,9 +22,12 @@ from agent.logic.identity.jurisdiction_parsing import check_labels, zones_of
 from agent.logic.identity.publishers import holder_of
 from agent.logic.site.long_site_lists import require_readable
 from agent.logic.site.site_events_and_effects import LeaveRequested, Submitted
+from agent.wire.answers.catalog import NextStamp, SignerTerms, SubmittedDocument, SubmittedDocuments
+from agent.wire.answers.health import Done
+from agent.wire.answers.status import Clock
 from agent.wire.catalog_documents import Document, FleetSettings, Scope, Stamp, Submitter
 from agent.wire.documents.application import ApplicationEntry, EntryToken
-from agent.wire.documents.kinds import key_of
+from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX, DOCUMENTS_PER_REQUEST_MAX
 from agent.wire.messagepack_codec import unpack
 
@@ -47,23 +51,16 @@ class AdminCommands:
         """
         return self._core.site.next_stamp(int(wall_s() * 1000))
 
-    def clock(self) -> Json:
-        """This site's clock beside the members'.
-
-        Keys: clock_ahead_s (of the median member; negative: behind), clocks_heard (how many members
-        have told theirs lately).
-        """
+    def clock(self) -> Clock:
+        """This site's clock beside the members'."""
         site = self._core.site
-        return {"clock_ahead_s": round(site.clock_ahead_s, 1), "clocks_heard": site.clocks_heard}
+        return Clock(clock_ahead_s=round(site.clock_ahead_s, 1), clocks_heard=site.clocks_heard)
 
-    async def submit(self, documents: Sequence[bytes]) -> list[Json]:
+    async def submit(self, documents: Sequence[bytes]) -> list[SubmittedDocument]:
         """Take documents (``messagepack_codec.pack`` of a ``Document``) that an admin signed.
 
         Returns:
-            One for each, in order. Keys: kind, name, accepted (bool: False if what is here is
-            newer or equal), reason; for an application's entry or token also is_in_force (this site's
-            gateway has confirmed it), and for a publisher's document too_old (the sites that it concerns and that
-            cannot check it). Stored durably and announced when this returns.
+            One for each, in order. Stored durably and announced when this returns.
 
         Raises:
             Malformed: a document does not decode. None is taken.
@@ -93,19 +90,19 @@ class AdminCommands:
         token, future = self._core.effect_runner.expect()
         self._core.driver.feed(Submitted(token, tuple(decoded)))
         errors = await future
-        rows: list[Json] = [
-            {"kind": key_of(body).kind, "name": key_of(body).name, "accepted": not error, "reason": error}
+        rows = [
+            SubmittedDocument(kind=key_of(body).kind, name=key_of(body).name, accepted=not error, reason=error)
             for body, error in zip(bodies, errors, strict=True)
         ]
         for row, document, body in zip(rows, decoded, bodies, strict=True):
             if site.state_sync.is_publishers(document, body) and (older := sites_missing(site, body)):
-                row["too_old"] = older
+                row.too_old = older
         # A script's next request may rely on a new token, a revocation or a limit.
         for_gateway = [row for row, body in zip(rows, bodies, strict=True) if isinstance(body, APPLICATION_BODIES)]
         if for_gateway and (inference := self._core.effect_runner.inference) is not None:
             is_in_force = await inference.tell_applications()
             for row in for_gateway:
-                row["is_in_force"] = is_in_force
+                row.is_in_force = is_in_force
         return rows
 
     def check_intent(self, author: bytes, kind: str, labels: Sequence[str]) -> None:
@@ -116,10 +113,14 @@ class AdminCommands:
             check_author(author, kind, site.trust.signers(), site.catalog.of_kind(Submitter), holder)
         check_labels(labels, self._zones())
 
-    def signer_scope(self, author: bytes, query: Mapping[str, str]) -> Json:
-        """See ``describe_signer``. The key ``is_behind`` says that the site may have missed documents."""
+    def signer_scope(self, author: bytes, query: Mapping[str, str]) -> SignerTerms:
+        """Describe the author's limits; raises as ``find_publisher``."""
         site = self._core.site
-        return {"is_behind": site.is_behind, **describe_signer(site, author, query, int(wall_s() * 1000))}
+        terms = SignerTerms(is_behind=site.is_behind)
+        if (publisher := find_publisher(site, author, query, int(wall_s() * 1000))) is not None:
+            terms.publisher = base64.b64encode(BODIES.pack(publisher)).decode()
+            terms.too_old = name_older_sites(site)
+        return terms
 
     def _zones(self) -> set[str]:
         """Those of the trust log and of the members, because sites admitted by earlier versions may have any."""
@@ -142,7 +143,7 @@ class AdminCommands:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def stamp(request: web.Request) -> web.Response:
-            scope: Json = {}
+            scope = SignerTerms()
             if kind := request.query.get("kind"):
                 try:
                     author = bytes.fromhex(request.query.get("author", ""))
@@ -151,22 +152,22 @@ class AdminCommands:
                 self.check_intent(author, kind, request.query.get("labels", "").split())
                 scope = self.signer_scope(author, request.query)
             found = self.stamp()
-            return answer({"wall_ms": found.wall_ms, "count": found.count, **self.clock(), **scope})
+            return answer(NextStamp.merge(NextStamp(wall_ms=found.wall_ms, count=found.count), self.clock(), scope))
 
         async def submit(request: web.Request) -> web.Response:
             body = await read_object(request)
             documents = read_base64_list(body, "documents", DOCUMENTS_PER_REQUEST_MAX)
             results = await self.submit(documents)
-            record_for_login(request, *(f"change {row['kind']} {row['name']}" for row in results if row["accepted"]))
-            return answer({"results": results})
+            record_for_login(request, *(f"change {row.kind} {row.name}" for row in results if row.accepted))
+            return answer(SubmittedDocuments(results=results))
 
         async def leave(_: web.Request) -> web.Response:
             await self.leave()
-            return answer({})
+            return answer(Done())
 
         async def stop(_: web.Request) -> web.Response:
             await self.stop()
-            return answer({})
+            return answer(Done())
 
         return [
             LoginRoute(SIGNERS, web.get("/1/stamp", stamp)),

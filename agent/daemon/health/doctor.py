@@ -4,9 +4,10 @@ from collections.abc import Callable, Iterable
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.findings import Finding, Reader, in_order
+from agent.wire.answers.health import CheckRow, Checks
 
 RELEASED_ORDER = """
     members model-worker gateway sandbox database voting clock outbound-calls models blobs identity renewal issuer
@@ -24,16 +25,16 @@ class AdminDoctor:
     def __init__(self, findings: Callable[[Reader], Iterable[Finding]]) -> None:
         self._findings = findings
 
-    async def doctor(self) -> list[Json]:
-        """Run all checks. Keys of each: check, ok (bool), evidence, mend, result."""
+    async def doctor(self) -> list[CheckRow]:
+        """Run all checks."""
         return [
-            {
-                "check": finding.name,
-                "ok": finding.severity != "problem",
-                "evidence": finding.evidence,
-                "mend": "" if finding.severity == "ok" else finding.remedy,
-                "result": finding.result,
-            }
+            CheckRow(
+                check=finding.name,
+                ok=finding.severity != "problem",
+                evidence=finding.evidence,
+                mend="" if finding.severity == "ok" else finding.remedy,
+                result=finding.result,
+            )
             for finding in in_order(self._findings(Reader.DOCTOR), RELEASED_ORDER.split())
         ]
 
@@ -41,6 +42,6 @@ class AdminDoctor:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def show(_: web.Request) -> web.Response:
-            return answer({"checks": await self.doctor()})
+            return answer(Checks(checks=await self.doctor()))
 
         return [LoginRoute("admin", web.get("/1/doctor", show))]

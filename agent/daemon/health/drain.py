@@ -18,7 +18,7 @@ from agent.drivers.system.state_files import remove_file, replace_file
 from agent.foundation.errors import UsageError
 from agent.foundation.state_entries import StateFile
 from agent.logic.site.site_events_and_effects import DrainRequested
-from agent.wire.question_types import Draining
+from agent.wire.answers.health import Draining
 from agent.wire.questions import DRAIN, UNDRAIN
 
 _log = logging.getLogger("atoll.questions")
@@ -50,7 +50,7 @@ class Drain:
                 with as_store_fault(f"the site is drained only until a restart, as {self._path} cannot be written"):
                     await asyncio.to_thread(replace_file, self._path, b"")
                 self.is_kept = True
-            return {"draining": True, "is_kept": True} if self.is_kept else {"draining": True}
+            return Draining(draining=True, is_kept=True) if self.is_kept else Draining(draining=True)
 
     async def end(self) -> Draining:
         """Take work again.
@@ -64,7 +64,7 @@ class Drain:
                     await asyncio.to_thread(remove_file, self._path)
                 self.is_kept = False
             self._feed(DrainRequested(is_draining=False))
-            return {"draining": False}
+            return Draining(draining=False)
 
     def questions(self) -> list[Answerer]:
         """For admins at other sites and in the web UI."""
@@ -88,6 +88,6 @@ class Drain:
             if not isinstance(wanted.get("draining"), bool):
                 raise UsageError("draining: expected true or false")
             changed = await self.begin(keep=wanted.get("keep", False)) if wanted["draining"] else await self.end()
-            return answer(dict(changed))
+            return answer(changed)
 
         return [web.post("/1/draining", change)]

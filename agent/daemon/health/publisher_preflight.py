@@ -1,9 +1,7 @@
 """Tells a publisher's command what its key may do, and which sites are too old to take what it signs."""
 
-import base64
 from collections.abc import Mapping
 
-from agent.daemon.api.json_bodies import Json
 from agent.foundation.errors import Refused
 from agent.logic.catalog.deployment_site_matching import SiteProperties, place_of, selects
 from agent.logic.identity.publisher_scope import model_of
@@ -11,32 +9,32 @@ from agent.logic.identity.publishers import holder_of
 from agent.logic.site.site import Site
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Body, Deployment, Job, Key
-from agent.wire.documents.kinds import BODIES
+from agent.wire.documents.publisher import Publisher
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import is_within
 
 
-def describe_signer(site: Site, author: bytes, query: Mapping[str, str], now_ms: int) -> Json:
-    """Return further keys for the answer of ``/1/stamp``, if the author is a publisher.
-
-    Keys: publisher (base64 of its document's body), too_old (names of the sites that cannot check its signature).
+def find_publisher(site: Site, author: bytes, query: Mapping[str, str], now_ms: int) -> Publisher | None:
+    """Return the author's terms, if it is a publisher.
 
     Raises:
         Refused: it may not change the query's ``model``, or give it the query's ``residency``.
     """
     if author in site.trust.signers() or (holder := holder_of(author, site.catalog, now_ms)) is None:
-        return {}
+        return None
     if holder.refusal is not None:
-        return {}  # ``check_author`` has let it pass as a submitter
+        return None  # ``check_author`` has let it pass as a submitter
     if model := query.get("model"):
         rules = site.publisher_rules(now_ms)
         rules.check_model(holder, model)
         if residency := tuple(query.get("residency", "").split()):
             rules.check_residency(holder, model, residency)
-    return {
-        "publisher": base64.b64encode(BODIES.pack(holder.publisher)).decode(),
-        "too_old": sorted(place.name for place, _ in _older_sites(site)),
-    }
+    return holder.publisher
+
+
+def name_older_sites(site: Site) -> list[str]:
+    """Return the names of the sites that cannot check a publisher's signature."""
+    return sorted(place.name for place, _ in _older_sites(site))
 
 
 def sites_missing(site: Site, body: Body) -> list[str]:

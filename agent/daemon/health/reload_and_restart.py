@@ -48,7 +48,7 @@ class ReloadAndRestart:
             raise _refusal("the settings stay as they were", error) from None
         waiting = waiting_for_restart(outcome.needs_restart)
         self._lifecycle.notifier.status(waiting or "the settings are in effect")
-        return {"applied": outcome.applied, "needs_restart": outcome.needs_restart}
+        return Reloaded(applied=outcome.applied, needs_restart=outcome.needs_restart)
 
     async def _restart(self, arguments: Mapping[str, Any], by: str) -> Restarting:
         """Restart, optionally with ``force`` or ``now``; answers with this run's ``boot_epoch``, and then stops."""
@@ -68,7 +68,7 @@ class ReloadAndRestart:
             self._require_dispensable()
         _log.info("restarted by %s", by)
         asyncio.get_running_loop().call_later(STOP_GRACE_S, self._lifecycle.restart)
-        return {"boot_epoch": self._site.swim.record.boot_epoch}
+        return Restarting(boot_epoch=self._site.swim.record.boot_epoch)
 
     def _why_outside_window(self) -> str:
         closed = self._site.settings.maintenance.closed_until(wall_s())

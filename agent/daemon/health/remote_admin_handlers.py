@@ -7,13 +7,14 @@ from typing import Any
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import shown_settings
 from agent.daemon.api.derived import RECIPIENT, Answerer, Origins, answer_with
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import AdminStatus
 from agent.drivers.telemetry.recent_log import READ_MAX, read_recent, withheld_until
 from agent.foundation.errors import UsageError
+from agent.wire.answers.health import Checks, Log
+from agent.wire.answers.status import Status
 from agent.wire.limits import ANSWER_BYTES_MAX
-from agent.wire.question_types import Checks, Log, Settings
+from agent.wire.question_types import Settings
 from agent.wire.questions import DOCTOR, LOG, SETTINGS, STATUS
 
 LINES = 100
@@ -43,11 +44,11 @@ class AdminQuestions:
             answer_with(SETTINGS, self._show_settings),
         ]
 
-    async def _show_status(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def _show_status(self, _: Mapping[str, Any], by: str) -> Status:  # noqa: ARG002 - the same for all
         return await self._status.status()
 
     async def _run_checks(self, _: Mapping[str, Any], by: str) -> Checks:  # noqa: ARG002 - the same for all
-        return {"checks": await self._doctor.doctor()}
+        return Checks(checks=await self._doctor.doctor())
 
     async def _read_log(self, arguments: Mapping[str, Any], _: str) -> Log:
         """``lines``, ``since`` (Unix seconds) and ``after`` -> ``records``, and ``after`` for newer ones."""
@@ -68,7 +69,7 @@ class AdminQuestions:
             origins=self._origins(),
         )
         until = await asyncio.to_thread(withheld_until, self._settings.recent_log, RECIPIENT.get(), self._origins())
-        return {"records": records, "after": mark, "is_withheld": until > since}
+        return Log(records=records, after=mark, is_withheld=until > since)
 
     async def _show_settings(self, _: Mapping[str, Any], by: str) -> Settings:  # noqa: ARG002 - the same for all
-        return {"settings": shown_settings(self._settings)}
+        return Settings(settings=shown_settings(self._settings))

@@ -7,7 +7,7 @@ from aiohttp import web
 
 import agent
 from agent.daemon.api.derived import itemized
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, Reader, in_order
@@ -17,6 +17,7 @@ from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.foundation.countries import folded
+from agent.wire.answers.status import LoopStatus, MemberCounts, Process, SiteState, Status
 
 RELEASED_ORDER = """
     heat-or-power hardware database revoked removed-issuer trust-log trust-log-fork tokens audit-log renewal refusals
@@ -35,62 +36,37 @@ class AdminStatus:
         self._core, self._inference, self._commands = core, inference, commands
         self._drain = drain
 
-    async def status(self) -> Json:
-        """State of this site.
-
-        Keys: site, name, cluster, region, tier, jurisdiction, version, uptime_s, boot_epoch,
-        needs_restart [keys of changed settings that are not in effect yet],
-        state (``starting`` | ``ready`` | ``isolated`` | ``draining``), reasons [str],
-        fleet_problems {one of the reasons: its ``Finding.fleet_problem``},
-        members {alive, suspect, dead, left}, processes [{name, pid, state, restarts, rss_bytes}],
-        of which model workers have worker (its index), is_up, device (accelerators that it sees; empty:
-        any), providers [str] (that its models got), models, loading (counts), runtime, sandbox,
-        hardware {profile, why, providers}, models [{name, version, state, reason}],
-        gpus [{gpu, total_bytes (0: unknown), free_bytes, trains, is_hot, models [{model, bytes}]}],
-        jobs [{id, state, epoch, round, rounds, aggregator}],
-        certificate {begins_at, expires_at, renew_at, renewed_by, problem},
-        loop_lag {samples, over_50_ms, longest_ms}: how late this process's timers were,
-        temperature_c, power_w (None: unknown), throttling (None, or {step, reason}; see
-        ``agent.logic.hardware.load_shedding``),
-        http "host:port", http_certificate (path; empty: no TLS there), store [str] (findings at boot; empty is good),
-        trust {height, head, revoked, forked_at (or None), doubt},
-        traffic {month, sent_bytes, received_bytes}: with other sites, since the first of the month;
-        network (see ``AdminNetwork.summary``),
-        gossip {sent, received, dropped (not authentic, not new, or not a message), limited (of
-        members that send too many), malformed, forged} (datagrams; the last two are statements).
-        """
+    async def status(self) -> Status:
+        """State of this site."""
         core, site = self._core, self._core.site
         of_features = await core.status()
         claims = site.identity.claims
         states = [member.state for member in site.swim.members().values()]
         state, why = self._state()
         findings = [finding for finding in core.findings(Reader.STATUS) if state == "ready" or not finding.needs_ready]
-        return {
-            "site": site.me.hex(),
-            "name": claims.name,
-            "cluster": claims.cluster.hex(),
-            "region": claims.region,
-            "tier": claims.tier,
-            "jurisdiction": folded(claims.jurisdiction),
-            "version": agent.__version__,
-            "uptime_s": monotonic_s() - core.lifecycle.started_at,
-            "boot_epoch": site.swim.record.boot_epoch,
-            "needs_restart": core.reloading.needs_restart,
-            "state": state,
-            "reasons": [*why, *reasons_of(findings)],
-            "fleet_problems": {
-                finding.evidence: finding.fleet_problem for finding in findings if finding.fleet_problem
-            },
-            "members": {
-                **{name: states.count(name) for name in ("suspect", "left")},
-                "dead": states.count("dead") + len(core.away()),
-                "alive": states.count("alive") + 1,
-            },
-            "processes": self._processes(),
-            **of_features,
-            "loop_lag": core.driver.lag.summary(),
-            **self._commands.clock(),
-        }
+        own = SiteState(
+            site=site.me.hex(),
+            name=claims.name,
+            cluster=claims.cluster.hex(),
+            region=claims.region,
+            tier=claims.tier,
+            jurisdiction=folded(claims.jurisdiction),
+            version=agent.__version__,
+            uptime_s=monotonic_s() - core.lifecycle.started_at,
+            boot_epoch=site.swim.record.boot_epoch,
+            needs_restart=core.reloading.needs_restart,
+            state=state,
+            reasons=[*why, *reasons_of(findings)],
+            fleet_problems={finding.evidence: finding.fleet_problem for finding in findings if finding.fleet_problem},
+            members=MemberCounts(
+                suspect=states.count("suspect"),
+                left=states.count("left"),
+                dead=states.count("dead") + len(core.away()),
+                alive=states.count("alive") + 1,
+            ),
+            processes=self._processes(),
+        )
+        return Status.merge(own, of_features, LoopStatus(loop_lag=core.driver.lag.summary()), self._commands.clock())
 
     def _state(self) -> tuple[str, list[str]]:
         """The state, and the reason for it."""
@@ -115,27 +91,21 @@ class AdminStatus:
             place = folded(site.identity.claims.jurisdiction)
             yield f"it has the only replica of {names} in {place}, and serves the requests that must stay there"
 
-    def _processes(self) -> list[Json]:
+    def _processes(self) -> list[Process]:
         inference = self._inference
-        found: list[Json] = [
-            {
-                "name": "control",
-                "pid": os.getpid(),
-                "state": "running",
-                "restarts": 0,
-                "rss_bytes": resident_bytes(os.getpid()),
-            }
+        found = [
+            Process(name="control", pid=os.getpid(), state="running", restarts=0, rss_bytes=resident_bytes(os.getpid()))
         ]
         found += [inference.gateway.status(), *inference.workers.shared.rows()]
         found += [
-            {
-                "name": f"{_RELEASED_NAMES.get(trainer.name, trainer.name)} {trainer.job}".strip(),
-                "pid": trainer.pid,
-                "state": "running",
-                "restarts": 0,
-                "rss_bytes": resident_bytes(trainer.pid),
-                "sandbox": trainer.sandbox,
-            }
+            Process(
+                name=f"{_RELEASED_NAMES.get(trainer.name, trainer.name)} {trainer.job}".strip(),
+                pid=trainer.pid,
+                state="running",
+                restarts=0,
+                rss_bytes=resident_bytes(trainer.pid),
+                sandbox=trainer.sandbox,
+            )
             for trainer in self._core.trainers.processes()
         ]
         found += inference.workers.dedicated_rows()

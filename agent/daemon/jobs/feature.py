@@ -11,7 +11,6 @@ from agent.config.data_origins import dataset_origin
 from agent.config.holding_kinds import BUDGETS, TRAINING, VOTES, HoldingKind
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import answer_with, itemized, open_to_members
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
@@ -36,6 +35,7 @@ from agent.features.privacy.daemon.row_trials import RowTrials
 from agent.features.privacy.daemon.statistics_collection import AdminStatistics
 from agent.features.privacy.daemon.statistics_contribution import StatisticsContribution
 from agent.logic.federation.job_state_machine import JobMachine
+from agent.wire.answers.status import JobBrief, JobsStatus
 from agent.wire.origin import Origin
 from agent.wire.question_types import DatasetNames, JobReadiness
 from agent.wire.questions import (
@@ -99,8 +99,8 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         core.notes.changed()
         limit_trainers(core.trainers, settings.training)
 
-    async def status() -> Json:
-        return {"jobs": await jobs.jobs(JOBS_AGE_S)}
+    async def status() -> JobsStatus:
+        return JobsStatus(jobs=[JobBrief.read(row) for row in await jobs.jobs(JOBS_AGE_S)])
 
     async def dataset_names(arguments: object, by: str) -> DatasetNames:  # noqa: ARG001 - all members may know
         return {"names": sorted(datasets)}

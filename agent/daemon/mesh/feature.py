@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from agent.config.announced_addresses import Location
 from agent.daemon.api.derived import no_data, open_to_members
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check
@@ -25,6 +24,7 @@ from agent.drivers.mesh.server import Enrol, Join, MeshServer
 from agent.drivers.mesh.traffic import MeshTraffic, TrafficBytes
 from agent.drivers.system.clock import monotonic_s
 from agent.logic.site.site_events_and_effects import Discovered
+from agent.wire.answers.status import GossipCounts, MeshStatus
 from agent.wire.membership_records import Endpoint
 
 if TYPE_CHECKING:
@@ -95,15 +95,22 @@ async def wire_mesh(
             driver.feed(Discovered(Endpoint(host, port, data_port), "token"))
         _announce(core, network, joining, mdns)
 
-    async def summary() -> Json:
-        gossip = {**core.effect_runner.gossip_counts(), "malformed": site.swim.malformed, "forged": site.swim.forged}
-        return {
-            "network": status.summary(),
-            "link": link_summary(site.swim, settings.membership.link),
-            **traffic.summary(),
-            "gossip": gossip,
-            "discovery": counters(site, mdns),
-        }
+    async def summary() -> MeshStatus:
+        gossip = GossipCounts(
+            sent=core.gossip.sent,
+            received=core.gossip.received,
+            dropped=core.gossip.dropped,
+            limited=core.gossip.limited,
+            malformed=site.swim.malformed,
+            forged=site.swim.forged,
+        )
+        return MeshStatus(
+            network=status.summary(),
+            link=link_summary(site.swim, settings.membership.link),
+            traffic=traffic.summary(),
+            gossip=gossip,
+            discovery=counters(site, mdns),
+        )
 
     return MeshFeature(
         views=VIEWS,

@@ -1,19 +1,19 @@
 """Shows what this site has measured of its links."""
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, Reader
 from agent.foundation.link_limits import DISTANT_S
 from agent.logic.membership.swim import Swim
+from agent.wire.answers.status import Link
 
 
-def link_summary(swim: Swim, setting: str) -> Json:
-    """For ``atoll status``. Keys: setting, round_trip_ms (to the nearest member, or None), distant_sites (a number)."""
+def link_summary(swim: Swim, setting: str) -> Link:
+    """For ``atoll status``."""
     link_s = swim.own_link_s
-    return {
-        "setting": setting,
-        "round_trip_ms": None if link_s is None else round(1000 * link_s, 1),
-        "distant_sites": _count_distant(swim),
-    }
+    return Link(
+        setting=setting,
+        round_trip_ms=None if link_s is None else round(1000 * link_s, 1),
+        distant_sites=_count_distant(swim),
+    )
 
 
 def link_checks(swim: Swim, setting: str) -> list[Finding]:

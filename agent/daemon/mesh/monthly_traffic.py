@@ -7,7 +7,6 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Self
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, Severity
 from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.store import Store
@@ -16,6 +15,7 @@ from agent.drivers.system.clock import monotonic_s, wall
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError
+from agent.wire.answers.status import Traffic
 
 KEY = "traffic"
 """The ``meta`` row: month, bytes sent and received."""
@@ -79,11 +79,11 @@ class MonthlyTraffic:
         self._update()
         return f"{self._month} {self._sum.sent} {self._sum.received}"
 
-    def summary(self) -> Json:
+    def summary(self) -> Traffic:
         """For ``atoll status`` and the site's report."""
         self._update()
         sent, received = self._sum
-        return {"traffic": {"month": self._month, "sent_bytes": sent, "received_bytes": received}}
+        return Traffic(month=self._month, sent_bytes=sent, received_bytes=received)
 
     def metrics(self) -> str:
         """The metrics in the Prometheus text format."""

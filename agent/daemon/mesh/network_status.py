@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from itertools import combinations
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.core.reachability import inbound_reasons
@@ -16,13 +15,14 @@ from agent.logic.site.mesh.connection_planning import DIRECT, Way
 from agent.logic.site.mesh.inbound_reachability import unreachable_reason
 from agent.logic.site.site import Site
 from agent.logic.site.unreachable_reason_codes import UnreachableReason
+from agent.wire.answers.members import Connection
+from agent.wire.answers.status import Network
 from agent.wire.limits import HOMES_MAX
 from agent.wire.membership_records import Address, Closed, SiteRecord
 
 NAMED_MAX = 5
 COMPARED_MAX = 50
 """Guests with different settings whose pairs are checked for residency: 1,225 pairs."""
-NO_CONNECTION: Json = {"connection": "", "via": "", "address": "", "last_heard_at": None}
 ABSENT = {"dead": "it is dead", "left": "it has been stopped"}
 ADD_A_HUB = "add a site that others can call, such as a cloud machine"
 
@@ -33,14 +33,8 @@ class AdminNetwork:
     def __init__(self, site: Site, network: MeshNetwork) -> None:
         self._site, self._network = site, network
 
-    def connection(self, member: SiteId, now: float, wall_offset_s: float) -> Json:
-        """How this site reaches a member.
-
-        Keys: connection (``direct`` | ``reversed`` | ``relayed``; empty if there is no way), via (the relay's name),
-        address (``host:port`` at which it is called; for a hidden member only a host, if possible the one that it
-        connects from), last_heard_at (Unix seconds or None). Before the first connection, it is the way that is
-        expected to work.
-        """
+    def connection(self, member: SiteId, now: float, wall_offset_s: float) -> Connection:
+        """How this site reaches a member."""
         site, planner = self._site, self._site.planner
         record, way = planner.members[member].record, self._way(member, now)
         kind = "" if way is None else "direct" if way.kind == "punched" else way.kind
@@ -51,12 +45,12 @@ class AdminNetwork:
         else:
             address = _first(planner.addresses(member), record)
         heard_at = site.swim.heard_at(member)
-        return {
-            "connection": kind,
-            "via": planner.name(way.via) if way and way.via and kind == "relayed" else "",
-            "address": address,
-            "last_heard_at": None if heard_at is None else round(heard_at + wall_offset_s, 1),
-        }
+        return Connection(
+            connection=kind,
+            via=planner.name(way.via) if way and way.via and kind == "relayed" else "",
+            address=address,
+            last_heard_at=None if heard_at is None else round(heard_at + wall_offset_s, 1),
+        )
 
     def own_address(self) -> str:
         """This site's address, in the form of ``connection``."""
@@ -80,14 +74,14 @@ class AdminNetwork:
         ]
         return next((path for path in ways if path != DIRECT or not is_hidden(member.record)), None)
 
-    def summary(self) -> Json:
-        """For ``atoll status``. Keys: hidden (bool), homes [names of the connected ones], guests (their number)."""
+    def summary(self) -> Network:
+        """For ``atoll status``."""
         homes = self._network.homes
-        return {
-            "hidden": is_hidden(self._site.swim.record),
-            "homes": sorted(map(self._site.planner.name, homes.homes)),
-            "guests": len(homes.guests),
-        }
+        return Network(
+            hidden=is_hidden(self._site.swim.record),
+            homes=sorted(map(self._site.planner.name, homes.homes)),
+            guests=len(homes.guests),
+        )
 
     def checks(self, now: float) -> list[Finding]:
         """Return findings about what this network allows, and what would improve it.

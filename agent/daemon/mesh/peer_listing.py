@@ -4,12 +4,13 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.listen_checks import host_port
 from agent.foundation.ids import SiteId
 from agent.logic.site.mesh.peer_candidate_addresses import Hint
 from agent.logic.site.site import Site
 from agent.logic.site.unreachable_reason_codes import REACHED, UnreachableReason, remedy
+from agent.wire.answers.members import PeerRow
+from agent.wire.answers.status import DiscoveryAttempts, DiscoveryCounts, MdnsCounts
 
 if TYPE_CHECKING:
     from agent.drivers.mesh.mdns import Mdns
@@ -18,7 +19,7 @@ SHOWN_AS = {"book": "peer-book"}
 _FIREWALL = "if sites beside this one are not found, open UDP port 5353 (multicast DNS) here and there"
 
 
-def peer_rows(site: Site, mdns: "Mdns | None", now: float, wall_offset_s: float) -> list[Json]:
+def peer_rows(site: Site, mdns: "Mdns | None", now: float, wall_offset_s: float) -> list[PeerRow]:
     """One row for each interface, each address of each mechanism, and each partly reachable member.
 
     Args:
@@ -29,49 +30,48 @@ def peer_rows(site: Site, mdns: "Mdns | None", now: float, wall_offset_s: float)
     """
     rows = [*_interfaces(mdns), *_hints(site), *_members(site, now)]
     for row in rows:
-        for key in ("last_at", "next_at"):
-            row[key] = None if row[key] is None else row[key] + wall_offset_s
+        if row.last_at is not None:
+            row.last_at += wall_offset_s
+        if row.next_at is not None:
+            row.next_at += wall_offset_s
     return rows
 
 
-def counters(site: Site, mdns: "Mdns | None") -> Json:
+def counters(site: Site, mdns: "Mdns | None") -> DiscoveryCounts:
     """Counts for scripts and metrics; all except ``hints`` only rise."""
-    found: Json = {
-        "hints": len(site.discovery.hints),
-        "turned_away": site.discovery.turned_away,
-        "attempts": [
-            {"source": SHOWN_AS.get(mechanism, mechanism), "cause": cause.value, "count": count}
+    found = DiscoveryCounts(
+        hints=len(site.discovery.hints),
+        turned_away=site.discovery.turned_away,
+        attempts=[
+            DiscoveryAttempts(source=SHOWN_AS.get(mechanism, mechanism), cause=cause.value, count=count)
             for (mechanism, cause), count in sorted(site.discovery.outcomes.items())
         ],
-    }
+    )
     if mdns is not None:
         gate = mdns.gate
-        found["mdns"] = {
-            **asdict(mdns.counts),
-            "packets": gate.passed,
-            "packets_foreign": gate.foreign,
-            "packets_excess": gate.excess,
-        }
+        found.mdns = MdnsCounts(
+            **asdict(mdns.counts), packets=gate.passed, packets_foreign=gate.foreign, packets_excess=gate.excess
+        )
     return found
 
 
-def _row(source: str, target: str, outcome: str, cause: str, reason: str, remedy: str = "") -> Json:
-    return {
-        "source": source,
-        "target": target,
-        "site": None,
-        "name": None,
-        "outcome": outcome,
-        "cause": cause,
-        "reason": reason,
-        "mend": remedy,
-        "last_at": None,
-        "next_at": None,
-        "attempts": 0,
-    }
+def _row(source: str, target: str, outcome: str, cause: str, reason: str, remedy: str = "") -> PeerRow:
+    return PeerRow(
+        source=source,
+        target=target,
+        site=None,
+        name=None,
+        outcome=outcome,
+        cause=cause,
+        reason=reason,
+        mend=remedy,
+        last_at=None,
+        next_at=None,
+        attempts=0,
+    )
 
 
-def _interfaces(mdns: "Mdns | None") -> Iterator[Json]:
+def _interfaces(mdns: "Mdns | None") -> Iterator[PeerRow]:
     if mdns is None:
         yield _row("mdns", "every interface", "off", "switched off", "[discovery] mdns = false")
         return
@@ -118,13 +118,13 @@ def _interfaces(mdns: "Mdns | None") -> Iterator[Json]:
         )
 
 
-def _hints(site: Site) -> Iterator[Json]:
+def _hints(site: Site) -> Iterator[PeerRow]:
     for hint in site.discovery.hints:
         for mechanism in sorted(hint.mechanisms):
             yield _hint(site, hint, SHOWN_AS.get(mechanism, mechanism))
 
 
-def _hint(site: Site, hint: Hint, source: str) -> Json:
+def _hint(site: Site, hint: Hint, source: str) -> PeerRow:
     where, cause = hint.endpoint, hint.cause
     outcome = "connected" if cause in REACHED else "failed"
     if cause is UnreachableReason.WAITING:
@@ -138,14 +138,14 @@ def _hint(site: Site, hint: Hint, source: str) -> Json:
         remedy(cause, where.host, where.mesh_port, where.data_port),
     )
     if hint.is_being_tried:
-        row["outcome"] = outcome if cause in REACHED else "trying"
-    row["site"] = hint.site.hex() if hint.site is not None else None
-    row["name"] = _name(site, hint.site)
-    row["last_at"], row["next_at"], row["attempts"] = hint.last_at, hint.next_at, hint.attempts
+        row.outcome = outcome if cause in REACHED else "trying"
+    row.site = hint.site.hex() if hint.site is not None else None
+    row.name = _name(site, hint.site)
+    row.last_at, row.next_at, row.attempts = hint.last_at, hint.next_at, hint.attempts
     return row
 
 
-def _members(site: Site, now: float) -> Iterator[Json]:
+def _members(site: Site, now: float) -> Iterator[PeerRow]:
     """Members with which only UDP or only TLS works, or that refuse calls."""
     paths = site.gossip_paths
     for member in site.swim.members().values():
@@ -164,8 +164,8 @@ def _members(site: Site, now: float) -> Iterator[Json]:
             called.detail if called is not None and called.detail else "TCP responds, UDP does not",
             remedy(fault, where.host, where.mesh_port, where.data_port),
         )
-        row["site"], row["name"] = member.site.hex(), _name(site, member.site)
-        row["last_at"] = None if called is None else called.at
+        row.site, row.name = member.site.hex(), _name(site, member.site)
+        row.last_at = None if called is None else called.at
         yield row
 
 

@@ -96,7 +96,7 @@ class DeployImpact:
             # Where a stream may be hit, doubt is reason enough to stop.
             if_unknown = {"action": "refuse"} if any(map(change.affects, self._needed)) else {}
             name = name_of(self._site, site)
-            rows += [row | {"site": name} | (if_unknown if row["action"] == "unknown" else {}) for row in told]
+            rows += [row | {"site": name} | (if_unknown if row.action == "unknown" else {}) for row in told]
         return rows
 
 

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import answer_with, no_data, open_to_members
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.gateway_connections import GatewayConnections
@@ -37,6 +37,7 @@ from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.feature_registry import load_part
 from agent.logic.site.gateway_view_changes import ViewChanges
+from agent.wire.answers.status import ModelsStatus
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.questions import ACCURACY_READINESS, DOWNLOADS, MODEL_REQUESTS, ROLLOUT_REASONS
 
@@ -113,13 +114,10 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
 
         return answer(await find_served_metadata(core, request.query.get("model", "")))
 
-    async def status() -> Json:
-        return {
-            "models": admin.status(),
-            "gpus": inference.workers.placer.rows(),
-            "http": http,
-            "http_certificate": tokens.certificate,
-        }
+    async def status() -> ModelsStatus:
+        return ModelsStatus(
+            models=admin.status(), gpus=inference.workers.placer.rows(), http=http, http_certificate=tokens.certificate
+        )
 
     return ModelsFeature(
         holdings=ModelHoldings(site, core.mesh).finders(),

@@ -8,7 +8,7 @@ import itertools
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import Any, assert_never
+from typing import assert_never
 
 from agent.daemon.models.placer import CANNOT_RELOAD, as_overflow
 from agent.daemon.models.worker_gateway_links import GatewayLinks, ToGateway
@@ -22,6 +22,7 @@ from agent.logic.serving.model_worker_assignment import LoadInWorker, Pool
 from agent.logic.serving.placement_ledger import Holding
 from agent.logic.site.models.devices import model_ready
 from agent.logic.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, WorkerDown, WorkerUp
+from agent.wire.answers.status import Process
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import TO_WORKER, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel, WorkerReady
 
@@ -90,22 +91,21 @@ class SharedWorkers:
         reported = [worker.sandbox for worker in self.workers if worker.sandbox]
         return next((text for text in reported if "none" in text), reported[0] if reported else "")
 
-    def rows(self) -> list[dict[str, Any]]:
+    def rows(self) -> list[Process]:
         """Each worker, as ``processes`` in ``AdminStatus.status``."""
-        return [
-            {
-                **worker.child.status(),
-                "worker": index,
-                "is_up": index in self._pool.up,
-                "device": self._devices[index],
-                "providers": sorted(self._used[index]),
-                "models": len(self._pool.holds(index)),
-                "loading": self._pool.loading(index),
-                "runtime": worker.runtime,
-                "sandbox": worker.sandbox,
-            }
-            for index, worker in enumerate(self.workers)
-        ]
+        rows = []
+        for index, worker in enumerate(self.workers):
+            row = worker.child.status()
+            row.worker = index
+            row.is_up = index in self._pool.up
+            row.device = self._devices[index]
+            row.providers = sorted(self._used[index])
+            row.models = len(self._pool.holds(index))
+            row.loading = self._pool.loading(index)
+            row.runtime = worker.runtime
+            row.sandbox = worker.sandbox
+            rows.append(row)
+        return rows
 
     def render(self) -> str:
         """Metrics in the Prometheus text format, one row per worker."""

@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from aiohttp import web
 
@@ -38,6 +37,7 @@ from agent.foundation.valid_name_patterns import MODEL
 from agent.logic.serving.model_placement import OVERFLOW, Place
 from agent.logic.site.site_events_and_effects import LoadModel, ModelFailed, ModelReleased, SiteEvent, UnloadModel
 from agent.wire.answers.models import GpuList, ModelLog
+from agent.wire.answers.status import Process
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import updated
 from agent.wire.worker_messages import GpuReading, ModelLoaded
@@ -430,17 +430,19 @@ class Workers:
         }
         return [f"{what}: {why}" for what, why in found.items()]
 
-    def dedicated_rows(self) -> list[dict[str, Any]]:
+    def dedicated_rows(self) -> list[Process]:
         """Each dedicated worker, as ``processes`` in ``AdminStatus.status``.
 
         A row also has the memory of the worker's texts, once it has any.
         """
-        most = self._plan.language.cache_bytes
-        return [
-            worker.child.status()
-            | ({"text_bytes": worker.text_bytes, "text_bytes_max": most} if worker.text_bytes else {})
-            for _, worker in self._dedicated_workers()
-        ]
+        rows = []
+        for _, worker in self._dedicated_workers():
+            row = worker.child.status()
+            if worker.text_bytes:
+                row.text_bytes = worker.text_bytes
+                row.text_bytes_max = self._plan.language.cache_bytes
+            rows.append(row)
+        return rows
 
     def render(self) -> str:
         """Metrics in the Prometheus text format."""

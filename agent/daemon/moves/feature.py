@@ -10,6 +10,7 @@ from agent.daemon.moves.own_move import OwnMove
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.logic.identity.site_moves import PLACE
+from agent.wire.answers.moves import PendingMoves
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.questions import SITE_MOVE
 
@@ -28,7 +29,7 @@ def wire_moves(core: Core, trust: TrustFeature, audit: AuditLog) -> Feature:
     async def pending(_: web.Request) -> web.Response:
         from agent.daemon.moves import planning  # noqa: PLC0415 - the same
 
-        return answer({"moves": planning.pending(core.site, trust.joining.known_sites())})
+        return answer(PendingMoves(moves=planning.pending(core.site, trust.joining.known_sites())))
 
     async def consent(request: web.Request) -> web.Response:
         return answer(await own.consent((await read_object(request, ("jurisdiction",))).get("jurisdiction")))

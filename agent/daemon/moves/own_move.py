@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.restart import require_startable
@@ -31,9 +30,9 @@ from agent.logic.identity.certificates import Identity
 from agent.logic.identity.claims import Claims, check_place
 from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
 from agent.logic.identity.site_moves import PLACE, is_pending, moved, name_clash
+from agent.wire.answers.moves import MoveConsent, MoveEffects
 from agent.wire.catalog_documents import Key
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
-from agent.wire.question_types import MoveEffects
 from agent.wire.residency_matching import is_within
 
 CONSENT_FILE = "move-consent"
@@ -129,7 +128,7 @@ class OwnMove:
         return found
 
     # --- consent ---------------------------------------------------------------------------------
-    async def consent(self, given: object) -> Json:
+    async def consent(self, given: object) -> MoveConsent:
         """Store the operator's consent to one move, in the place of any earlier consent."""
         if not isinstance(given, str):
             raise UsageError("jurisdiction: expected text")
@@ -144,7 +143,10 @@ class OwnMove:
         self.wake()
         is_here = not border.is_crossed(self._claims, replace(self._claims, jurisdiction=place))
         note = "the site is there already, so this withdraws any other consent" if is_here else border.what_stays(place)
-        return told | {"jurisdiction": place, "notes": [note]}
+        consent = MoveConsent.merge(told)
+        consent.jurisdiction = place
+        consent.notes = [note]
+        return consent
 
     def _consent_to(self, place: str) -> bytes:
         """The consent names the present certificate's move, so the next move uses it up."""
@@ -209,13 +211,13 @@ class OwnMove:
         """Answer the question ``move``: about the pending move, or about one to ``region`` and ``jurisdiction``."""
         claims = self._claims
         if not arguments:
-            return {"moves": claims.moves, "waits_for": self._waits_for}
+            return MoveEffects(moves=claims.moves, waits_for=self._waits_for)
         region, place = str(arguments.get("region", "")), str(arguments.get("jurisdiction", ""))
         check_place(claims.name, region, claims.tier, place, ())
         after = replace(claims, region=region, jurisdiction=place)
         deletes = await border.deletions(self._core, place) if border.is_crossed(claims, after) else []
         obstacles = await self._obstacles(after, is_urgent=arguments.get("now") is True)
-        return {"moves": claims.moves, "waits_for": obstacles, "deletes": deletes}
+        return MoveEffects(moves=claims.moves, waits_for=obstacles, deletes=deletes)
 
     def checks(self) -> Iterator[Finding]:
         """Whether a move waits."""

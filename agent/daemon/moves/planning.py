@@ -5,7 +5,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
 from agent.daemon.core.version_residency import forbidden_versions
@@ -19,6 +18,7 @@ from agent.logic.identity.claims import Claims, check_place
 from agent.logic.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
 from agent.logic.identity.site_moves import PLACE, is_pending, moved, name_clash
 from agent.logic.site.site import Site
+from agent.wire.answers.moves import MovePlan, MoveRow, Place
 from agent.wire.catalog_documents import Deployment, FleetSettings
 from agent.wire.documents.kinds import BODIES
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
@@ -28,22 +28,24 @@ from agent.wire.questions import SITE_MOVE
 from agent.wire.residency_matching import is_within
 
 
-def pending(site: Site, known: Sequence[Identity]) -> list[Json]:
-    """Return the moves whose new certificates this site has not seen. Keys: site, before, after."""
+def pending(site: Site, known: Sequence[Identity]) -> list[MoveRow]:
+    """Return the moves whose new certificates this site has not seen."""
     moves = {move.name: move for move in site.catalog.of_kind(SiteMove)}
     found = ((identity, moves.get(move_name(identity.site))) for identity in known)
     return [_row(identity, move) for identity, move in found if move is not None and is_pending(move, identity.claims)]
 
 
-def _row(identity: Identity, move: SiteMove) -> Json:
-    places = {"before": identity.claims, "after": moved(identity.claims, move)}
-    return {"site": identity.site.hex()} | {
-        when: {key: getattr(claims, key) for key in PLACE} for when, claims in places.items()
-    }
+def _row(identity: Identity, move: SiteMove) -> MoveRow:
+    claims = identity.claims
+    return MoveRow(site=identity.site.hex(), before=_place(claims), after=_place(moved(claims, move)))
 
 
-async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any]) -> Json:
-    """Plan a move. Keys: as of ``pending``; notes, deletes and waits_for (sentences); bodies to sign (base64).
+def _place(claims: Claims) -> Place:
+    return Place(name=claims.name, region=claims.region, tier=claims.tier, jurisdiction=claims.jurisdiction)
+
+
+async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any]) -> MovePlan:
+    """Plan a move.
 
     Raises:
         UsageError, NotFound: there is no such site, or the name or place cannot be used.
@@ -56,8 +58,16 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
     site, target = core.site, _find(known, wanted.get("site", ""))
     before, move = target.claims, _draft(site, target, wanted)
     after = moved(before, move)
-    result = _row(target, move) | {"notes": [], "deletes": [], "waits_for": [], "bodies": []}
-    result["notes"] += [
+    result = MovePlan(
+        site=target.site.hex(),
+        before=_place(before),
+        after=_place(after),
+        notes=[],
+        deletes=[],
+        waits_for=[],
+        bodies=[],
+    )
+    result.notes += [
         f"its former name {name} goes on selecting it, as used by {', '.join(_users_of(site, name))}"
         if name in after.aliases
         else f"no resource selects it as {name}, so that name becomes free"
@@ -66,22 +76,23 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
     ]
     waiting = pending(site, [target])
     if replace(after, moves=before.moves) == before:
-        result["notes"] += ["an earlier move still waits; --cancel withdraws it"] * len(waiting)
+        result.notes += ["an earlier move still waits; --cancel withdraws it"] * len(waiting)
         return result
     if after.name != before.name and (clash := name_clash(move, known, site.catalog.of_kind(SiteMove))):
         raise UsageError(f"the name {after.name} is taken", why=clash, mend="choose another name")
     is_forced = wanted.get("force", False)
     gained, lost = _model_notes(site, known, target, after, is_forced=is_forced)
-    result["notes"] += [
-        *(f"this replaces the waiting move to {', '.join(row['after'].values())}" for row in waiting),
+    result.notes += [
+        *(f"this replaces the waiting move to {', '.join(row.after.values())}" for row in waiting),
         *gained,
         *lost.values(),
         *await _holding_notes(core, target, Change("move", tuple(lost)), is_forced=is_forced),
         *_settings_notes(site, before, after),
         *([what_stays(after.jurisdiction)] if is_crossed(before, after) else []),
     ]
-    told = await _ask(core, before, after, is_urgent=move.is_urgent)
-    return result | told | {"bodies": [base64.b64encode(BODIES.pack(move)).decode()]}
+    result.deletes, result.waits_for = await _ask(core, before, after, is_urgent=move.is_urgent)
+    result.bodies = [base64.b64encode(BODIES.pack(move)).decode()]
+    return result
 
 
 def _find(known: Sequence[Identity], name: str) -> Identity:
@@ -151,13 +162,13 @@ def _model_notes(
 
 async def _holding_notes(core: Core, target: Identity, change: Change, *, is_forced: bool) -> list[str]:
     holdings = await core.holdings.of(target.site, change)
-    if not is_forced and (reasons := [row["text"] for row in holdings if row["action"] == "refuse"]):
+    if not is_forced and (reasons := [row.text for row in holdings if row.action == "refuse"]):
         raise Refused(
             f"work at {target.claims.name} would stop after the move",
             why=". Also: ".join(reasons),
             mend="let the deployments select its new place first, or add --force",
         )
-    return [row["text"] for row in holdings if change.lost_models or row["action"] != "unknown"]
+    return [row.text for row in holdings if change.lost_models or row.action != "unknown"]
 
 
 def _settings_notes(site: Site, before: Claims, after: Claims) -> Iterator[str]:
@@ -168,25 +179,25 @@ def _settings_notes(site: Site, before: Claims, after: Claims) -> Iterator[str]:
             yield f"settings.{body.name} {'begins' if will else 'ceases'} to apply to it{condition}"
 
 
-async def _ask(core: Core, before: Claims, after: Claims, *, is_urgent: bool) -> Json:
+async def _ask(core: Core, before: Claims, after: Claims, *, is_urgent: bool) -> tuple[list[str], list[str]]:
     """Return ``deletes`` and ``waits_for`` as the site tells them, or as far as the catalog does if it is off."""
     place = after.jurisdiction
     arguments: MoveWanted = {"region": after.region, "jurisdiction": place, "now": is_urgent}
     try:
         told = await core.questions.ask(before.name, SITE_MOVE, arguments)
     except (Unreachable, NotFound):
-        known = {"waits_for": ["it does not respond now"]}
+        deletes, waits_for = [], ["it does not respond now"]
         if is_crossed(before, after):
-            known["waits_for"].append(f"it must consent, and have no dataset or source that may not be in {place}")
-            known["deletes"] = [
+            waits_for.append(f"it must consent, and have no dataset or source that may not be in {place}")
+            deletes = [
                 f"model {name}, if it has that"
                 for name, version in forbidden_versions(core.site, place).items()
                 if is_within(before.jurisdiction, version.residency, core.site.trust.groups)
             ] + [f"any samples, events, logs and files of jobs that may not be in {place}; only it can list them"]
-        return known
+        return deletes, waits_for
     except Refused as error:
         mend = "upgrade it first" if isinstance(error, TooOld) else ""
         raise Refused(f"{before.name} cannot be renamed or moved", why=error.why, mend=mend) from None
-    if told["moves"] > before.moves:
+    if told.moves > before.moves:
         raise Busy(f"{before.name} has just moved, and its new certificate is not known here yet", mend="try again")
-    return {"deletes": list(told.get("deletes", ())), "waits_for": list(told["waits_for"])}
+    return list(told.deletes), list(told.waits_for)

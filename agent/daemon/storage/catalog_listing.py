@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.logins import LOGIN
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.store_queries import read_rows
@@ -15,6 +15,7 @@ from agent.logic.catalog.catalog import Catalog
 from agent.logic.catalog.history import TABLE
 from agent.logic.identity.publishers import names_by_key
 from agent.logic.site.mesh.removed_keys import RemovedKeys
+from agent.wire.answers.catalog import DocumentHistory, DocumentRow, Documents
 from agent.wire.catalog_documents import Document, Key
 from agent.wire.documents.applied_file import FILE
 from agent.wire.documents.kinds import FILE_KINDS, KINDS, key_of
@@ -34,21 +35,24 @@ class AdminCatalog:
     def __init__(self, catalog: Catalog, store: Store, admin_names: Callable[[], Mapping[bytes, str]] = dict) -> None:
         self._catalog, self._store, self._admin_names = catalog, store, admin_names
 
-    def _named_rows(self, documents: Iterable[tuple[Key, Document]]) -> list[Json]:
+    def _named_rows(self, documents: Iterable[tuple[Key, Document]]) -> list[DocumentRow]:
         names = {**names_by_key(self._catalog), **self._admin_names()}
-        return [
-            _row(key, document) | ({"author_name": name} if (name := names.get(document.author)) else {})
-            for key, document in documents
-        ]
+        rows = []
+        for key, document in documents:
+            row = _row(key, document)
+            if name := names.get(document.author):
+                row.author_name = name
+            rows.append(row)
+        return rows
 
-    def documents(self, kind: str, name: str) -> list[Json]:
+    def documents(self, kind: str, name: str) -> list[DocumentRow]:
         """The newest document of each key; empty texts match all."""
         keyed = ((key_of(entry.body), entry.document) for entry in self._catalog)
         return self._named_rows(
             (key, document) for key, document in keyed if kind in ("", key.kind) and name in ("", key.name)
         )
 
-    async def history(self, key: Key) -> list[Json]:
+    async def history(self, key: Key) -> list[DocumentRow]:
         """Former versions of the document that this site knows, newest first.
 
         Raises:
@@ -70,12 +74,12 @@ class AdminCatalog:
             kind = request.query.get("kind", "")
             _check_kind(kind, "", *KINDS)
             rows = self.documents(kind, request.query.get("name", ""))
-            return answer({"documents": [row for row in rows if _may_read(row["kind"])]})
+            return answer(Documents(documents=[row for row in rows if _may_read(row.kind)]))
 
         async def history(request: web.Request) -> web.Response:
             kind, name = request.query.get("kind", ""), request.query.get("name", "")
             _check_kind(kind, *KINDS)
-            return answer({"history": await self.history(Key(kind, name))})
+            return answer(DocumentHistory(history=await self.history(Key(kind, name))))
 
         return [
             LoginRoute("viewer", web.get("/1/documents", show)),
@@ -88,21 +92,21 @@ def orphan_routes(removed: RemovedKeys) -> list[web.RouteDef]:
 
     async def show(_: web.Request) -> web.Response:
         found = (*removed.orphans, *((entry.document, entry.body) for entry in removed.without_signer()))
-        return answer({"documents": [_row(key_of(body), document) for document, body in found]})
+        return answer(Documents(documents=[_row(key_of(body), document) for document, body in found]))
 
     return [LoginRoute("admin", web.get("/1/documents/orphans", show))]
 
 
-def _row(key: Key, document: Document) -> Json:
-    return {
-        "kind": key.kind,
-        "name": key.name,
-        "wall_ms": document.stamp.wall_ms,
-        "count": document.stamp.count,
-        "author": document.author.hex(),
-        "body": base64.b64encode(document.body).decode(),
-        "signature": document.signature.hex(),
-    }
+def _row(key: Key, document: Document) -> DocumentRow:
+    return DocumentRow(
+        kind=key.kind,
+        name=key.name,
+        wall_ms=document.stamp.wall_ms,
+        count=document.stamp.count,
+        author=document.author.hex(),
+        body=base64.b64encode(document.body).decode(),
+        signature=document.signature.hex(),
+    )
 
 
 def _may_read(kind: str) -> bool:

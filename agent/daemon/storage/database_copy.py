@@ -11,6 +11,7 @@ from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.database.store import Store
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, StoreFault
+from agent.wire.answers.blobs import DatabaseCopy
 
 
 class AdminDatabase:
@@ -52,6 +53,6 @@ class AdminDatabase:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def copy(_: web.Request) -> web.Response:
-            return answer({"file": str(await self.copy())})
+            return answer(DatabaseCopy(file=str(await self.copy())))
 
         return [web.post("/1/database/copy", copy)]

@@ -5,7 +5,6 @@ from random import SystemRandom
 
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import no_data
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.storage.blob_maintenance import AdminBlobs
@@ -14,6 +13,7 @@ from agent.daemon.storage.catalog_listing import AdminCatalog, orphan_routes
 from agent.daemon.storage.database_copy import AdminDatabase
 from agent.drivers.database.audit_log import AuditLog
 from agent.logic.site.long_site_lists import unread
+from agent.wire.answers.status import StoreStatus
 
 
 def wire_storage(core: Core, audit: AuditLog) -> Feature:
@@ -26,8 +26,8 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
         blobs.room.bytes_max = settings.storage.blob_bytes_max
         blobs.room.reserve_bytes = settings.storage.blob_reserve_bytes
 
-    async def status() -> Json:
-        return {"store": _store_troubles(core)}
+    async def status() -> StoreStatus:
+        return StoreStatus(store=_store_troubles(core))
 
     return Feature(
         routes=[

@@ -13,7 +13,7 @@ from typing import Any, Protocol, assert_never
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.trust.join_server import JoinServer
 from agent.drivers.mesh.certificate_renewal_client import RenewalCalls
@@ -62,6 +62,7 @@ from agent.logic.identity.trust_log import TrustLog
 from agent.logic.membership.member_addresses import callable_endpoints, is_hidden
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import Recertified, TrustFetched
+from agent.wire.answers.status import Certificate
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.membership_records import STATEMENTS, Endpoint, SiteRecord
 from agent.wire.mesh_calls import Introduction
@@ -384,12 +385,12 @@ class CertificateRenewal:
         return [Referral(issuer.site, issuer.endpoint) for issuer in issuers[:REFERRALS_MAX] if issuer.site is not None]
 
     # --- for the operator ------------------------------------------------------------------------
-    async def renew_for_admin(self, _: Mapping[str, Any], by: str) -> Json:
+    async def renew_for_admin(self, _: Mapping[str, Any], by: str) -> Certificate:
         """Answer the question ``renew``, as ``POST /1/renew`` does."""
         _log.info("a renewal of the certificate is requested by %s", by)
         return await self.renew(ASKED_TIMEOUT_S)
 
-    async def renew(self, timeout_s: float | None = None) -> Json:
+    async def renew(self, timeout_s: float | None = None) -> Certificate:
         """Try every candidate once, now.
 
         Raises:
@@ -415,16 +416,16 @@ class CertificateRenewal:
             )
         return self.summary()
 
-    def summary(self) -> Json:
+    def summary(self) -> Certificate:
         """For ``atoll status``."""
         identity, plan = self.keys.identity, self._plan
-        return {
-            "expires_at": identity.not_after.timestamp(),
-            "begins_at": identity.not_before.timestamp(),
-            "renew_at": plan.due_at if plan is not None else identity.renew_at().timestamp(),
-            "renewed_by": self.renewed_by,
-            "problem": self.problem(),
-        }
+        return Certificate(
+            expires_at=identity.not_after.timestamp(),
+            begins_at=identity.not_before.timestamp(),
+            renew_at=plan.due_at if plan is not None else identity.renew_at().timestamp(),
+            renewed_by=self.renewed_by,
+            problem=self.problem(),
+        )
 
     def problem(self) -> str:
         """What is wrong with the certificate; empty if nothing."""

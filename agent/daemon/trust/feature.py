@@ -7,7 +7,6 @@ from random import SystemRandom
 
 from agent.config.proxy_settings import proxy_of
 from agent.daemon.api.derived import answer_with, no_data
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check, Finding
@@ -24,6 +23,7 @@ from agent.drivers.mesh.server import MeshServer
 from agent.drivers.system.clock import wall_s
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.expired_certificate_instructions import join_commands
+from agent.wire.answers.status import TrustStatus
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.mesh_calls import Introduction
 from agent.wire.questions import NAMESAKES, RENEW, SYNC_CERTIFICATES, TOKEN
@@ -86,8 +86,8 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
     def certificate_checks() -> Iterator[Finding]:
         return renewing.checks(site.swim.members())
 
-    async def status() -> Json:
-        return {"certificate": renewing.summary(), "trust": admin.summary()}
+    async def status() -> TrustStatus:
+        return TrustStatus(certificate=renewing.summary(), trust=admin.summary())
 
     return TrustFeature(
         holdings=dependent_sites(site),

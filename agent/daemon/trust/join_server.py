@@ -13,11 +13,11 @@ import os
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, TypeVar
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.remote_admin import require_key_to_replace
 from agent.daemon.core.store_queries import read_rows
@@ -47,6 +47,7 @@ from agent.logic.identity.replaced_identities import predecessors
 from agent.logic.identity.site_moves import alias_in_use, with_former_names
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.site.site import Site
+from agent.wire.answers.trust import CreatedToken, CreatedTokens
 from agent.wire.documents.site_move import SiteMove
 from agent.wire.membership_records import Closed, SiteRecord
 from agent.wire.mesh_calls import Introduction
@@ -58,6 +59,8 @@ REQUEST_BYTES_MAX = 4096
 NAMED_MAX = 3
 """Issuers that a message suggests."""
 TOKEN_TTL_S = (60.0, 604_800.0)
+
+Created = TypeVar("Created", CreatedToken, CreatedTokens)
 
 _log = logging.getLogger("atoll.joining")
 
@@ -356,21 +359,21 @@ class JoinServer:
             )
         await self._store.commit(old)
 
-    async def token_for_admin(self, arguments: Mapping[str, Any], by: str) -> Json:
+    async def token_for_admin(self, arguments: Mapping[str, Any], by: str) -> CreatedToken:
         """Answer the question ``token``, as ``POST /1/tokens`` does."""
         wanted = _token_request(arguments)
         if self.sites_named(wanted.name):
             require_key_to_replace()
         token = await self.create_token(wanted)
         _log.info("a join token for %s was created by %s", wanted.name, by)
-        return _with_warning({"token": token}, self.warning())
+        return _with_warning(CreatedToken(token=token), self.warning())
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def create(request: web.Request) -> web.Response:
             token = await self.create_token(_token_request(await read_object(request)))
-            return answer(_with_warning({"token": token}, self.warning()))
+            return answer(_with_warning(CreatedToken(token=token), self.warning()))
 
         async def create_many(request: web.Request) -> web.Response:
             sites = (await read_object(request, ("sites",))).get("sites")
@@ -379,7 +382,7 @@ class JoinServer:
             if len(sites) > TOKENS_MAX:
                 raise UsageError(f"{len(sites)} sites", why=f"an issuer keeps {TOKENS_MAX} tokens")
             tokens = await self.create_tokens([_token_request(site) for site in sites])
-            return answer(_with_warning({"tokens": tokens}, self.warning()))
+            return answer(_with_warning(CreatedTokens(tokens=tokens), self.warning()))
 
         return [
             LoginRoute("admin", web.post("/1/tokens", create)),
@@ -387,8 +390,10 @@ class JoinServer:
         ]
 
 
-def _with_warning(found: Json, warning: str) -> Json:
-    return found | ({"warning": warning} if warning else {})
+def _with_warning(created: Created, warning: str) -> Created:
+    if warning:
+        created.warning = warning
+    return created
 
 
 def living_records(site: Site) -> dict[SiteId, SiteRecord]:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from aiohttp import web
 
 from agent.daemon.api.http_server import read_base64_list
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Finding, Reader, problem_if
@@ -23,6 +23,16 @@ from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import read_entry
 from agent.logic.site.gateway_view import policies
 from agent.logic.site.site_events_and_effects import TrustSubmitted
+from agent.wire.answers.status import TrustSummary
+from agent.wire.answers.trust import (
+    CertifiedSite,
+    PackedIssuerRequest,
+    RootCertificate,
+    SubmittedEntries,
+    SubmittedEntry,
+    Trust,
+    TrustEntries,
+)
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Declined, IssuerKeyOffer, IssuerKeyWanted
 
@@ -48,14 +58,14 @@ class AdminTrust:
     expired: Callable[[], Sequence[tuple[Identity, Endpoint]]]
     """Sites that are off, and no longer members because their certificates have expired; they can still renew."""
 
-    def trust(self) -> Json:
+    def trust(self) -> Trust:
         """``report`` of the log."""
         from agent.daemon.trust.log_report import report  # noqa: PLC0415 - loaded on first use
 
         site = self.driver.site
         names: dict[bytes, str] = {}
         certified: dict[bytes, list[str]] = {}
-        sites: list[Json] = []
+        sites: list[CertifiedSite] = []
         members, expired = site.swim.members(), [lapsed for lapsed, _ in self.expired()]
         here = {site.me, *(key for key, member in members.items() if member.state == "alive")}
         listed = {site.me, *members, *(identity.site for identity in expired)}
@@ -64,21 +74,25 @@ class AdminTrust:
             if identity is not None:
                 name = names[identity.site] = identity.claims.name
                 certified.setdefault(identity.issuer, []).append(name)
-                row = {"id": identity.site.hex(), "name": name, "issuer": identity.issuer.hex()}
-                away = {} if identity.site in here else {"is_away": True}
-                sites.append({**row, "self": identity.site == site.me, **away})
+                row = CertifiedSite(
+                    id=identity.site.hex(), name=name, issuer=identity.issuer.hex(), self_=identity.site == site.me
+                )
+                if identity.site not in here:
+                    row.is_away = True
+                sites.append(row)
         for key in self.trust_log.revoked():
             if (gone := site.identities.known(SiteId(key))) is not None:
                 names[key] = gone.claims.name
         named = {key: sorted(site_names) for key, site_names in certified.items()}
-        found = report(self.trust_log, names, named, policies(site))
+        found = Trust.merge(report(self.trust_log, names, named, policies(site)))
         retired = {key.hex() for key in retired_issuers(site)}
-        found["issuers"] = [
-            issuer | {"is_retired": True} if issuer["id"] in retired else issuer for issuer in found["issuers"]
-        ]
+        for issuer in found.issuers:
+            if issuer.id in retired:
+                issuer.is_retired = True
         mine = self.issuing.issuer
-        own = "" if mine is None else mine.hex()
-        return {**found, "own_issuer": own, "sites": sorted(sites, key=lambda row: str(row["name"]))}
+        found.own_issuer = "" if mine is None else mine.hex()
+        found.sites = sorted(sites, key=lambda row: row.name)
+        return found
 
     def trust_entries(self) -> tuple[bytes, ...]:
         """Every entry known here, packed."""
@@ -117,16 +131,16 @@ class AdminTrust:
         raise Refused(f"{short(site)} does not offer an issuer key", why=said)
 
     # --- for status and doctor -------------------------------------------------------------------
-    def summary(self) -> Json:
+    def summary(self) -> TrustSummary:
         """For ``atoll status``."""
         log = self.trust_log
-        return {
-            "height": log.height,
-            "head": log.head.hex(),
-            "revoked": len(log.revoked()),
-            "forked_at": None if log.fork is None else log.fork.height,
-            "doubt": log.trouble,
-        }
+        return TrustSummary(
+            height=log.height,
+            head=log.head.hex(),
+            revoked=len(log.revoked()),
+            forked_at=None if log.fork is None else log.fork.height,
+            doubt=log.trouble,
+        )
 
     def checks(self) -> Iterator[Finding]:
         """Whether the trust log is sound, and still admits this site."""
@@ -168,16 +182,16 @@ class AdminTrust:
             return answer(self.trust())
 
         async def root_certificate(_: web.Request) -> web.Response:
-            return answer({"certificate": self.trust_log.root.hex()})
+            return answer(RootCertificate(certificate=self.trust_log.root.hex()))
 
         async def entries(_: web.Request) -> web.Response:
             found = self.trust_entries()
-            return answer({"entries": [base64.b64encode(entry).decode() for entry in found]})
+            return answer(TrustEntries(entries=[base64.b64encode(entry).decode() for entry in found]))
 
         async def submit(request: web.Request) -> web.Response:
             body = await read_object(request)
             reasons = await self.submit_trust(read_base64_list(body, "entries", ENTRIES_PER_REQUEST_MAX))
-            return answer({"results": [{"accepted": not why, "reason": why} for why in reasons]})
+            return answer(SubmittedEntries(results=[SubmittedEntry(accepted=not why, reason=why) for why in reasons]))
 
         async def issuer_request(request: web.Request) -> web.Response:
             given = (await read_object(request)).get("site", "")
@@ -190,7 +204,7 @@ class AdminTrust:
                 if len(site) != ID_BYTES:
                     raise UsageError("site: expected the 64 hex digits of a site's id")
             packed = await self.issuer_request(site)
-            return answer({"request": base64.b64encode(packed).decode()})
+            return answer(PackedIssuerRequest(request=base64.b64encode(packed).decode()))
 
         return [
             PageRoute("admin", web.get("/1/trust", show)),

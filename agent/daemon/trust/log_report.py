@@ -6,7 +6,6 @@ from typing import assert_never
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.daemon.api.json_bodies import Json
 from agent.foundation.ids import short
 from agent.logic.identity.admin_names import admin_title
 from agent.logic.identity.certificates import issuer_end, key_id
@@ -25,6 +24,7 @@ from agent.logic.identity.trust_log_entries import (
     TrustEntry,
     read_entry,
 )
+from agent.wire.answers.trust import BranchRow, ForkReport, IssuerRow, LogReport, RevokedKey, TrustEntryRow
 from agent.wire.catalog_documents import Policy
 from agent.wire.residency_matching import rules_digest
 
@@ -33,7 +33,7 @@ NAMES_SHOWN_MAX = 200
 
 def report(
     log: TrustLog, names: Mapping[bytes, str], certified: Mapping[bytes, Sequence[str]], policies: Sequence[Policy] = ()
-) -> Json:
+) -> LogReport:
     """The log as plain values.
 
     Args:
@@ -41,49 +41,45 @@ def report(
         names: of sites, by id.
         certified: the names of the sites whose present certificate an issuer signed, by its id.
         policies: the active policies of the catalog; ``law`` covers them.
-
-    Returns:
-        Keys: height, head, doubt (why it may be older than it was; empty is good), fork (None or
-        {height, branches [{number, first, tip, height, is_shown, entries}]}), issuers [{id, site,
-        name, expires_at, certified [name]}], admins [id], admin_names {id: name} (if any has a name),
-        revoked [{id, name, reason, kind}], jurisdictions, groups {name: [jurisdiction]}, law (digest of
-        both and of the policies, as audit entries have it), entries [{height, at, by, action, text}].
     """
     reasons = log.reasons()
     removed, revoked_names = _past(log)
     names = {**revoked_names, **names, **log.admin_names()}
     admin_names = {key.hex(): name for key, name in log.admin_names().items()}
-    return {
-        "height": log.height,
-        "head": log.head.hex(),
-        "doubt": log.trouble,
-        "fork": _fork(log, names),
-        "issuers": [
-            {
-                "id": key.hex(),
-                "site": holder.site.hex(),
-                "name": names.get(holder.site, ""),
-                "expires_at": issuer_end(holder.certificate, log.root).timestamp(),
-                "certified": list(certified.get(key, ()))[:NAMES_SHOWN_MAX],
-            }
+    found = LogReport(
+        height=log.height,
+        head=log.head.hex(),
+        doubt=log.trouble,
+        fork=_fork(log, names),
+        issuers=[
+            IssuerRow(
+                id=key.hex(),
+                site=holder.site.hex(),
+                name=names.get(holder.site, ""),
+                expires_at=issuer_end(holder.certificate, log.root).timestamp(),
+                certified=list(certified.get(key, ()))[:NAMES_SHOWN_MAX],
+            )
             for key, holder in sorted(log.holders().items())
         ],
-        "admins": sorted(key.hex() for key in log.admins()),
-        **({"admin_names": admin_names} if admin_names else {}),
-        "revoked": [
-            {
-                "id": key.hex(),
-                "name": names.get(key, ""),
-                "reason": reasons.get(key, ""),
-                "kind": "issuer" if key in removed else "site",
-            }
+        admins=sorted(key.hex() for key in log.admins()),
+        admin_names=admin_names,
+        revoked=[
+            RevokedKey(
+                id=key.hex(),
+                name=names.get(key, ""),
+                reason=reasons.get(key, ""),
+                kind="issuer" if key in removed else "site",
+            )
             for key in sorted(log.revoked())
         ],
-        "jurisdictions": list(log.jurisdictions),
-        "law": rules_digest(log.jurisdictions, log.groups, policies).hex(),
-        "groups": {group.name: list(group.members) for group in log.groups},
-        "entries": [_entry(entry, action, log, names) for entry, action in log.trunk_entries()],
-    }
+        jurisdictions=list(log.jurisdictions),
+        law=rules_digest(log.jurisdictions, log.groups, policies).hex(),
+        groups={group.name: list(group.members) for group in log.groups},
+        entries=[_entry(entry, action, log, names) for entry, action in log.trunk_entries()],
+    )
+    if not admin_names:
+        del found.admin_names
+    return found
 
 
 def _past(log: TrustLog) -> tuple[set[bytes], dict[bytes, str]]:
@@ -99,32 +95,32 @@ def _past(log: TrustLog) -> tuple[set[bytes], dict[bytes, str]]:
     return removed, revoked_names
 
 
-def _fork(log: TrustLog, names: Mapping[bytes, str]) -> Json | None:
+def _fork(log: TrustLog, names: Mapping[bytes, str]) -> ForkReport | None:
     if log.fork is None:
         return None
     branches = [
-        {
-            "number": number,
-            "first": branch.first.hex(),
-            "tip": branch.tip.hex(),
-            "height": branch.tip_height,
-            "is_shown": number == 1,
-            "entries": [_entry(*read_entry(data), log, names) for data in branch.entries],
-        }
+        BranchRow(
+            number=number,
+            first=branch.first.hex(),
+            tip=branch.tip.hex(),
+            height=branch.tip_height,
+            is_shown=number == 1,
+            entries=[_entry(*read_entry(data), log, names) for data in branch.entries],
+        )
         for number, branch in enumerate(log.fork.branches, start=1)
     ]
-    return {"height": log.fork.height, "branches": branches}
+    return ForkReport(height=log.fork.height, branches=branches)
 
 
-def _entry(entry: TrustEntry, action: Action, log: TrustLog, names: Mapping[bytes, str]) -> Json:
+def _entry(entry: TrustEntry, action: Action, log: TrustLog, names: Mapping[bytes, str]) -> TrustEntryRow:
     content = entry.content
-    return {
-        "height": content.height,
-        "at": content.at_ms / 1000,
-        "by": "root" if content.author == log.cluster else admin_title(content.author, names),
-        "action": type(action).__name__,
-        "text": _describe(action, names),
-    }
+    return TrustEntryRow(
+        height=content.height,
+        at=content.at_ms / 1000,
+        by="root" if content.author == log.cluster else admin_title(content.author, names),
+        action=type(action).__name__,
+        text=_describe(action, names),
+    )
 
 
 def _describe(action: Action, names: Mapping[bytes, str]) -> str:  # noqa: C901, PLR0911 - one case for each action

@@ -43,4 +43,4 @@ class Namesakes:
         """Answer the question ``namesakes``."""
         if not isinstance(name := arguments.get("name"), str):
             raise UsageError("name: expected the name of a site")
-        return {"passports": [pack(passport).hex() for _, passport in self.find(name)]}
+        return Passports(passports=[pack(passport).hex() for _, passport in self.find(name)])

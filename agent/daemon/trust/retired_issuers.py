@@ -34,7 +34,7 @@ async def sync_certificates(driver: Driver, _: Mapping[str, Any], by: str) -> Kn
     issuers = {SiteId(holder.site) for key, holder in site.trust.holders().items() if key not in retired}
     for issuer in sorted(issuers & running)[:SYNCS_MAX]:
         driver.feed(SyncRequested(issuer))
-    return {
-        "issuer": site.identity.issuer.hex(),
-        "members": dict(Counter(identity.issuer.hex() for identity in map(site.identities.get, running) if identity)),
-    }
+    return KnownIssuers(
+        issuer=site.identity.issuer.hex(),
+        members=dict(Counter(identity.issuer.hex() for identity in map(site.identities.get, running) if identity)),
+    )

@@ -8,13 +8,15 @@ from contextlib import suppress
 from aiohttp import web
 
 from agent.daemon.api.derived import no_data, open_to_members
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.sealed_notes import PATIENCE_S, SealedNotes
 from agent.daemon.core.site_names import name_of
 from agent.daemon.witnesses.note_keeping import NoteKeeping
 from agent.logic.serving.error_responses import END_THE_WAIT
+from agent.wire.answers.status import WitnessesStatus, WitnessWait
+from agent.wire.answers.witnesses import SkippedWait, Witnesses, WitnessRow
 
 _log = logging.getLogger("atoll.witnesses")
 
@@ -23,13 +25,13 @@ def wire_witnesses(core: Core) -> Feature:
     """Other features add their parts to ``core.notes``."""
     notes = core.notes
 
-    def describe() -> Json:
+    def describe() -> Witnesses:
         sites = {name_of(core.site, site): is_current for site, is_current in notes.witnesses().items()}
-        rows = [{"name": name, "is_current": sites[name]} for name in sorted(sites)]
-        return {"is_waiting": notes.is_waiting, "sites": rows}
+        rows = [WitnessRow(name=name, is_current=sites[name]) for name in sorted(sites)]
+        return Witnesses(is_waiting=notes.is_waiting, sites=rows)
 
-    async def status() -> Json:
-        return {"witnesses": {"is_waiting": notes.is_waiting}}
+    async def status() -> WitnessesStatus:
+        return WitnessesStatus(witnesses=WitnessWait(is_waiting=notes.is_waiting))
 
     async def show(_: web.Request) -> web.Response:
         return answer(describe())
@@ -38,7 +40,7 @@ def wire_witnesses(core: Core) -> Feature:
         if was_waiting := notes.is_waiting:
             _log.warning("the operator ends the wait: %s", notes.trouble())
             await notes.skip()
-        return answer({"was_waiting": was_waiting})
+        return answer(SkippedWait(was_waiting=was_waiting))
 
     return Feature(
         routes=[web.get("/1/witnesses", show), web.post("/1/witnesses/skip", skip)],

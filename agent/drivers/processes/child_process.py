@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
 
 from agent.drivers.processes.blocking_channel import pair
 from agent.drivers.processes.hang_detection import hang_of
@@ -25,6 +24,7 @@ from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.hang_criteria import IDLE_LOOKS, Liveness
+from agent.wire.answers.status import Process
 
 RESTART = Backoff(first_s=0.1, max_s=10.0)
 STEADY_S = 30.0
@@ -113,15 +113,11 @@ class ChildProcess:
         process = self._process
         return process.pid if process is not None and process.returncode is None else None
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Process:
         """Its row among the ``processes`` of ``atoll status``."""
-        return {
-            "name": self.name,
-            "pid": self.pid,
-            "state": self.state,
-            "restarts": self.restarts,
-            "rss_bytes": resident_bytes(self.pid),
-        }
+        return Process(
+            name=self.name, pid=self.pid, state=self.state, restarts=self.restarts, rss_bytes=resident_bytes(self.pid)
+        )
 
     def unsteady(self, now: float) -> str:
         """Why and when it ended recently; empty if it did not."""

@@ -11,6 +11,7 @@ import asyncio
 from agent.drivers.system.ticks import find_next_tick
 from agent.drivers.telemetry.histogram import Histogram
 from agent.drivers.telemetry.prometheus_format import metric_family
+from agent.wire.answers.status import LoopLag
 
 EVERY_S = 0.1
 """Ten wake-ups a second use a few hundredths of a percent of a core."""
@@ -59,14 +60,14 @@ class EventLoopLag:
         self._longest_s = max(self._longest_s, lag_s)
         self._delays.note(max(lag_s, 0.0))
 
-    def summary(self) -> dict[str, float]:
+    def summary(self) -> LoopLag:
         """Return values for ``atoll status``: samples, those over ``STALL_S``, and the longest in milliseconds."""
         counts = self._delays.counts
-        return {
-            "samples": sum(counts),
-            "over_50_ms": sum(counts[BUCKETS_S.index(STALL_S) + 1 :]),
-            "longest_ms": round(1000 * self._longest_s, 1),
-        }
+        return LoopLag(
+            samples=sum(counts),
+            over_50_ms=sum(counts[BUCKETS_S.index(STALL_S) + 1 :]),
+            longest_ms=round(1000 * self._longest_s, 1),
+        )
 
     def render(self) -> str:
         """Return the histogram in the Prometheus text format."""

@@ -34,6 +34,7 @@ from agent.drivers.system.state_files import read_state_file, replace_file, requ
 from agent.foundation.errors import AtollError, Corruption
 from agent.foundation.secret_redaction import HIDDEN, redacted
 from agent.logic.training.origin_policy import ANYONE, Recipient
+from agent.wire.answers.health import LogRecord
 from agent.wire.origin import RESTRICTIONS_MAX, UNKNOWN, Origin
 
 FILE_BYTES_MAX = 2 << 20
@@ -169,7 +170,7 @@ def read_recent(
     bytes_max: int = 1 << 30,
     recipient: Recipient = ANYONE,
     origins: Sequence[Origin] = (),
-) -> tuple[list[dict[str, Any]], str]:
+) -> tuple[list[LogRecord], str]:
     """Return the latest records, oldest first, and a mark; pass it as ``after`` to read only newer ones next time.
 
     Args:
@@ -197,7 +198,7 @@ def read_recent(
             end = data.rfind(b"\n") + 1
             lines.extend(data[:end].splitlines())
             mark = f"{number}:{start + end}"
-    found: list[dict[str, Any]] = []
+    found: list[LogRecord] = []
     while lines and len(found) < min(records_max, READ_MAX):
         line = lines.pop()
         bytes_max -= len(line) + 1
@@ -215,7 +216,7 @@ def read_recent(
                 record["text"] = HIDDEN  # an earlier release has written it
             is_figure = _is_about_input(record) or record.get("name") == "atoll.alerts"
             if record["at"] >= since and (record["at"] > closed_until or not is_figure):
-                found.append(record)
+                found.append(LogRecord.read(record))
     return found[::-1], mark
 
 

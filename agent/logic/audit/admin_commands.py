@@ -1,9 +1,10 @@
 """Audit entries that name who has changed this site from another one, in its web UI, or over a login."""
 
-from typing import Any, Final
+from typing import Final
 
 from agent.foundation.ids import SiteId
 from agent.logic.audit.hash_chain import AuditEntry, Decision
+from agent.wire.answers.audit import CommandRow
 
 _ORDERED_BY: Final = "ordered by "
 _MOVE: Final = "move: "
@@ -31,11 +32,11 @@ def recovery_decision(job: str, round_: int, site: SiteId) -> Decision:
     return command_decision(f"recover job {job} at round {round_}", "this site", site)
 
 
-def command_in(entry: AuditEntry) -> dict[str, Any] | None:
-    """Return at (Unix time), command, by and site of such an entry; None for other entries."""
+def command_in(entry: AuditEntry) -> CommandRow | None:
+    """Describe such an entry; None for other entries."""
     one = entry.decision
     if one.kind != "other" or not one.detail.startswith(_ORDERED_BY):
         return None
     by = one.detail.removeprefix(_ORDERED_BY)
     sender = "" if one.subject.startswith((_MOVE, _LOGIN)) else one.name
-    return {"at": entry.at_ms / 1000, "command": one.subject, "by": by, "site": sender}
+    return CommandRow(at=entry.at_ms / 1000, command=one.subject, by=by, site=sender)

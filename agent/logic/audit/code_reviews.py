@@ -1,10 +1,11 @@
 """Audit entries that name the reviewers by whose signatures code may run at this site."""
 
 import re
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from agent.foundation.ids import SiteId
 from agent.logic.audit.hash_chain import AuditEntry, Decision
+from agent.wire.answers.audit import ReviewRow
 
 _DETAIL = re.compile(r"code (no longer )?approved by reviewer (\S+) with key ([0-9a-f]{64})")
 
@@ -24,16 +25,10 @@ def decision_about(one: Signature, site: SiteId, *, is_approved: bool) -> Decisi
     return Decision("other", one.digest, site, (), 0, detail)
 
 
-def review_in(entry: AuditEntry) -> dict[str, Any] | None:
-    """Return at (Unix time), digest, approved, reviewer and key of such an entry; None for other entries."""
+def review_in(entry: AuditEntry) -> ReviewRow | None:
+    """Describe such an entry; None for other entries."""
     one = entry.decision
     found = _DETAIL.fullmatch(one.detail) if one.kind == "other" else None
     if found is None:
         return None
-    return {
-        "at": entry.at_ms / 1000,
-        "digest": one.subject,
-        "approved": not found[1],
-        "reviewer": found[2],
-        "key": found[3],
-    }
+    return ReviewRow(at=entry.at_ms / 1000, digest=one.subject, approved=not found[1], reviewer=found[2], key=found[3])

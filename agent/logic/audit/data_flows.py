@@ -7,7 +7,7 @@ to, when it left, and what came of it.
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from agent.foundation.countries import folded
 from agent.foundation.ids import SiteId, short
@@ -17,6 +17,7 @@ from agent.logic.audit.egress_report import ANSWERED, Receiver, Sum, is_within
 from agent.logic.audit.hash_chain import AuditEntry, Decision
 from agent.logic.audit.refusals import refusal_in
 from agent.logic.audit.relayed_traffic import OTHER_LABELS, RelayedTraffic, is_carried
+from agent.wire.answers.audit import FlowRow, FlowSums, ReasonRow
 from agent.wire.residency_matching import Group, allowing
 
 FLOWS_MAX: Final = 3000
@@ -146,37 +147,32 @@ class DataFlows:
         reason.count += count
         reason.last_ms = max(reason.last_ms, entry.at_ms)
 
-    def as_json(self, receiver: Callable[[SiteId], Receiver | None], groups: tuple[Group, ...]) -> dict[str, Any]:
+    def as_json(self, receiver: Callable[[SiteId], Receiver | None], groups: tuple[Group, ...]) -> FlowSums:
         """Return the sums.
 
         Args:
             receiver: what is known of a site now, for entries of older versions.
             groups: groups of jurisdictions, for the same entries.
-
-        Returns:
-            Keys: flows [{kind, what, label, site, jurisdiction, is_within, entries, bytes, answered, bytes_back}],
-            refused and failed [{what, who, why, count, last_at}], and for the plot: since (its start, Unix time; None
-            without entries), bin_s, bytes_by_bin and refused_by_bin.
         """
         last = max((*self._bytes, *self._refused), default=0)
         count = max(BINS, last + 1)
-        return {
-            "flows": [_row(flow, total, receiver, groups) for flow, total in self._flows.items()],
-            "refused": self._reason_rows(is_refused=True),
-            "failed": self._reason_rows(is_refused=False),
-            "since": self._since_s,
-            "bin_s": self._bin_s,
-            "bytes_by_bin": [self._bytes[number] for number in range(count)],
-            "refused_by_bin": [self._refused[number] for number in range(count)],
-        }
+        return FlowSums(
+            flows=[_row(flow, total, receiver, groups) for flow, total in self._flows.items()],
+            refused=self._reason_rows(is_refused=True),
+            failed=self._reason_rows(is_refused=False),
+            since=self._since_s,
+            bin_s=self._bin_s,
+            bytes_by_bin=[self._bytes[number] for number in range(count)],
+            refused_by_bin=[self._refused[number] for number in range(count)],
+        )
 
-    def _reason_rows(self, *, is_refused: bool) -> list[dict[str, Any]]:
+    def _reason_rows(self, *, is_refused: bool) -> list[ReasonRow]:
         found = [
-            {"what": what, "who": who, "why": why, "count": reason.count, "last_at": reason.last_ms / 1000}
+            ReasonRow(what=what, who=who, why=why, count=reason.count, last_at=reason.last_ms / 1000)
             for (refused, what, who, why), reason in self._reasons.items()
             if refused == is_refused
         ]
-        return sorted(found, key=lambda row: -row["last_at"])
+        return sorted(found, key=lambda row: -row.last_at)
 
 
 def _what(one: Decision) -> str:
@@ -184,24 +180,22 @@ def _what(one: Decision) -> str:
     return OTHERS if is_carried(one) else one.detail.partition(" trace ")[0]
 
 
-def _row(
-    flow: _Flow, total: Sum, receiver: Callable[[SiteId], Receiver | None], groups: tuple[Group, ...]
-) -> dict[str, Any]:
+def _row(flow: _Flow, total: Sum, receiver: Callable[[SiteId], Receiver | None], groups: tuple[Group, ...]) -> FlowRow:
     name, place, allowed_by = flow.name, flow.place, flow.allowed_by
     # Where several labels are added up, only entries that name the place can be judged.
     is_one_label = flow.label != OTHER_LABELS
     if not place and is_one_label and (known := receiver(flow.receiver)) is not None:
         name, place = known.name, folded(known.jurisdiction)
         allowed_by = allowing(known.jurisdiction, flow.label, groups)
-    return {
-        "kind": flow.kind,
-        "what": flow.what,
-        "label": list(flow.label),
-        "site": name or short(flow.receiver),
-        "jurisdiction": place,
-        "is_within": is_within(flow.label, place, allowed_by),
-        "entries": total.entries,
-        "bytes": total.bytes,
-        "answered": total.answered,
-        "bytes_back": total.bytes_back,
-    }
+    return FlowRow(
+        kind=flow.kind,
+        what=flow.what,
+        label=list(flow.label),
+        site=name or short(flow.receiver),
+        jurisdiction=place,
+        is_within=is_within(flow.label, place, allowed_by),
+        entries=total.entries,
+        bytes=total.bytes,
+        answered=total.answered,
+        bytes_back=total.bytes_back,
+    )

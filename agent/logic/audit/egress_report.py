@@ -9,7 +9,7 @@ certificate, if there is one.
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from agent.foundation.countries import folded
 from agent.foundation.errors import Refused
@@ -22,6 +22,7 @@ from agent.logic.audit.refusals import refusal_in
 from agent.logic.audit.relayed_traffic import RelayedTraffic, is_carried
 from agent.logic.audit.sample_access import AccessReport
 from agent.logic.audit.sink_batches import EVENTS_OF
+from agent.wire.answers.audit import CommandRow, ReviewRow
 from agent.wire.residency_matching import Group, allowing
 
 LINES_MAX: Final = 100_000
@@ -106,9 +107,9 @@ class EgressReport:
         self._jurisdiction = jurisdiction
         self._sums: dict[_Key, Sum] = {}
         self.relayed = RelayedTraffic()
-        self.reviews: deque[dict[str, Any]] = deque(maxlen=LINES_MAX)
+        self.reviews: deque[ReviewRow] = deque(maxlen=LINES_MAX)
         """The latest entries about reviewers, as ``review_in`` returns them."""
-        self.commands: deque[dict[str, Any]] = deque(maxlen=LINES_MAX)
+        self.commands: deque[CommandRow] = deque(maxlen=LINES_MAX)
         """Likewise those of ``command_in``."""
         self.access = AccessReport()
 

@@ -21,6 +21,7 @@ from agent.logic.audit.hash_chain import Head, Verifier
 from agent.logic.audit.relayed_traffic import RelayedTraffic
 from agent.logic.audit.witnesses import check_receipt
 from agent.logic.identity.certificates import Identity, cluster_id, read_passport
+from agent.wire.answers.audit import RelayedRow
 from agent.wire.audit_witness_messages import Receipt
 from agent.wire.membership_records import Passport
 from agent.wire.messagepack_codec import unpack
@@ -52,7 +53,7 @@ class VerifiedExport:
     findings: tuple[str, ...]
     """What is wrong; empty if nothing was changed, removed or added."""
     witnesses: tuple[VerifiedReceipt, ...]
-    relayed: list[dict[str, Any]]
+    relayed: list[RelayedRow]
     """See ``RelayedTraffic.rows``; empty if there are findings, because the sums would prove nothing."""
 
 

@@ -5,11 +5,12 @@ the kind ``other``, because earlier releases cannot verify a log with a kind tha
 """
 
 import re
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from agent.foundation.countries import folded
 from agent.foundation.ids import SiteId, short
 from agent.logic.audit.hash_chain import Decision
+from agent.wire.answers.audit import RelayedRow
 
 ROWS_MAX: Final = 3000
 """Distinct rows, under a megabyte of JSON; further ones are added up by relay and jurisdictions."""
@@ -71,26 +72,24 @@ class RelayedTraffic:
         entries, size, unmeasured = self._sums.get(row, (0, 0, 0))
         self._sums[row] = entries + 1, size + one.bytes, unmeasured + bool(found and found[3])
 
-    def rows(self, name: str, jurisdiction: str) -> list[dict[str, Any]]:
-        """Return the sums; the arguments describe the site whose log it is.
-
-        Returns:
-            Keys of each: kind (``forward`` or ``blob``: the site is the sender; ``carried``: it is the relay), relay,
-            relay_jurisdiction, sender, sender_jurisdiction, name and jurisdiction (of the receiver), label [str],
-            entries (for ``carried``: connections), bytes, unmeasured (connections whose bytes are not known).
-        """
+    def rows(self, name: str, jurisdiction: str) -> list[RelayedRow]:
+        """Return the sums; the arguments describe the site whose log it is."""
         found = []
         for row, (entries, size, unmeasured) in sorted(self._sums.items()):
-            role = "relay" if row.kind == CARRIED else "sender"
+            is_relay = row.kind == CARRIED
             found.append(
-                {
-                    **row._asdict(),
-                    role: name,
-                    f"{role}_jurisdiction": folded(jurisdiction),
-                    "label": list(row.label),
-                    "entries": entries,
-                    "bytes": size,
-                    "unmeasured": unmeasured,
-                }
+                RelayedRow(
+                    kind=row.kind,
+                    relay=name if is_relay else row.relay,
+                    relay_jurisdiction=folded(jurisdiction) if is_relay else row.relay_jurisdiction,
+                    sender=row.sender if is_relay else name,
+                    sender_jurisdiction=row.sender_jurisdiction if is_relay else folded(jurisdiction),
+                    name=row.name,
+                    jurisdiction=row.jurisdiction,
+                    label=list(row.label),
+                    entries=entries,
+                    bytes=size,
+                    unmeasured=unmeasured,
+                )
             )
         return found

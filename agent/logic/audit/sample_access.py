@@ -5,11 +5,12 @@ The entries have the form of admins' commands, so that older releases do not cou
 """
 
 import re
-from typing import Any, Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 from agent.foundation.ids import SiteId
 from agent.logic.audit.admin_commands import command_decision, command_in
 from agent.logic.audit.hash_chain import AuditEntry, Decision
+from agent.wire.answers.audit import AccessRow
 
 Action: TypeAlias = Literal[
     "viewed", "searched", "labelled", "exported", "backed up", "forgot", "released", "drew", "accepted", "declined"
@@ -42,26 +43,28 @@ class AccessReport:
     """Has a row for each erasure and verdict, and one for all other entries of a day, person, action and data set."""
 
     def __init__(self) -> None:
-        self.rows: dict[object, dict[str, Any]] = {}
+        self.rows: dict[object, AccessRow] = {}
 
     def add(self, entry: AuditEntry) -> bool:
         """Count an entry if it is about samples, and return whether it is."""
         command = command_in(entry)
         if not command:
             return False
-        subject = _SUBJECT.fullmatch(command["command"])
+        subject = _SUBJECT.fullmatch(command.command)
         if not subject:
             return False
         dataset, action, detail = subject.groups("")
 
         day = entry.at_ms // _DAY_MS
         is_alone = action in ("forgot", "accepted", "declined")
-        key = entry.sequence if is_alone else (day, command["by"], action, dataset)
-        new_row = {"at": command["at"], "by": command["by"], "action": action, "dataset": dataset, "entries": 0}
+        key = entry.sequence if is_alone else (day, command.by, action, dataset)
+        new_row = AccessRow(
+            at=command.at, by=command.by, action=action, dataset=dataset, entries=0, last_at=command.at, detail=detail
+        )
         row = self.rows.setdefault(key, new_row)
-        row["entries"] += 1
-        row["last_at"] = command["at"]
-        row["detail"] = detail if row["entries"] == 1 else ""
+        row.entries += 1
+        row.last_at = command.at
+        row.detail = detail if row.entries == 1 else ""
         if action == "forgot":
             self._follow_erasure(row, detail)
         if len(self.rows) > ROWS_MAX:
@@ -69,15 +72,15 @@ class AccessReport:
             del self.rows[oldest]
         return True
 
-    def _follow_erasure(self, row: dict[str, Any], detail: str) -> None:
+    def _follow_erasure(self, row: AccessRow, detail: str) -> None:
         """Name the erasure of which the row is a step. The last step marks all of its rows as completed."""
         step = _ERASURE.fullmatch(detail)
         if not step:
             return
         erasure_id, outcome = step.groups()
-        row["erasure"] = erasure_id
-        row["completed_at"] = None
+        row.erasure = erasure_id
+        row.completed_at = None
         if outcome == COMPLETED:
             for other in self.rows.values():
-                if other.get("erasure") == erasure_id:
-                    other["completed_at"] = row["at"]
+                if other.erasure == erasure_id:
+                    other.completed_at = row.at

@@ -3,11 +3,12 @@
 Rule: every entry with another receiver than the site itself is in exactly one row, also if its content is not known.
 """
 
-from typing import Any, Final
+from typing import Final
 
 from agent.foundation.countries import folded
 from agent.foundation.ids import SiteId, short
 from agent.logic.audit.hash_chain import AuditEntry, Decision
+from agent.wire.answers.audit import SentRow
 
 ROWS_MAX: Final = 10_000
 """About 3 MB of JSON. Further jobs and models share rows without a name."""
@@ -30,7 +31,7 @@ class SentContents:
     """Adds up entries by content and receiver."""
 
     def __init__(self) -> None:
-        self._rows: dict[tuple[SiteId, str, str, str, str], dict[str, Any]] = {}
+        self._rows: dict[tuple[SiteId, str, str, str, str], SentRow] = {}
 
     def add(self, entry: AuditEntry, kind: str) -> None:
         """Count an entry that ``EgressReport`` lists as ``kind``."""
@@ -42,24 +43,29 @@ class SentContents:
         key = (*receiver, content, owner)
         if key not in self._rows and len(self._rows) >= ROWS_MAX:
             key = (*receiver, content, "")
-        row = self._rows.setdefault(key, {"entries": 0, "bytes": 0, "first_at": at})
-        row["entries"] += 1
-        row["bytes"] += decision.bytes
-        row["last_at"] = at
+        if key not in self._rows:
+            _, name, place, _, of = key
+            what = _WORDS[content].format(of or UNNAMED)
+            self._rows[key] = SentRow(
+                name=name,
+                jurisdiction=place,
+                content=content,
+                of=of,
+                what=what,
+                entries=0,
+                bytes=0,
+                first_at=at,
+                last_at=at,
+            )
+        row = self._rows[key]
+        row.entries += 1
+        row.bytes += decision.bytes
+        row.last_at = at
 
-    def rows(self, site: SiteId) -> list[dict[str, Any]]:
-        """Return what has left ``site``, by receiver.
-
-        Keys: name and jurisdiction (of the receiver), content, of (the job, model, stream or data set), what (both in
-        words), entries, bytes, first_at, last_at.
-        """
-        rows = [
-            {"name": name, "jurisdiction": place, "content": content, "of": of}
-            | {"what": _WORDS[content].format(of or UNNAMED), **totals}
-            for (receiver, name, place, content, of), totals in self._rows.items()
-            if receiver != site
-        ]
-        return sorted(rows, key=lambda row: (row["jurisdiction"], row["name"]))
+    def rows(self, site: SiteId) -> list[SentRow]:
+        """Return what has left ``site``, by receiver."""
+        rows = [row for (receiver, *_), row in self._rows.items() if receiver != site]
+        return sorted(rows, key=lambda row: (row.jurisdiction, row.name))
 
 
 def _identify_content(decision: Decision, kind: str) -> tuple[str, str]:

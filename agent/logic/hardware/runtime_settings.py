@@ -1,7 +1,6 @@
 """Derives from the hardware how this site runs."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
 
 from agent.foundation.frozen_struct import Struct
 from agent.logic.hardware.baseline_version_comparison import Drift, drift
@@ -9,6 +8,7 @@ from agent.logic.hardware.facts import Facts
 from agent.logic.hardware.machine_type_profiles import Profile, ThermalPart
 from agent.logic.hardware.profile_matching import recognise
 from agent.logic.hardware.visible_gpus import visible_gpus
+from agent.wire.answers.status import HardwareSummary, VersionDrift
 
 NVIDIA_PROVIDERS = frozenset({"TensorrtExecutionProvider", "CUDAExecutionProvider"})
 """Execution providers that run on what ``gpu.count`` counts."""
@@ -59,20 +59,23 @@ class Hardware(Struct):
     findings: tuple[str, ...]
     """What an operator should look at, each a sentence."""
 
-    def summary(self) -> dict[str, object]:
+    def summary(self) -> HardwareSummary:
         """For ``atoll status``."""
-        return {
-            "profile": self.profile,
-            "title": self.title,
-            "why": self.why,
-            "providers": list(self.providers),
-            "cores": self.cores,
-            "capacity": self.capacity,
-            "findings": list(self.findings),
-            "machine": self.machine,
-            "versions": dict(self.versions),
-            "drift": [asdict(drift) for drift in self.drift],
-        }
+        return HardwareSummary(
+            profile=self.profile,
+            title=self.title,
+            why=self.why,
+            providers=list(self.providers),
+            cores=self.cores,
+            capacity=self.capacity,
+            findings=list(self.findings),
+            machine=self.machine,
+            versions=dict(self.versions),
+            drift=[
+                VersionDrift(name=drift.name, state=drift.state, found=drift.found, expected=drift.expected)
+                for drift in self.drift
+            ],
+        )
 
 
 def judge_hardware(

@@ -1,9 +1,8 @@
 """Describes publishers for ``atoll publisher list`` and the web UI."""
 
-from typing import Any
-
 from agent.logic.identity.publisher_scope import describe_place
 from agent.logic.identity.publishers import Bodies, KeyHolder, has_expired, holders_in
+from agent.wire.answers.trust import PublisherRow
 
 
 def present_holders(catalog: Bodies) -> list[KeyHolder]:
@@ -12,30 +11,30 @@ def present_holders(catalog: Bodies) -> list[KeyHolder]:
     return sorted(holders, key=lambda holder: (holder.name, not holder.publisher.is_active))
 
 
-def publisher_rows(catalog: Bodies, now_ms: int) -> list[dict[str, Any]]:
+def publisher_rows(catalog: Bodies, now_ms: int) -> list[PublisherRow]:
     """Return a row for each publisher, removed ones included."""
     return [publisher_row(holder, now_ms) for holder in present_holders(catalog)]
 
 
-def publisher_row(holder: KeyHolder, now_ms: int) -> dict[str, Any]:
+def publisher_row(holder: KeyHolder, now_ms: int) -> PublisherRow:
     """Describe one publisher; times are Unix times, or None."""
     publisher = holder.publisher
-    return {
-        "name": holder.name,
-        "id": holder.author.hex(),
-        "state": _state(holder, now_ms),
-        "is_active": publisher.is_active,
-        "models": list(publisher.models),
-        "sites": list(publisher.sites),
-        "regions": list(publisher.regions),
-        "tiers": list(publisher.tiers),
-        "place": describe_place(publisher),
-        "uses": list(publisher.uses),
-        "upstreams": list(publisher.upstreams),
-        "may_submit_jobs": publisher.may_submit_jobs,
-        "expires_at": publisher.expires_at_s or None,
-        "accept_by": publisher.claim_by_s if holder.is_invitation else None,
-    }
+    return PublisherRow(
+        name=holder.name,
+        id=holder.author.hex(),
+        state=_state(holder, now_ms),
+        is_active=publisher.is_active,
+        models=list(publisher.models),
+        sites=list(publisher.sites),
+        regions=list(publisher.regions),
+        tiers=list(publisher.tiers),
+        place=describe_place(publisher),
+        uses=list(publisher.uses),
+        upstreams=list(publisher.upstreams),
+        may_submit_jobs=publisher.may_submit_jobs,
+        expires_at=publisher.expires_at_s or None,
+        accept_by=publisher.claim_by_s if holder.is_invitation else None,
+    )
 
 
 def _state(holder: KeyHolder, now_ms: int) -> str:

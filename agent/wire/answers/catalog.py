@@ -31,17 +31,22 @@ class DocumentHistory(JsonObject):
     history: list[DocumentRow]
 
 
-class NextStamp(Clock):
+class SignerTerms(JsonObject):
+    """What a site tells about the author and kind in the query of ``GET /1/stamp``."""
+
+    is_behind: bool = False
+    """The site may have missed documents."""
+    publisher: str | None = None
+    """If the author is a publisher: the body of its document, in base64."""
+    too_old: Sequence[str] = ()
+    """The sites that cannot check that publisher's signature."""
+
+
+class NextStamp(Clock, SignerTerms):
     """``GET /1/stamp``: a stamp that is newer than every document at the site."""
 
     wall_ms: int
     count: int
-    is_behind: bool = False
-    """The site may have missed documents. It tells that only if the query has a ``kind``."""
-    publisher: str | None = None
-    """If the query's author is a publisher: the body of its document, in base64."""
-    too_old: Sequence[str] = ()
-    """The sites that cannot check that publisher's signature."""
 
 
 class SubmittedDocument(JsonObject):

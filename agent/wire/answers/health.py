@@ -1,4 +1,4 @@
-"""The findings of the doctor, and the log."""
+"""The findings of the doctor, the log, and commands for the site as a whole."""
 
 from collections.abc import Sequence
 
@@ -39,6 +39,13 @@ class Log(JsonObject):
     after: str
     """The mark with which to ask for newer ones."""
     is_withheld: bool = False
+
+
+class Draining(JsonObject):
+    """Whether the site drains from now on, and whether that outlasts a restart."""
+
+    draining: bool
+    is_kept: bool = False
 
 
 class Done(JsonObject):

@@ -20,6 +20,8 @@ class MemberBrief(JsonObject):
     """Why no request of this site gets there; in its own row, why others cannot call it."""
     aliases: Sequence[str] = ()
     """Former names that still select it."""
+    away: str = ""
+    """What the expiry of its certificate means for a site that is off."""
 
 
 class Connection(JsonObject):
@@ -51,7 +53,6 @@ class MemberDetails(Connection):
     """It accepts no connections."""
     homes: Sequence[str] = ()
     away: str = ""
-    """What the expiry of its certificate means for a site that is off."""
 
 
 class MemberRow(MemberBrief, MemberDetails):

@@ -37,6 +37,7 @@ from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.document_signing import check_author, check_document, sign_packed
+from agent.wire.answers.catalog import DocumentRow, SubmittedDocument
 from agent.wire.catalog_documents import Body, Deployment, Document, Job, Key, ModelVersion, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.limits import CHUNK_BYTES
@@ -292,18 +293,18 @@ class CannedSite:
     def clock(self) -> Json:
         return {"clock_ahead_s": self.clock_ahead_s, "clocks_heard": 2}
 
-    def documents(self, kind: str, name: str) -> list[Json]:
+    def documents(self, kind: str, name: str) -> list[DocumentRow]:
         rows = [(key_of(body), base64.b64encode(BODIES.pack(body)).decode()) for body in self.known]
         return [
-            {
-                "kind": key.kind,
-                "name": key.name,
-                "wall_ms": 1,
-                "count": 0,
-                "author": self.author,
-                "body": b,
-                "signature": self._signature(base64.b64decode(b)),
-            }
+            DocumentRow(
+                kind=key.kind,
+                name=key.name,
+                wall_ms=1,
+                count=0,
+                author=self.author,
+                body=b,
+                signature=self._signature(base64.b64decode(b)),
+            )
             for key, b in rows
             if kind in ("", key.kind) and name in ("", key.name)
         ]
@@ -350,7 +351,7 @@ class CannedSite:
     def _submitters(self) -> list[Submitter]:
         return [body for body in self.known if isinstance(body, Submitter)]
 
-    async def submit(self, documents: Sequence[bytes]) -> list[Json]:
+    async def submit(self, documents: Sequence[bytes]) -> list[SubmittedDocument]:
         results = []
         for data in documents:
             document = unpack(Document, data)
@@ -358,7 +359,7 @@ class CannedSite:
             self.bodies.append(body)
             self.stamps.append(document.stamp)
             kind = key_of(body).kind
-            results.append({"kind": kind, "name": "x", "accepted": not self.acceptance, "reason": self.acceptance})
+            results.append(SubmittedDocument(kind=kind, name="x", accepted=not self.acceptance, reason=self.acceptance))
         return results
 
     async def job_warning(self, job: Job) -> str:

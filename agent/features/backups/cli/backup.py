@@ -41,6 +41,7 @@ from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.foundation.state_entries import StateFile
 from agent.logic.audit.sample_access import access_decision
+from agent.wire.answers.holdings import HoldingRow
 
 BACKUP = "the backup"
 _SCHEMA = slice(60, 64)
@@ -66,7 +67,7 @@ def back_up(args: argparse.Namespace) -> int:
         raise UsageError(f"{args.file} exists already", mend="name a new file")
     passphrase = new_passphrase(args.passphrase_file, BACKUP)
     samples = datasets_in(found.samples_dir) if args.with_samples else []
-    omitted = [row for row in _holdings(args, found) if not (args.with_samples and row["kind"] == LABELS.name)]
+    omitted = [row for row in _holdings(args, found) if not (args.with_samples and row.kind == LABELS.name)]
     for dataset in samples:
         _record_access(args, found, keys.site, dataset)
     contents = Contents(config_path(args), list_identity_files(found), samples)
@@ -83,7 +84,7 @@ def back_up(args: argparse.Namespace) -> int:
     if samples:
         print(f"contains   the samples of {', '.join(samples)}; `atoll dataset forget` cannot reach this copy")
     for row in omitted:
-        print(f"omits      {clean(row['text'])}")
+        print(f"omits      {clean(row.text)}")
     print("omits      the files of datasets, and other files that the settings refer to")
     print("next       store the file and its passphrase separately; atoll restore FILE brings the site back")
     return 0
@@ -147,11 +148,11 @@ def _open_in_turn(found: SiteSettings, paths: Collection[Path]) -> Iterator[tupl
             yield STATE + str(path.relative_to(found.state_dir)), file
 
 
-def _holdings(args: argparse.Namespace, found: SiteSettings) -> list[Json]:
+def _holdings(args: argparse.Namespace, found: SiteSettings) -> list[HoldingRow]:
     """Ask the site what a backup omits. If it cannot say, that is everything that its files do not rule out."""
     with suppress(Unreachable):
         holdings = holdings_of(admin_client(args), "backup")
-        if all(row["kind"] for row in holdings):
+        if all(row.kind for row in holdings):
             return holdings
     possible = (kind for kind in KINDS.values() if kind.paths is None or kind.files(found))
     return [kind.row("backup") for kind in possible if kind.backup.text]

@@ -269,7 +269,7 @@ def _print_result(
         print(f"former     the site that was here is in {former}")
     _print_kept(about, found)
     for row in not_back:
-        print(f"check      {row['text']}")
+        print(f"check      {row.text}")
     print("first      make sure that the old machine does not run: two sites with one identity")
     print("           exclude each other")
     print("           if the hub was replaced since, add the new one's address to [discovery] seeds")

@@ -71,7 +71,7 @@ class FleetPlacement:
 
         unanswered = found.list_unanswered()
         partial = sorted(other for other, placements in found.answers.items() if placements.get("is_partial"))
-        missing = (other for group in unanswered for other in group["sites"])
+        missing = (other for group in unanswered for other in group.sites)
         partly_known = {regions.get(other, "") for other in (*missing, *partial)}
         models = self._list_models(name)
         for model in models:

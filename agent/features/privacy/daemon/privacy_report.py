@@ -185,8 +185,8 @@ class AdminPrivacy:
         if short:
             warnings.append(f"{what} at {_abridge(short)}; a site takes part only if the exact cost fits")
         for group in accounts.list_unanswered():
-            where = _abridge(group["sites"])
-            warnings.append(f"the budget at {where} is not known ({group['why']})")
+            where = _abridge(group.sites)
+            warnings.append(f"the budget at {where} is not known ({group.why})")
         return "; ".join(warnings)
 
     async def _ask_accounts(self, job: Job, senders: Collection[SiteId] = ()) -> FleetAnswers[JobAccount]:

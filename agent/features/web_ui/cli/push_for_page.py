@@ -21,6 +21,7 @@ from agent.cli.shared.caller import command_caller
 from agent.cli.shared.client import Json
 from agent.foundation.errors import AtollError
 from agent.logic.identity.document_signing import check_names
+from agent.wire.answers.catalog import SubmittedDocument
 from agent.wire.catalog_documents import Body
 from agent.wire.documents.kinds import BODIES
 
@@ -40,7 +41,7 @@ class PageSigner:
     def find_signer(self) -> None:
         """Return no key, as it stays in the browser."""
 
-    def publish(self, bodies: Sequence[Body]) -> list[Json]:
+    def publish(self, bodies: Sequence[Body]) -> list[SubmittedDocument]:
         """Wait until the page has submitted the documents."""
         for body in bodies:
             check_names(body)

@@ -33,7 +33,7 @@ def test_the_witnesses_of_a_restored_site_accept_its_log(
             asked.append((self.name, question.name, arguments))
             if self.name == "rome":
                 raise Refused("rome cannot answer that", why="it runs an older version of Atoll")
-            return {"was_alarm": self.name == "paris"}
+            return question.answer(was_alarm=self.name == "paris")
 
     monkeypatch.setattr(site_questions, "SiteAsker", Asker)
     done = atoll("audit", "accept")

@@ -30,7 +30,7 @@ def site(monkeypatch):
             answer = self.answers.pop(0)
             if isinstance(answer, Exception):
                 raise answer
-            return answer
+            return question.answer.read(answer)
 
     Asker.answers, Asker.asked = [{"records": [RECORD], "after": "m1"}], []
     monkeypatch.setattr(site_logs, "SiteAsker", Asker)

@@ -7,6 +7,7 @@ import pytest
 
 from agent import __version__
 from agent.cli.cluster import status
+from agent.wire.answers.status import Status
 
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite
@@ -36,7 +37,7 @@ def test_the_reason_stands_right_below_the_state(canned: "CannedSite", atoll: "A
 
 def test_however_much_there_is_it_fits_a_screen(canned: "CannedSite", atoll: "Atoll") -> None:
     answer = _plenty(canned.state_now())
-    assert len(status.lines(answer)) <= 24
+    assert len(status.lines(Status.read(answer))) <= 24
     assert "and 7 more" in atoll("status").out
 
 
@@ -50,7 +51,7 @@ def test_however_much_there_is_it_fits_a_screen(canned: "CannedSite", atoll: "At
     ],
 )
 def test_a_hidden_site_and_a_home_have_a_line_about_the_network(canned, network, expected) -> None:
-    lines = status.lines(canned.state_now() | {"network": network})
+    lines = status.lines(Status.read(canned.state_now() | {"network": network}))
     assert [line[10:] for line in lines if line.startswith("network")] == expected
 
 
@@ -69,4 +70,4 @@ def test_scripts_get_every_key(canned: "CannedSite", atoll: "Atoll") -> None:
 def test_text_of_others_cannot_steer_the_terminal(canned: "CannedSite", atoll: "Atoll") -> None:
     canned.reasons = ["\x1b[2Jowned\nready"]
     assert "\x1b" not in atoll("status").out
-    assert atoll("status").out.count("\n") == len(status.lines(canned.state_now()))
+    assert atoll("status").out.count("\n") == len(status.lines(Status.read(canned.state_now())))

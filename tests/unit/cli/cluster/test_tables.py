@@ -11,6 +11,7 @@ import pytest
 from agent.daemon.mesh.members import AdminMembers
 from agent.drivers.system.clock import wall_s
 from agent.foundation.ids import Digest
+from agent.wire.answers.members import MemberRow
 from agent.wire.catalog_documents import ModelVersion
 
 if TYPE_CHECKING:
@@ -90,7 +91,7 @@ def test_a_large_fleet_is_summed_up_by_region_and_can_be_listed(atoll: "Atoll", 
         one | {"name": f"shop-{n}", "region": ("north", "south")[n % 2], "status": "alive" if n else "dead"}
         for n in range(101)
     ]
-    agent = SimpleNamespace(briefs=lambda: rows, members=list)
+    agent = SimpleNamespace(briefs=lambda: [*map(MemberRow.read, rows)], members=list)
     monkeypatch.setattr(canned, "summary", partial(AdminMembers.summary, agent))
     lines = atoll("members").out.splitlines()
     assert lines[2].split() == ["north", "DE", "51", "50", "0", "0", "1", "0", "0"]

@@ -4,6 +4,7 @@ import pytest
 
 from agent.cli.doctor.findings import Finding, fine, guarded, not_measured, problem, read_findings
 from agent.foundation.errors import ConfigError
+from agent.wire.answers.health import Checks
 
 
 def test_an_error_of_ours_keeps_its_words() -> None:
@@ -34,4 +35,4 @@ def test_json_has_three_results_and_ok_keeps_its_meaning():
     findings = [fine("a", "advice"), problem("b", "mend"), not_measured("c")]
     rows = [finding.as_json() for finding in findings]
     assert [(row["ok"], row["result"]) for row in rows] == [(True, "passed"), (False, "failed"), (True, "not_measured")]
-    assert read_findings({"checks": rows}) == findings
+    assert read_findings(Checks.read({"checks": rows})) == findings

@@ -3,10 +3,11 @@
 import pytest
 
 from agent.cli.trust.waiting_machines import _matching
+from agent.wire.answers.enrolment import WaitingMachine
 
 ROWS = [
-    {"machine": "1" * 64, "serial": "SN-1", "mac": "dc:a6:32:0b:1e:f0"},
-    {"machine": "2" * 64, "serial": "SN1", "mac": ""},
+    WaitingMachine(machine="1" * 64, serial="SN-1", mac="dc:a6:32:0b:1e:f0"),
+    WaitingMachine(machine="2" * 64, serial="SN1", mac=""),
 ]
 
 

@@ -1,5 +1,6 @@
 """A site that cannot say what it holds never counts as empty."""
 
+from functools import partial
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from agent.config.holding_kinds import KINDS, LABELS
 from agent.daemon.api.derived import answering, figures_of, no_data
 from agent.daemon.core.holdings import Change, Holdings
+from agent.daemon.core.site_questions import SiteQuestions
 from agent.foundation.errors import Refused, Unreachable
 from agent.logic.training.origin_policy import Recipient
 from agent.wire.origin import Origin
@@ -15,7 +17,8 @@ HERE, SHOP = b"h" * 32, b"s" * 32
 
 
 def empty_site(reply=None):
-    holdings = Holdings(Mock(me=HERE), Mock(ask=AsyncMock(side_effect=[reply])))
+    ask = partial(SiteQuestions.ask, Mock(relay=AsyncMock(side_effect=[reply])))
+    holdings = Holdings(Mock(me=HERE), Mock(ask=ask))
     holdings.register(dict.fromkeys(KINDS.values(), no_data(lambda *_: [])))
     return holdings
 

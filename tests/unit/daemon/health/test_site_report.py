@@ -2,7 +2,8 @@
 
 import asyncio
 
-from agent.daemon.health.site_report import STATUS_KEYS, SiteReport
+from agent.daemon.health.site_report import SiteReport
+from agent.wire.answers.status import Status
 
 
 async def test_one_report_serves_all_who_ask_at_once(tmp_path):
@@ -13,7 +14,8 @@ async def test_one_report_serves_all_who_ask_at_once(tmp_path):
         model = {"name": "m", "version": "1", "state": "ready", "reason": "cannot read /home/jane/x"}
         reasons = ["passphrase: correct-horse is wrong", "m:2 failed: at rome"]
         shared = {"fleet_problems": {reasons[1]: "m:2 failed"}}
-        return {**dict.fromkeys(STATUS_KEYS, 0), **shared, "reasons": reasons, "models": [model], "jobs": ["j"]}
+        every_key = dict.fromkeys(Status.list_types(), 0)
+        return Status.read({**every_key, **shared, "reasons": reasons, "models": [model], "jobs": ["j"]})
 
     report = SiteReport(status, lambda: 0.5, tmp_path)
     first, second = await asyncio.gather(report.answer({}, "x"), report.answer({}, "y"))

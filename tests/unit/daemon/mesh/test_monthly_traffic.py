@@ -17,16 +17,16 @@ DECEMBER, JANUARY = datetime(2026, 12, 31, tzinfo=UTC), datetime(2027, 1, 1, tzi
 def test_the_sum_goes_on_after_a_restart_and_begins_anew_with_the_month():
     read = [TrafficBytes(10, 20)]
     first = MonthlyTraffic("", lambda: read[0], lambda: DECEMBER)
-    assert first.summary()["traffic"] == {"month": "2026-12", "sent_bytes": 10, "received_bytes": 20}
+    assert first.summary() == {"month": "2026-12", "sent_bytes": 10, "received_bytes": 20}
     read[0] = TrafficBytes(11, 25)
     stored = first.packed()
 
     read[0], now = TrafficBytes(5, 5), [DECEMBER]
     again = MonthlyTraffic(stored, lambda: read[0], lambda: now[0])
-    assert again.summary()["traffic"] == {"month": "2026-12", "sent_bytes": 16, "received_bytes": 30}
+    assert again.summary() == {"month": "2026-12", "sent_bytes": 16, "received_bytes": 30}
     assert 'atoll_mesh_bytes_total{direction="sent"} 5\n' in again.metrics()
     read[0], now[0] = TrafficBytes(7, 6), JANUARY
-    assert again.summary()["traffic"] == {"month": "2027-01", "sent_bytes": 2, "received_bytes": 1}
+    assert again.summary() == {"month": "2027-01", "sent_bytes": 2, "received_bytes": 1}
 
 
 def test_a_row_that_is_no_sum_counts_as_none():

@@ -103,7 +103,7 @@ class BackupSearch:
         if self._place is None:
             held, unanswered = await search_backups(core)
             found += held
-            silent = {site for group in unanswered if group["reason"] != "too_old" for site in group["sites"]}
+            silent = {site for group in unanswered if group.reason != "too_old" for site in group.sites}
             self._report.unanswered = sorted(silent.union(self._report.unanswered))
         found.sort(key=lambda entry: entry.backup.description.made_at, reverse=True)
         wanted = [entry for entry in found if self._is_wanted(entry)]

@@ -135,7 +135,7 @@ class RootAdmission:
         wanted = NAMESAKES.arguments(name=self._name)
         asked = await ask_fleet(names, lambda name: core.questions.ask(name, NAMESAKES, wanted))
         found = []
-        for text in {text for answer in asked.answers.values() for text in answer["passports"][:REPLACES_MAX]}:
+        for text in {text for answer in asked.answers.values() for text in answer.passports[:REPLACES_MAX]}:
             with suppress(AtollError, ValueError):  # another site may send anything
                 found.append(read_passport(unpack(Passport, bytes.fromhex(text)), self._root.certificate))
         return found

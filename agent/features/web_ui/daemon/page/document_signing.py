@@ -19,13 +19,14 @@ from typing import Any, Protocol, TypeVar
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.daemon.api.json_bodies import Json, answer, read_hex, read_object
+from agent.daemon.api.json_bodies import answer, read_hex, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.drivers.system import keystore
 from agent.features.web_ui.daemon.page.server import SESSION
 from agent.foundation.errors import Refused, UsageError
 from agent.foundation.ids import ID_BYTES
 from agent.logic.identity.document_signing import sign_packed
+from agent.wire.answers.catalog import SubmittedDocument
 from agent.wire.catalog_documents import Document, Stamp, Unsigned
 from agent.wire.documents.kinds import BODIES, kind_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX
@@ -58,8 +59,8 @@ class DocumentOperations(Protocol):
         """A stamp newer than every document that is known."""
         ...
 
-    async def submit(self, documents: Sequence[bytes]) -> list[Json]:
-        """Take signed documents; one result for each, with the keys kind, name, accepted, reason."""
+    async def submit(self, documents: Sequence[bytes]) -> list[SubmittedDocument]:
+        """Take signed documents; one result for each."""
         ...
 
 
@@ -88,12 +89,12 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
         return [Stamp(first.wall_ms, first.count + index) for index in range(count)]
 
     async def submitted(documents: Sequence[Document]) -> web.Response:
-        results: list[Json] = await operations.submit([pack(document) for document in documents])
+        results = await operations.submit([pack(document) for document in documents])
         for row in results:
-            if not row["accepted"]:
+            if not row.accepted:
                 raise Refused(
-                    f"the site did not accept {row['kind']} {row['name']}",
-                    why=row["reason"],
+                    f"the site did not accept {row.kind} {row.name}",
+                    why=row.reason,
                     mend="somebody may have changed it at the same time: check, then try again",
                 )
         return answer({"results": results})

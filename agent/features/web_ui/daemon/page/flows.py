@@ -20,9 +20,9 @@ def routes(audit: AuditOperations, cluster: bytes, site: str) -> list[web.RouteD
         await response.prepare(request)
         await response.write(f"{first_line(cluster, proof)}\n".encode())
         after = 0
-        while rows := (await audit.entries(after))["rows"]:
+        while rows := (await audit.entries(after)).rows:
             await response.write(b"".join(orjson.dumps(row) + b"\n" for row in rows))
-            after = rows[-1]["sequence"]
+            after = rows[-1].sequence
         await response.write_eof()
         return response
 

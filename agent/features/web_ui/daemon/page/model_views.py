@@ -233,7 +233,7 @@ class PageModels:
         rows = await self._catalog.history(Key("deployment", present.model))
         versions = self._site.versions.all_versions()
         for row in rows[1:]:
-            found = BODIES.unpack(base64.b64decode(row["body"]))
+            found = BODIES.unpack(base64.b64decode(row.body))
             if not isinstance(found, Deployment) or found.version == present.version:
                 continue
             version = versions.get((found.model, found.version))

@@ -29,6 +29,7 @@ from agent.daemon.api.site_listing import LISTED_MAX, SiteFilter, by_region
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.logic.hardware.fleet_drift import differences, read_report
+from agent.wire.answers.members import MemberBrief, MemberRow
 
 REPORT_FRESH_S = 30.0
 """Age at which a report is asked for again."""
@@ -135,10 +136,10 @@ class SiteReports:
 class Members(Protocol):
     """See ``AdminMembers``."""
 
-    def briefs(self) -> Sequence[Json]:
+    def briefs(self) -> Sequence[MemberBrief]:
         """A few keys of every site, by name."""
 
-    def members(self, only: Sequence[Json] | None = None) -> Sequence[Json]:
+    def members(self, only: Sequence[MemberBrief] | None = None) -> Sequence[MemberRow]:
         """All keys of the sites with these brief rows."""
 
 
@@ -179,20 +180,20 @@ class SiteViews:
         """
         everybody, reports = self._members.briefs(), self._reports.known
         found = wanted.apply(everybody)
-        kinds = {site["site"]: self._kind(site) for site in found}
-        regions = by_region(found, lambda site: kinds[site["site"]])
-        regions.sort(key=lambda region: region["states"]["good"] + region["states"]["unknown"] - region["sites"])
-        matching = [site for site in found if kind in ("", kinds[site["site"]])]
+        kinds = {site.site: self._kind(site) for site in found}
+        regions = by_region(found, lambda site: kinds[site.site])
+        regions.sort(key=lambda region: region.states["good"] + region.states["unknown"] - region.sites)
+        matching = [site for site in found if kind in ("", kinds[site.site])]
         page = min(page, max(0, len(matching) - 1) // LISTED_MAX)
         if len(matching) > LISTED_MAX:
             # Reports do not count: a site would leave the page because of what is learned while it is there.
             ranks = {name: rank - len(first) for rank, name in enumerate(first)}
-            matching.sort(key=lambda site: ranks.get(site["name"]) or _TROUBLE.index(_kind_by_gossip(site)))
+            matching.sort(key=lambda site: ranks.get(site.name) or _TROUBLE.index(_kind_by_gossip(site)))
         members = self._members.members(matching[page * LISTED_MAX : (page + 1) * LISTED_MAX])
-        coordinates = self._coordinates([member["site"] for member in members])
-        self._reports.watch([member["name"] for member in members if is_present(member)])
+        coordinates = self._coordinates([member.site for member in members])
+        self._reports.watch([member.name for member in members if is_present(member)])
         rows = [
-            site_row(member, reports.get(member["name"]), coordinates.get(member["site"])) | self._heard(member)
+            site_row(member, reports.get(member.name), coordinates.get(member.site)) | self._heard(member)
             for member in members
         ]
         machines = {
@@ -227,10 +228,10 @@ class SiteViews:
 
     def names(self) -> list[str]:
         """The names of all sites."""
-        return [brief["name"] for brief in self._members.briefs()]
+        return [brief.name for brief in self._members.briefs()]
 
-    def _kind(self, brief: Json) -> str:
-        report = self._reports.known.get(brief["name"])
+    def _kind(self, brief: MemberBrief) -> str:
+        report = self._reports.known.get(brief.name)
         if report is None or report.body is None:
             return "unknown" if (kind := _kind_by_gossip(brief)) == "good" else kind
         return health(brief, report.body)[0]
@@ -241,7 +242,7 @@ class SiteViews:
         Raises:
             NotFound: there is no such site.
         """
-        found = [brief for brief in self._members.briefs() if brief["name"] == name]
+        found = [brief for brief in self._members.briefs() if brief.name == name]
         if not found:
             raise NotFound(f"there is no site {name[:80]!r}")
         (member,) = self._members.members(found[:1])
@@ -249,59 +250,67 @@ class SiteViews:
         row = site_row(member, report, None) | self._heard(member)
         body = None if report is None else report.body
         problem = "" if report is None else report.problem
-        return {"site": row, "serving": member["serving"], "report": body, "problem": problem}
+        return {"site": row, "serving": member.serving, "report": body, "problem": problem}
 
-    def _heard(self, member: Json) -> Json:
+    def _heard(self, member: MemberRow) -> Json:
         if _now() - self._silences_at >= HEARD_FRESH_S:
             self._silences, self._silences_at = {}, _now()
-        at, key = member["last_heard_at"], (member["site"], member["status"])
+        at, key = member.last_heard_at, (member.site, member.status)
         if self._silences.get(key) is None:
             self._silences[key] = None if at is None else max(0, int((wall_s() - at) // 60))
-        is_heard = member["status"] in ("alive", "draining")
+        is_heard = member.status in ("alive", "draining")
         return {"silent_min": self._silences[key], "last_heard_at": None if is_heard else at}
 
 
-def is_present(member: Json) -> bool:
+def is_present(member: MemberRow) -> bool:
     """Whether a member can answer now."""
-    return member["status"] in ("alive", "draining", "suspect")
+    return member.status in ("alive", "draining", "suspect")
 
 
-def _kind_by_gossip(brief: Json) -> str:
+def _kind_by_gossip(brief: MemberBrief) -> str:
     """As ``health`` without a report, but quick enough for all sites."""
-    kind = _KINDS[brief["status"]]
-    return "warning" if kind == "good" and brief["unreachable"] else kind
+    kind = _KINDS[brief.status]
+    return "warning" if kind == "good" and brief.unreachable else kind
 
 
-def site_row(member: Json, report: _Report | None, coordinate: Sequence[float] | None) -> Json:
+def site_row(member: MemberRow, report: _Report | None, coordinate: Sequence[float] | None) -> Json:
     """A site as ``SiteViews.sites`` describes it."""
     body: Mapping[str, Any] = (report.body if report is not None and is_present(member) else None) or {}
     kind, state, causes = health(member, body)
     if kind == "good" and (report is None or report.body is None):
         kind, state = "unknown", "no report"
     return {
-        **{key: member[key] for key in ("site", "name", "region", "tier", "jurisdiction")},
-        **{key: member[key] for key in ("connection", "via", "address", "hidden", "homes")},
-        "is_here": member["self"],
+        "site": member.site,
+        "name": member.name,
+        "region": member.region,
+        "tier": member.tier,
+        "jurisdiction": member.jurisdiction,
+        "connection": member.connection,
+        "via": member.via,
+        "address": member.address,
+        "hidden": member.hidden,
+        "homes": member.homes,
+        "is_here": member.self_,
         "kind": kind,
         "state": state,
         "causes": causes[:REASONS_MAX],
-        "rtt_ms": _rounded(member["rtt_ms"]),
-        "load": round(member["load"], 2),
-        "models": len(member["serving"]),
+        "rtt_ms": _rounded(member.rtt_ms),
+        "load": round(member.load, 2),
+        "models": len(member.serving),
         **{key: body.get(key) for key in ("version", "cpu_share", "power_w", "temperature_c")},
         "coordinate": coordinate,
         "firmware": None,
     }
 
 
-def health(member: Json, report: Mapping[str, Any]) -> tuple[str, str, list[str]]:
+def health(member: MemberBrief, report: Mapping[str, Any]) -> tuple[str, str, list[str]]:
     """How a site is: the kind of its mark, one word, and the causes if all is not well."""
-    status, away = member["status"], member.get("away", "")
+    status, away = member.status, member.away
     if status == "dead":
         return "bad", "away", [away or "no site reaches it: it is off, hangs, or has no network"]
     if status == "left":
         return "off", "left", [away or "its agent was stopped"]
-    causes = [reason for reason in (member["unreachable"], *report.get("reasons", ())) if reason]
+    causes = [reason for reason in (member.unreachable, *report.get("reasons", ())) if reason]
     if status == "suspect":
         return ("warning", "silent", ["it does not respond; if that continues, it is marked as unreachable", *causes])
     if status == "draining":

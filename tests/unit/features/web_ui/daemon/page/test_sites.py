@@ -9,6 +9,7 @@ from agent.daemon.api.site_listing import SiteFilter
 from agent.features.web_ui.daemon.page import sites
 from agent.features.web_ui.daemon.page.sites import SiteReports, SiteViews, health
 from agent.foundation.errors import Unreachable
+from agent.wire.answers.members import MemberRow
 
 MEMBER = {
     "site": "aa",
@@ -34,7 +35,7 @@ MEMBER = {
 
 
 def listing(members):
-    return SimpleNamespace(briefs=lambda: members, members=lambda only: only)
+    return SimpleNamespace(briefs=lambda: [*map(MemberRow.read, members)], members=lambda only: only)
 
 
 @pytest.mark.parametrize(
@@ -51,11 +52,11 @@ def listing(members):
     ],
 )
 def test_a_site_is_shown_with_the_cause_of_its_trouble(member, report, expected) -> None:
-    assert health({**MEMBER, **member}, report) == expected
+    assert health(MemberRow.read({**MEMBER, **member}), report) == expected
 
 
 def test_a_silent_site_may_come_back() -> None:
-    kind, state, causes = health({**MEMBER, "status": "suspect"}, {})
+    kind, state, causes = health(MemberRow.read({**MEMBER, "status": "suspect"}), {})
     assert (kind, state, len(causes)) == ("warning", "silent", 1)
 
 
