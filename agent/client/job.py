@@ -11,11 +11,13 @@ from agent.cli.jobs.metrics_formatting import listed, means_in, metrics_of, time
 from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome
 from agent.cli.jobs.withheld_metrics import check_not_withheld
 from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.model_queries import list_rollouts
 from agent.cli.shared.output import clean
 from agent.client import frames
 from agent.client.commands import Commands
 from agent.client.progress import Progress, warn
 from agent.foundation.errors import AtollError, Busy, Unreachable
+from agent.wire.answers.models import ModelList
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -113,11 +115,11 @@ class Job:
         barred = status.get("barred_deploy_sites", ())
         expected = {site: "waiting" for site in status.get("deploy_sites") or trainers if site not in barred}
         while True:
-            rows = self._admin.get("/1/models", model=name)["models"]
-            ours = next((row for row in rows if row["version"] == version), None)
-            if ours and (ours["is_retired"] or any(row["published_ms"] > ours["published_ms"] for row in rows)):
+            rows = ModelList.read(self._admin.get("/1/models", model=name)).models
+            ours = next((row for row in rows if row.version == version), None)
+            if ours and (ours.is_retired or any(row.published_ms > ours.published_ms for row in rows)):
                 return  # the job has ended long ago
-            states = expected | {site["name"]: site["state"] for site in (ours["sites"] if ours else ())}
+            states = expected | {site.name: site.state for site in (ours.sites if ours else ())}
             late = [site for site, state in states.items() if state in ("waiting", "fetching", "loading")]
             if not late:
                 return
@@ -127,7 +129,7 @@ class Job:
             time.sleep(POLL_S)
 
     def _explain_delay(self, model: str) -> str:
-        if any(rollout.get("is_held") for rollout in self._admin.get("/1/rollouts", model=model)["rollouts"]):
+        if any(rollout.is_held for rollout in list_rollouts(self._admin, model)):
             return f"its rollout waits for a condition that is not measured, see atoll rollout status {model}"
         return "see atoll model status"
 

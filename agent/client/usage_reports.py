@@ -12,6 +12,7 @@ from agent.cli.shared.client import Json, read_body
 from agent.client import frames
 from agent.client.progress import warn
 from agent.features.applications.cli.usage import list_gaps, list_notes
+from agent.features.applications.logic.answers import UsageReport
 from agent.features.applications.logic.usage.sums import COLUMNS
 from agent.foundation.errors import Unreachable
 from agent.wire.usage_records import REPORT_BYTES_MAX
@@ -40,11 +41,12 @@ def read_own_usage(site: argparse.Namespace, parameters: Mapping[str, str]) -> J
     return report
 
 
-def usage_frame(report: Json, *, may_be_partial: bool) -> "DataFrame":
+def usage_frame(decoded: Json, *, may_be_partial: bool) -> "DataFrame":
     """Return a report as a table, and warn of what the table does not show."""
+    report = UsageReport.read(decoded)
     gaps = list(list_gaps(report))
     if gaps and not may_be_partial:
         raise Unreachable("the usage is incomplete", why="; ".join(gaps), mend="partial=True returns what is known")
     warn(*(f"atoll: {note}" for note in (*gaps, *list_notes(report))))
-    rows = report.pop("rows")
-    return frames.table(rows, (*report["by"], *COLUMNS), **report)
+    rows = decoded.pop("rows")  # users get plain dictionaries
+    return frames.table(rows, (*report.by, *COLUMNS), **decoded)

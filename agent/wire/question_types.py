@@ -252,61 +252,6 @@ class AccuracyTest(TypedDict):
     target: str
 
 
-class AccuracyReadiness(TypedDict):
-    """Why the site cannot make the test, or nothing, and the result of the version as it is loaded there."""
-
-    obstacle: str
-    has_passed: bool
-    has_failed: bool
-
-
-class ModelRequests(TypedDict):
-    """Figures by ``MODEL:VERSION``."""
-
-    models: Json
-    timed: NotRequired[dict[str, int]]
-    """If a model is named: each version's requests since the agent started. Not sent before 0.5."""
-
-
-class SiteDownloads(TypedDict):
-    """A row for each model or package that the site is fetching."""
-
-    downloads: list[Json]
-    unserved: NotRequired[list[Json]]
-    """The models that wait for their model server, and why. Not sent by 0.5 or earlier."""
-
-
-class SiteDemand(TypedDict):
-    """One model that follows demand, at one site."""
-
-    model: str
-    copy: str
-    """``arriving``, ``paused``, ``ready``, ``blocked`` or ``leaving``; empty without one."""
-    requests_per_s: float
-    """Of the site's own applications."""
-    received_per_s: float
-    """Of other sites, and answered here."""
-    why: str
-    is_late: bool
-    """Its applications miss their latency target when another site answers."""
-    can_take: bool
-    lacks_capacity: bool
-    """A copy would be worthwhile and is allowed here, but the site cannot take it."""
-    is_overloaded: bool
-    unplaced: str
-    """Why the site has found no host for a copy that is needed."""
-    is_shut_out: NotRequired[bool]
-    """No copy may answer some of its requests, and ``replicas_max`` allows no further one."""
-
-
-class Placements(TypedDict):
-    """A row for each model of which the site has a copy or demand."""
-
-    models: list[SiteDemand]
-    is_partial: NotRequired[bool]
-    """The asker is outside the residency of some recent request. It gets no reasons, and only the rates that it may."""
-
-
 class WaitingCode(TypedDict):
     """What the code with each digest still lacks."""
 

@@ -6,11 +6,15 @@ from typing import Any, Final, Generic, Literal, TypeVar
 
 from agent.wire import question_types as types
 from agent.wire.answers.audit import Flows
+from agent.wire.answers.downloads import SiteDownloads
 from agent.wire.answers.enrolment import MachineDecided, Machines
 from agent.wire.answers.health import Checks, Draining, Log
 from agent.wire.answers.holdings import SiteHoldings
 from agent.wire.answers.learning import LearningReport, PersonDatasets
+from agent.wire.answers.models import ModelRequests
 from agent.wire.answers.moves import MoveEffects
+from agent.wire.answers.placement import Placements
+from agent.wire.answers.rollouts import AccuracyReadiness
 from agent.wire.answers.status import Certificate, Status
 from agent.wire.answers.streams import CountPage, LatestEvents, SiteStreams
 from agent.wire.answers.trust import CreatedToken
@@ -96,17 +100,17 @@ REJECT = Question("reject", types.MachineChoice, MachineDecided, "admins", "no d
 COPY_ADMISSIONS = Question("copy-admissions", types.Nothing, types.AdmissionsCopied, "admins", "no data", _SINCE_0_3)
 
 # Models. The last two answer by MODEL:VERSION.
-MODEL_REQUESTS = Question("model-requests", types.ModelWanted, types.ModelRequests, "members", "load", _SINCE_0_1)
+MODEL_REQUESTS = Question("model-requests", types.ModelWanted, ModelRequests, "members", "load", _SINCE_0_1)
 ACCURACY_READINESS = Question(
     "accuracy-readiness",
     types.AccuracyTest,
-    types.AccuracyReadiness,
+    AccuracyReadiness,
     "members",
     "open to members",
     Capability.MEASURED_CONDITIONS,
 )
-PLACEMENT = Question("placement", types.ModelWanted, types.Placements, "members", "load", Capability.DEMAND)
-DOWNLOADS = Question("downloads", types.Nothing, types.SiteDownloads, "members", "no data", _SINCE_0_4)
+PLACEMENT = Question("placement", types.ModelWanted, Placements, "members", "load", Capability.DEMAND)
+DOWNLOADS = Question("downloads", types.Nothing, SiteDownloads, "members", "no data", _SINCE_0_4)
 ROLLOUT_REASONS = Question("rollout-reasons", types.Nothing, dict[str, str], "members", "open to members", _SINCE_0_4)
 VERDICTS = Question("verdicts", types.Nothing, types.Json, "members", "itemized", _SINCE_0_4)
 

@@ -9,7 +9,6 @@ import re
 import sys
 import time
 from pathlib import Path
-from typing import Any
 
 from agent.cli.shared.catalog_document_submission import admin_key_path, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
@@ -18,6 +17,7 @@ from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.foundation.ids import Digest
 from agent.logic.identity.reviews import id_of, review
+from agent.wire.answers.code import BundleContent, CodeDecision, CodeList, CodeReview, CodeRow, CodeTrials, JobTrial
 
 SHOWN_CHARS = 12
 TRIALS_S_MAX = 1800.0
@@ -25,19 +25,16 @@ TRIALS_S_MAX = 1800.0
 APPROVAL_S = 30.0
 """How long an approval waits for the trials. At a terminal it always takes so long, since others see when it comes."""
 
-ROWS = {"time_column": "sorted", "group_column": "held out"}
-"""What these keys of a job do with the rows."""
-
 
 def show_all(args: argparse.Namespace) -> int:
     """Print one row for each job and model with code, and for each approval without one."""
-    answer = admin_client(args).get("/1/code")
+    answer = CodeList.read(admin_client(args).get("/1/code"))
     if args.json:
         print_json(answer)
         return 0
     rows = [
-        (row["digest"][:SHOWN_CHARS], used_by, row["author"], dataset, _approval(row), state, reason)
-        for row in answer["code"]
+        (row.digest[:SHOWN_CHARS], used_by, row.author, dataset, _approval(row), state, reason)
+        for row in answer.code
         for used_by, dataset, state, reason in _users(row)
     ]
     columns = ("digest", "job or model", "author", "dataset", "approved", "here", "why")
@@ -45,22 +42,17 @@ def show_all(args: argparse.Namespace) -> int:
     return 0
 
 
-def _approval(row: dict[str, Any]) -> str:
-    state = "yes" if row["approved_at"] or row.get("approved_by") else "no"
-    state = "revoked" if row.get("refused") else state
-    names = ", ".join(review["name"] for review in row.get("reviews", ()))
+def _approval(row: CodeRow) -> str:
+    state = "yes" if row.approved_at or row.approved_by else "no"
+    state = "revoked" if row.refused else state
+    names = ", ".join(review.name for review in row.reviews)
     return f"{state} (signed by {names})" if names else state
 
 
-def _users(row: dict[str, Any]) -> list[tuple[str, str, str, str]]:
+def _users(row: CodeRow) -> list[tuple[str, str, str, str]]:
     """Name, data set, state here and reason of all jobs and models with one code."""
-    jobs = [
-        (job["id"], job["dataset"], "preparing" if job.get("is_preparing") else job["state"], job["reason"])
-        for job in row["jobs"]
-    ]
-    models = [
-        (f"{model['name']}:{model['version']}", "", model["state"], model["reason"]) for model in row.get("models", ())
-    ]
+    jobs = [(job.id, job.dataset, "preparing" if job.is_preparing else job.state, job.reason) for job in row.jobs]
+    models = [(f"{model.name}:{model.version}", "", model.state, model.reason) for model in row.models]
     users = [
         (name, dataset, "waiting" if _awaits_approval(row, state, reason) else state, reason)
         for name, dataset, state, reason in (*jobs, *models)
@@ -68,15 +60,15 @@ def _users(row: dict[str, Any]) -> list[tuple[str, str, str, str]]:
     return users or [("", "", "", "")]
 
 
-def _awaits_approval(row: dict[str, Any], state: str, reason: str) -> bool:
+def _awaits_approval(row: CodeRow, state: str, reason: str) -> bool:
     """Whether the site refuses a job or model because nobody has decided on its code yet."""
-    return state == "refused" and not row.get("refused") and "not approved" in reason
+    return state == "refused" and not row.refused and "not approved" in reason
 
 
 def show(args: argparse.Namespace) -> int:
     """Print the source with line numbers, or write the files."""
-    bundle = admin_client(args).get(f"/1/code/{args.digest}")
-    files = {file["path"]: base64.b64decode(file["content"]) for file in bundle["files"]}
+    bundle = BundleContent.read(admin_client(args).get(f"/1/code/{args.digest}"))
+    files = {file.path: base64.b64decode(file.content) for file in bundle.files}
     if args.out is not None:
         _write(args.out, files)
     if args.json:
@@ -103,26 +95,28 @@ def _write(folder: Path, files: dict[str, bytes]) -> None:
         ) from None
 
 
-def _print(bundle: dict[str, Any], files: dict[str, bytes]) -> None:
-    print(f"digest     {bundle['digest']}")
-    print(f"main file  {clean(bundle['main'])}")
-    print(f"needs      {clean(bundle['needs'])}")
-    for column, names in bundle["classes"].items():
+def _print(bundle: BundleContent, files: dict[str, bytes]) -> None:
+    print(f"digest     {bundle.digest}")
+    print(f"main file  {clean(bundle.main)}")
+    print(f"needs      {clean(bundle.needs)}")
+    for column, names in bundle.classes.items():
         print(f"classes    {clean(column)}: {clean(names)}")
-    for column, name in bundle.get("types", {}).items():
+    for column, name in bundle.types.items():
         print(f"type       {clean(column)}: {clean(name)}")
-    print(f"arguments  {clean(bundle['arguments'])}")
-    if share := bundle.get("share"):  # older agents do not report it
-        print(f"shares     {clean(share)} of the parameters")
-    if (processes := bundle.get("processes", 1)) > 1:
-        print(f"processes  up to {clean(processes)} at a site")
-    for key in filter(bundle.get, ROWS):
-        print(f"rows       {ROWS[key]} by {clean(bundle[key])}")
-    for wheel in bundle.get("wheels", ()):
-        print(f"wheel      {clean(wheel['file'])} ({size(wheel['bytes'])}, SHA-256 {wheel['sha256']})")
-    for file in bundle.get("fitted", ()):
-        print(f"model      {clean(file['path'])} (SHA-256 {file['sha256']})")
-    _print_files(files, bundle["main"])
+    print(f"arguments  {clean(bundle.arguments)}")
+    if bundle.share:
+        print(f"shares     {clean(bundle.share)} of the parameters")
+    if bundle.processes > 1:
+        print(f"processes  up to {clean(bundle.processes)} at a site")
+    if bundle.time_column:
+        print(f"rows       sorted by {clean(bundle.time_column)}")
+    if bundle.group_column:
+        print(f"rows       held out by {clean(bundle.group_column)}")
+    for wheel in bundle.wheels:
+        print(f"wheel      {clean(wheel.file)} ({size(wheel.bytes)}, SHA-256 {wheel.sha256})")
+    for file in bundle.fitted:
+        print(f"model      {clean(file.path)} (SHA-256 {file.sha256})")
+    _print_files(files, bundle.main)
 
 
 def _print_files(files: dict[str, bytes], main: str) -> None:
@@ -140,7 +134,7 @@ def _print_files(files: dict[str, bytes], main: str) -> None:
 def try_code(args: argparse.Namespace) -> int:
     """Run the code on this site's rows for each job with ``epsilon``; 1 unless it works on all."""
     found = _run_trials(args, TRIALS_S_MAX)
-    if not found["jobs"]:
+    if not found.jobs:
         raise NotFound(
             "no open job with epsilon may use this code on a dataset of this site",
             mend="atoll code list shows the jobs; those without epsilon report their failures themselves",
@@ -148,31 +142,31 @@ def try_code(args: argparse.Namespace) -> int:
     if args.json:
         print_json(found)
     else:
-        _print_trials(found["jobs"])
-    return int(any(job["result"] != CheckResult.PASSED for job in found["jobs"]))
+        _print_trials(found.jobs)
+    return int(any(job.result != CheckResult.PASSED for job in found.jobs))
 
 
-def _run_trials(args: argparse.Namespace, timeout_s: float) -> dict[str, Any]:
-    return admin_client(args).post("/1/code/try", {"digest": args.digest}, timeout_s)
+def _run_trials(args: argparse.Namespace, timeout_s: float) -> CodeTrials:
+    return CodeTrials.read(admin_client(args).post("/1/code/try", {"digest": args.digest}, timeout_s))
 
 
-def _print_trials(jobs: list[dict[str, Any]]) -> None:
+def _print_trials(jobs: list[JobTrial]) -> None:
     for job in jobs:
-        print(clean(f"{job['id']} on {job['dataset']}: {CheckResult(job['result']).text}: {job['reason']}"))
-        if job["example"]:
-            print(clean(f"  first error: {job['example']}"))
+        print(clean(f"{job.id} on {job.dataset}: {CheckResult(job.result).text}: {job.reason}"))
+        if job.example:
+            print(clean(f"  first error: {job.example}"))
 
 
 def _show_trials(args: argparse.Namespace) -> list[str]:
     """Print the trials that belong to an approval, and return their results."""
     try:
-        jobs = _run_trials(args, APPROVAL_S)["jobs"]
+        jobs = _run_trials(args, APPROVAL_S).jobs
     except AtollError as error:  # an older agent, for one
         why = clean(error.why or error.what)
         print(f"atoll: the dry run on this site's rows has no result ({why}); see atoll code try", file=sys.stderr)
         return []
     _print_trials(jobs)
-    return [job["result"] for job in jobs]
+    return [job.result for job in jobs]
 
 
 def approve(args: argparse.Namespace) -> int:
@@ -209,30 +203,30 @@ def _decide(args: argparse.Namespace, word: str) -> int:
             "a key is for signing code as a reviewer",
             mend="add --fleet; or leave out the key to decide for this site alone",
         )
-    decided = admin_client(args).post(f"/1/code/{word}", {"digest": args.digest})
-    if warning := decided.get("warning"):
+    decided = CodeDecision.read(admin_client(args).post(f"/1/code/{word}", {"digest": args.digest}))
+    if warning := decided.warning:
         print(f"atoll: WARNING: {clean(warning)}", file=sys.stderr)
     if args.json:
         print_json(decided)
         return 0
-    print(f"code {decided['digest'][:SHOWN_CHARS]} is {word}d at this site")
+    print(f"code {decided.digest[:SHOWN_CHARS]} is {word}d at this site")
     _print_consequences(decided)
     return 0
 
 
-def _print_consequences(decided: dict[str, Any]) -> None:
-    for job in decided["jobs"]:
-        if job["state"] == "allowed":
-            print(f"{clean(job['id'])}: this site takes part")
-        elif job.get("is_preparing"):
-            print(f"{clean(job['id'])}: getting ready to take part: {clean(job['reason'])}")
-        elif job["state"] == "refused":
-            print(f"{clean(job['id'])}: this site does not take part: {clean(job['reason'])}")
-    for model in decided.get("models", ()):
-        named = f"{clean(model['name'])}:{clean(model['version'])}"
-        if model["state"] == "refused":
-            print(f"{named}: this site does not serve it: {clean(model['reason'])}")
-        elif model["state"] != "elsewhere":
+def _print_consequences(decided: CodeDecision) -> None:
+    for job in decided.jobs:
+        if job.state == "allowed":
+            print(f"{clean(job.id)}: this site takes part")
+        elif job.is_preparing:
+            print(f"{clean(job.id)}: getting ready to take part: {clean(job.reason)}")
+        elif job.state == "refused":
+            print(f"{clean(job.id)}: this site does not take part: {clean(job.reason)}")
+    for model in decided.models:
+        named = f"{clean(model.name)}:{clean(model.version)}"
+        if model.state == "refused":
+            print(f"{named}: this site does not serve it: {clean(model.reason)}")
+        elif model.state != "elsewhere":
             print(f"{named}: this site serves it")
 
 
@@ -241,8 +235,8 @@ def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:
     if not (path := admin_key_path(args)).exists():
         raise UsageError(f"there is no key at {path}", mend="give the key of a reviewer or an admin with --key FILE")
     signer, client = load_signer(args), admin_client(args)
-    before = client.get(f"/1/reviews/{args.digest}")
-    digest, key = before["digest"], signer.public_key().public_bytes_raw()
+    before = CodeReview.read(client.get(f"/1/reviews/{args.digest}"))
+    digest, key = before.digest, signer.public_key().public_bytes_raw()
     short = digest[:SHOWN_CHARS]
     if not digest.startswith(args.digest):
         raise UsageError(f"the site names other code than {args.digest}")
@@ -256,13 +250,13 @@ def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:
         print(f"your signature on code {short} is withdrawn; sites that needed it stop the code")
         return 0
     print(f"code {short} is signed; it counts at the sites whose [review] reviewers have the key {key.hex()}")
-    waiting = before["waiting"]
+    waiting = before.waiting
     for why, sites in (
-        ("have revoked it", [site for site in waiting if site["refused"]]),
-        ("name no reviewers", [site for site in waiting if not (site["refused"] or site["missing"])]),
+        ("have revoked it", [site for site in waiting if site.refused]),
+        ("name no reviewers", [site for site in waiting if not (site.refused or site.missing)]),
     ):
         if sites:
-            names = abridged([clean(site["site"]) for site in sites], ROWS_MAX)
+            names = abridged([clean(site.site) for site in sites], ROWS_MAX)
             print(f"it does not count at these sites, whose operators {why}: {names}")
     print_unanswered(before, "it is not known whether it counts at")
     return 0

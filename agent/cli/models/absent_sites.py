@@ -5,12 +5,15 @@ from collections.abc import Iterable
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.catalog_document_submission import check_can_publish
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.logic.catalog.rollout import at_once
 from agent.logic.identity.publisher_scope import place_beyond
 from agent.logic.identity.publishers import may_use_model
+from agent.wire.answers.catalog import NextStamp
+from agent.wire.answers.members import MemberRow, Members
+from agent.wire.answers.rollouts import RolloutList
 from agent.wire.catalog_documents import Body, Deployment
 
 HEARD = ("alive", "draining")
@@ -20,8 +23,8 @@ def warn_of_unheard_login_sites(client: AdminClient) -> bool:
     """An earlier run may have changed the catalog at another site of the login; returns whether one is not heard."""
     if not (others := client.list_other_sites()):
         return False
-    members = (member for member in _list_absent(client) if bytes.fromhex(member["site"]) in others)
-    if names := [clean(member["name"]) for member in members]:
+    members = (member for member in _list_absent(client) if bytes.fromhex(member.site) in others)
+    if names := [clean(member.name) for member in members]:
         note(
             f"atoll: WARNING: {client.this_site} does not hear {abridged(names, NAMES_SHOWN_MAX)}, so it may lack"
             " changes that were made there; run this again when they hear each other"
@@ -31,7 +34,7 @@ def warn_of_unheard_login_sites(client: AdminClient) -> bool:
 
 def is_catching_up(client: AdminClient) -> bool:
     """Whether a login's site has just started, and takes the others for alive before it has heard them."""
-    return bool(client.list_other_sites() and client.get("/1/stamp", kind="deployment").get("is_behind"))
+    return bool(client.list_other_sites() and NextStamp.read(client.get("/1/stamp", kind="deployment")).is_behind)
 
 
 def list_to_sign_again(caller: Caller, unchanged: Iterable[Body]) -> list[Deployment]:
@@ -41,9 +44,9 @@ def list_to_sign_again(caller: Caller, unchanged: Iterable[Body]) -> list[Deploy
     choose their versions, or that a job's version has replaced, is left alone.
     """
     publisher = check_can_publish(caller.client, caller.signer, "deployment").publisher
-    rollouts = caller.client.get("/1/rollouts")["rollouts"]
-    ended = {row["model"] for row in rollouts if row["established"] == row["version"]}
-    rolled_out = {row["model"]: row["version"] for row in rollouts}
+    rollouts = RolloutList.read(caller.client.get("/1/rollouts")).rollouts
+    ended = {row.model for row in rollouts if row.established == row.version}
+    rolled_out = {row.model: row.version for row in rollouts}
     return [
         at_once(body) if body.model in ended else body
         for body in unchanged
@@ -57,14 +60,14 @@ def list_absent_sites(client: AdminClient, deployment: Deployment) -> list[str]:
     """Return the absent sites that should serve a deployment. With replicas, others take their place."""
     if deployment.replicas:
         return []
-    selectors = (("region", deployment.regions), ("tier", deployment.tiers))
     return [
-        clean(member["name"])
+        clean(member.name)
         for member in _list_absent(client)
-        if not deployment.sites or {member["name"], *member.get("aliases", ())}.intersection(deployment.sites)
-        if all(not wanted or member[key] in wanted for key, wanted in selectors)
+        if not deployment.sites or {member.name, *member.aliases}.intersection(deployment.sites)
+        if not deployment.regions or member.region in deployment.regions
+        if not deployment.tiers or member.tier in deployment.tiers
     ]
 
 
-def _list_absent(client: AdminClient) -> list[Json]:
-    return [member for member in client.get("/1/members")["members"] if member["status"] not in HEARD]
+def _list_absent(client: AdminClient) -> list[MemberRow]:
+    return [member for member in Members.read(client.get("/1/members")).members if member.status not in HEARD]

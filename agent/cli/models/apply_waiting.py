@@ -104,7 +104,7 @@ def _list_expected(client: AdminClient, deployment: Deployment) -> list[str]:
         names = abridged(absent, NAMES_SHOWN_MAX)
         note(f"atoll: not waiting for {_named(deployment)} at {names}, which {client.this_site} does not hear")
     (plan,), _ = plan_changes(client, [(deployment,)])
-    return [*plan["expected"]]
+    return plan.expected
 
 
 def _named(deployment: Deployment) -> str:

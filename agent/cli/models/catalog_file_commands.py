@@ -36,6 +36,7 @@ from agent.cli.shared.catalog_document_submission import load_signer, submit_bod
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.confirmation import confirmation_of
+from agent.cli.shared.model_queries import list_all_versions
 from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
@@ -50,6 +51,8 @@ from agent.logic.catalog.rollout_history import find_unproven, is_same_change
 from agent.logic.catalog.rollout_metrics import METRICS
 from agent.logic.catalog.settings_documents import SETTINGS, with_attempt, with_waiver
 from agent.logic.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
+from agent.wire.answers.catalog import DocumentHistory, DocumentRow, Documents, NextStamp
+from agent.wire.answers.status import Status
 from agent.wire.catalog_documents import (
     ATTEMPT_BITS,
     BY_METRIC,
@@ -125,7 +128,7 @@ def apply_file(options: ApplyOptions, caller: Caller) -> CatalogChanges:
         check_fallbacks(client, bodies, present)
         if bodies or pruning.records:
             signer = caller.signer
-            plans = confirm_losses(client, caller.confirmation, bodies)
+            plans = confirm_losses(client, caller.confirmation, bodies).plans
             confirm_pruning(caller.confirmation, pruning.pruned, plans)
             caller.confirmation.warn(list_feature_warnings(client, bodies, present.values()))
             # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
@@ -196,7 +199,7 @@ def history(args: argparse.Namespace) -> int:
         [
             (
                 _stamp(row),
-                utc(row["wall_ms"] / 1000, with_seconds=True),
+                utc(row.wall_ms / 1000, with_seconds=True),
                 _signer(row),
                 "; ".join(changes(former, body)) or "signed again",
             )
@@ -252,7 +255,7 @@ def rollback(args: argparse.Namespace) -> int:
         submit_bodies(client, load_signer(args), [found])
     else:
         # The signed bytes, as a newer version may have written fields that this one does not know.
-        submit_packed(client, load_signer(args), [base64.b64decode(row["body"])])
+        submit_packed(client, load_signer(args), [base64.b64decode(row.body)])
     if args.json:
         _print_changed_as_json([key])
     else:
@@ -268,11 +271,11 @@ def _check_restored_terms(client: AdminClient, body: Body) -> None:
 
 def _warn_of_restarts(client: AdminClient, args: argparse.Namespace, body: Body, present: Body) -> None:
     if isinstance(body, FleetSettings):
-        others = (other for row, other in _documents(client, kind=SETTINGS) if row["name"] != body.name)
+        others = (other for row, other in _documents(client, kind=SETTINGS) if row.name != body.name)
         confirmation_of(args).warn(list_feature_warnings(client, [body], [present, *others]))
 
 
-def _previous(documents: list[tuple[dict[str, Any], Body]], site: str) -> tuple[dict[str, Any], Body]:
+def _previous(documents: list[tuple[DocumentRow, Body]], site: str) -> tuple[DocumentRow, Body]:
     """The version that a rollback restores; the present one if no other has passed."""
     (row, present), *former = documents
     unproven = find_unproven([body for _, body in documents])
@@ -286,7 +289,7 @@ def _previous(documents: list[tuple[dict[str, Any], Body]], site: str) -> tuple[
             return former_row, body
     if isinstance(present, FleetSettings):
         warn_of_settings(
-            row["name"],
+            row.name,
             f"{site} knows no earlier values that have passed; to withdraw it, apply it with is_active = false",
         )
     elif has_skipped:
@@ -460,8 +463,8 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
     models = [body for body in wanted.values() if isinstance(body, ModelVersion)]
     if not models:
         return
-    rows = client.get("/1/models")["models"]
-    known = {(row["name"], row["version"]): blobs_in(row) for row in rows}
+    rows = list_all_versions(client)
+    known = {(row.name, row.version): blobs_in(row) for row in rows}
     for body in models:
         if known.get((body.name, body.version), body.blobs) != body.blobs:
             taken = [version for name, version in known if name == body.name]
@@ -502,30 +505,30 @@ def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: d
                     tensors_confirmed_ms=former.tensors_confirmed_ms,
                 )
             else:
-                now_ms = now_ms or int(client.get("/1/stamp")["wall_ms"])
-                here = here or bytes.fromhex(client.get("/1/status")["site"])
+                now_ms = now_ms or NextStamp.read(client.get("/1/stamp")).wall_ms
+                here = here or bytes.fromhex(Status.read(client.get("/1/status")).site)
                 found[key] = replace(body, published_ms=now_ms, origin=here)
     return found
 
 
-def _documents(client: AdminClient, **query: str) -> list[tuple[dict[str, Any], Body]]:
-    rows = client.get("/1/documents", **query)["documents"]
-    return [(row, unpack_body(row["body"])) for row in rows]
+def _documents(client: AdminClient, **query: str) -> list[tuple[DocumentRow, Body]]:
+    rows = Documents.read(client.get("/1/documents", **query)).documents
+    return [(row, unpack_body(row.body)) for row in rows]
 
 
 def _present(client: AdminClient) -> dict[Key, Body]:
-    return {Key(row["kind"], row["name"]): body for row, body in _documents(client)}
+    return {Key(row.kind, row.name): body for row, body in _documents(client)}
 
 
-def _history(client: AdminClient, kind: str, name: str) -> list[tuple[dict[str, Any], Body]]:
-    rows = client.get("/1/documents/history", kind=kind, name=name)["history"]
-    return [(row, unpack_body(row["body"])) for row in rows]
+def _history(client: AdminClient, kind: str, name: str) -> list[tuple[DocumentRow, Body]]:
+    rows = DocumentHistory.read(client.get("/1/documents/history", kind=kind, name=name)).history
+    return [(row, unpack_body(row.body)) for row in rows]
 
 
-def _of_stamp(former: Iterable[tuple[dict[str, Any], Body]], stamp: Stamp) -> tuple[dict[str, Any], Body]:
+def _of_stamp(former: Iterable[tuple[DocumentRow, Body]], stamp: Stamp) -> tuple[DocumentRow, Body]:
     known = []
     for row, body in former:
-        if (row["wall_ms"], row["count"]) == (stamp.wall_ms, stamp.count):
+        if (row.wall_ms, row.count) == (stamp.wall_ms, stamp.count):
             return row, body
         known.append(_stamp(row))
     raise NotFound(
@@ -568,16 +571,18 @@ def _print_entry(entry: CatalogEntry) -> None:
             print(f"  {line}")
 
 
-def _stamp(row: dict[str, Any]) -> str:
-    return f"{row['wall_ms']}.{row['count']}"
+def _stamp(row: DocumentRow) -> str:
+    return f"{row.wall_ms}.{row.count}"
 
 
-def _signer(row: dict[str, Any]) -> str:
-    key: str = row["author"][:12]
-    return f"{clean(row['author_name'])} ({key})" if "author_name" in row else key
+def _signer(row: DocumentRow) -> str:
+    key = row.author[:12]
+    return f"{clean(row.author_name)} ({key})" if "author_name" in row else key
 
 
-def _describe_document(row: dict[str, Any], body: Body) -> dict[str, Any]:
+def _describe_document(row: DocumentRow, body: Body) -> dict[str, Any]:
     plain = {name: list(v) if isinstance(v, tuple) else v for name, v in table_of(body).items()}
-    author: dict[str, Any] = {key: row[key] for key in ("author", "author_name") if key in row}
-    return {"kind": row["kind"], "name": row["name"], "stamp": _stamp(row), **author, "content": plain}
+    author = {"author": row.author}
+    if "author_name" in row:
+        author["author_name"] = row.author_name
+    return {"kind": row.kind, "name": row.name, "stamp": _stamp(row), **author, "content": plain}

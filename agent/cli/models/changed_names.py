@@ -7,6 +7,7 @@ from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import AtollError
 from agent.logic.serving.model_signature import signature_of_metadata
+from agent.wire.answers.publishing import ServedMetadata
 
 NAMES_SHOWN_MAX = 8
 
@@ -14,10 +15,10 @@ NAMES_SHOWN_MAX = 8
 def warn_of_changed_names(client: AdminClient, name: str, metadata: str) -> None:
     """Compare a version's metadata with that of the default version, if a site serves one."""
     with suppress(AtollError):  # the push goes on either way
-        found = client.get("/1/publishing/served", model=name)
-        if "metadata" not in found:
+        found = ServedMetadata.read(client.get("/1/publishing/served", model=name))
+        if found.metadata is None:
             return
-        served = signature_of_metadata(found["metadata"])
+        served = signature_of_metadata(found.metadata)
         pushed = signature_of_metadata(metadata)
         for role, former, present in (
             ("input", served.inputs, pushed.inputs),

@@ -8,6 +8,7 @@ from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
 from agent.logic.serving.fallback_fit import OTHER_KIND, OTHER_SPACE, find_misfit
 from agent.logic.serving.model_signature import Signature, signature_of_metadata
+from agent.wire.answers.publishing import ServedMetadata
 from agent.wire.catalog_documents import Body, Deployment, Key, ModelVersion
 from agent.wire.documents.fallback import FALLBACKS_MAX, Fallback, identify_weights
 from agent.wire.documents.kinds import key_of
@@ -70,8 +71,8 @@ def _describe(
     client: AdminClient, name: str, catalog: Mapping[Key, Body]
 ) -> tuple[ModelVersion | None, Signature | None]:
     """Return what is known of the deployed version. One that a job has published is not in the catalog."""
-    served = client.get("/1/publishing/served", model=name)
-    signature = signature_of_metadata(served["metadata"]) if "metadata" in served else None
+    served = ServedMetadata.read(client.get("/1/publishing/served", model=name))
+    signature = None if served.metadata is None else signature_of_metadata(served.metadata)
     deployment = catalog.get(Key("deployment", name))
     if deployment is None and served:
         return None, signature

@@ -17,6 +17,7 @@ from agent.cli.shared.text_files import read_line, unreadable
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.text_file_encoding import plain_pem
 from agent.logic.serving.error_responses import TooLarge
+from agent.wire.answers.status import ModelsStatus
 
 Endpoint = tuple[str, ssl.SSLContext | None] | AdminClient
 """The address of a gateway with its TLS context, or a login whose site passes requests on to its gateway."""
@@ -157,9 +158,9 @@ def endpoint_of(args: argparse.Namespace) -> Endpoint:
     client: AdminClient = args.find_admin() if "find_admin" in args else admin_client(args)  # of ``agent.client``
     if client.is_login:
         return client
-    status = client.get("/1/status")
-    if not (shown := status.get("http_certificate")):
-        return status["http"], None
+    status = ModelsStatus.read(client.get("/1/status"))
+    if not (shown := status.http_certificate):
+        return status.http, None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False  # trust exactly this certificate, whatever name it has
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -170,7 +171,7 @@ def endpoint_of(args: argparse.Namespace) -> Endpoint:
         raise UsageError(f"{shown} is not a PEM certificate", why=error.reason or "") from None
     except OSError as error:
         raise unreadable(shown, error) from None
-    return status["http"], context
+    return status.http, context
 
 
 def _token(source: Path) -> str:

@@ -4,6 +4,7 @@ import argparse
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
+from agent.wire.answers.models import VersionState
 
 LOAD_TIMEOUT_S = 90.0
 """The agent waits less than a minute for a model, then reports its state."""
@@ -11,13 +12,13 @@ LOAD_TIMEOUT_S = 90.0
 
 def release_model(args: argparse.Namespace) -> int:
     """Try a model again that this site refused or quarantined."""
-    before = admin_client(args).post("/1/models/release", {"model": args.model})
+    before = VersionState.read(admin_client(args).post("/1/models/release", {"model": args.model}))
     if args.json:
         print_json(before)
-    elif before["state"] == "refused":
-        print(f"{args.model} will be tried again; it was refused: {before['reason']}")
+    elif before.state == "refused":
+        print(f"{args.model} will be tried again; it was refused: {before.reason}")
     else:
-        print(f"there was nothing to release: {args.model} is {before['state']}")
+        print(f"there was nothing to release: {args.model} is {before.state}")
     return 0
 
 

@@ -8,14 +8,17 @@ from agent.cli.models.git_checkout import identify_repository, path_in_checkout
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm
 from agent.cli.shared.caller import Caller
 from agent.cli.shared.catalog_document_submission import check_can_publish
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.confirmation import Confirmation
+from agent.cli.shared.model_queries import list_all_versions
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
 from agent.logic.catalog.pruning import Entries, Pruning, is_same_file, plan, plan_without_name, record_of
 from agent.logic.identity.publisher_scope import may_apply_file
 from agent.logic.identity.submitters import author_of
+from agent.wire.answers.catalog import Documents
+from agent.wire.answers.publishing import DeploymentPlan
 from agent.wire.catalog_documents import Deployment, Key, Submitter
 from agent.wire.documents.applied_file import FILE, AppliedFile
 
@@ -68,12 +71,12 @@ def list_changeable_records(caller: Caller, pruning: Pruning) -> list[AppliedFil
     return records
 
 
-def confirm_pruning(confirmation: Confirmation, pruned: Entries, plans: Mapping[str, Json]) -> None:
+def confirm_pruning(confirmation: Confirmation, pruned: Entries, plans: Mapping[str, DeploymentPlan]) -> None:
     """Ask or warn as for other removals, since a line may be missing by mistake; ``plans``: of ``confirm_losses``."""
     losses = [
         f"{abridged(losing, NAMES_SHOWN_MAX)} would lose {key.name}"
         for key in pruned
-        if key.kind == "deployment" and (losing := plans.get(key.name, {}).get("losing"))
+        if key.kind == "deployment" and key.name in plans and (losing := plans[key.name].losing)
     ]
     confirm(confirmation, "; ".join(losses))
     confirmation.warn([f"--prune withdraws {key.kind} {key.name}" for key in pruned if key.kind != "deployment"])
@@ -82,11 +85,11 @@ def confirm_pruning(confirmation: Confirmation, pruned: Entries, plans: Mapping[
 def _needed(client: AdminClient, present: Entries) -> dict[Key, str]:
     """The entries on which training jobs depend."""
     deployed = {body.model for body in present.values() if isinstance(body, Deployment) and body.is_active}
-    authors = {row["author"] for row in client.get("/1/documents", kind="job")["documents"]}
+    authors = {row.author for row in Documents.read(client.get("/1/documents", kind="job")).documents}
     return {
-        Key("model", f"{row['name']}:{row['version']}"): "it is served as the newest result of a training job"
-        for row in client.get("/1/models")["models"]
-        if row["deployed"] and row["name"] not in deployed
+        Key("model", f"{row.name}:{row.version}"): "it is served as the newest result of a training job"
+        for row in list_all_versions(client)
+        if row.deployed and row.name not in deployed
     } | {
         key: f"it has jobs, which `atoll submitter remove {key.name}` keeps"
         for key, body in present.items()

@@ -34,6 +34,8 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.logic.catalog.rollout import is_rollout
 from agent.logic.identity.publisher_scope import check_model, check_place, check_upstream
 from agent.wire.answers.catalog import SubmittedDocument
+from agent.wire.answers.members import Members
+from agent.wire.answers.publishing import DeploymentPlan, TrialResult
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import ONNX, UPSTREAM
 
@@ -184,7 +186,7 @@ def _check_allowed(options: PushOptions, caller: Caller, signing: PushSigner) ->
     drafts = draft_documents(client, options, ONNX if options.upstream is None else UPSTREAM)
     if scope.publisher is not None:
         check_place(scope.publisher, drafts[1])
-    if confirm_losses(client, caller.confirmation, drafts)[options.name]["is_confirmed"]:
+    if confirm_losses(client, caller.confirmation, drafts).has_losses:
         caller.confirmation.is_given = True  # not asked again for the real documents
     return options
 
@@ -206,7 +208,8 @@ def _publish(
     )
     if plan.version.is_retired:
         return _Published(plan, [], [], {}, ())
-    selected = confirm_losses(client, caller.confirmation, plan.documents()).get(options.name, {"expected": ()})
+    plans = confirm_losses(client, caller.confirmation, plan.documents()).plans
+    selected = plans.get(options.name, DeploymentPlan(model=options.name, expected=[], losing=[]))
     site_ids = read_site_ids(client)
     for file in model.files:
         file.content.seek(0)
@@ -224,8 +227,8 @@ def _publish(
         replace_file(options.receipt, json.dumps([plan.version.version, plan.version.manifest.hex()]).encode())
     changed = plan.changed()
     documents = signing.publish(changed) if changed else []
-    expected = {name: site_ids.get(name, "") for name in selected["expected"] if name not in options.scope.too_old}
-    return _Published(plan, changed, documents, expected, selected.get("lacking", ()))
+    expected = {name: site_ids.get(name, "") for name in selected.expected if name not in options.scope.too_old}
+    return _Published(plan, changed, documents, expected, selected.lacking or ())
 
 
 def _follow(options: PushOptions, caller: Caller, model: PreparedModel, published: _Published) -> PushResult:
@@ -292,17 +295,17 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
             "upstream": version.upstream,
             "more_files": [digest.hex() for digest in version.more_files],
         }
-        found = client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
-        if reason := found.get("not_tried"):
+        found = TrialResult.read(client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S))
+        if reason := found.not_tried:
             note(f"atoll: the model is published without a test load: {clean(reason)}")
-        if metadata := found.get("metadata"):
+        if metadata := found.metadata:
             plan.metadata = metadata
             for hooks in load_hooks():
                 hooks.warn_of_version(client, version.name, metadata)
             if plan.former_version not in ("", version.version):
                 warn_of_changed_names(client, version.name, metadata)
         # A version that is published already keeps its answers.
-        may_fuse = version.may_fuse if plan.is_known else found.get("may_fuse") is True
+        may_fuse = version.may_fuse if plan.is_known else found.may_fuse is True
         return replace(version, golden=golden, may_fuse=may_fuse)
 
     try:
@@ -369,9 +372,9 @@ def _warn_of_absent_sites(
     residency = ", ".join(version.residency)
     present = set(expected)
     absent = [name for name in deployment.sites if name not in present]
-    rows = client.get("/1/members")["members"] if absent else []
-    members = {name: row for row in rows for name in (row["name"], *row.get("aliases", ()))}
-    absent = [name for name in absent if name not in members or members[name]["name"] not in present]
+    rows = Members.read(client.get("/1/members")).members if absent else []
+    members = {name: row for row in rows for name in (row.name, *row.aliases)}
+    absent = [name for name in absent if name not in members or members[name].name not in present]
     if len(absent) > ROWS_MAX:
         text = "they serve it once they are alive, if its residency allows"
         note(f"atoll: {abridged(absent, NAMES_SHOWN_MAX)} do not get it now; {text}")
@@ -379,16 +382,16 @@ def _warn_of_absent_sites(
     for name in absent:
         if (member := members.get(name)) is None:
             text = f"no site {name!r} is known; it serves the model once it joins"
-        elif member["status"] in ("dead", "left"):
-            text = f"{name} is {member['status']}; it serves the model once it is back"
-        elif deployment.regions and member["region"] not in deployment.regions:
+        elif member.status in ("dead", "left"):
+            text = f"{name} is {member.status}; it serves the model once it is back"
+        elif deployment.regions and member.region not in deployment.regions:
             text = f"WARNING: {name} does not get it: it is not in the region {', '.join(deployment.regions)}"
-        elif deployment.tiers and member["tier"] not in deployment.tiers:
+        elif deployment.tiers and member.tier not in deployment.tiers:
             text = f"WARNING: {name} does not get it: it is not of the tier {', '.join(deployment.tiers)}"
         elif residency:
             text = (
                 f"{name} does not get it: the model may be in {residency} only, and {name} is in"
-                f" {clean(member['jurisdiction'])}; --residency changes that"
+                f" {clean(member.jurisdiction)}; --residency changes that"
             )
         else:
             continue

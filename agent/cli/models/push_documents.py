@@ -4,20 +4,24 @@ A new version is served where the one before it is, under the same residency lab
 same golden question. Options about the place replace the former place as a whole.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.rollout import continue_rollouts
 from agent.cli.shared.catalog_document_submission import find_body, unpack_body
 from agent.cli.shared.client import AdminClient
+from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest
 from agent.logic.catalog.immutable_versions import content_differs
 from agent.logic.identity.publisher_scope import place_beyond, within_place
+from agent.wire.answers.catalog import NextStamp
+from agent.wire.answers.models import ListedVersion
+from agent.wire.answers.publishing import PresentDeployment
+from agent.wire.answers.status import Status
 from agent.wire.catalog_documents import IDLE_S_MIN, WAIT_S_MAX, Body, Deployment, ModelVersion
 from agent.wire.documents.file_tables import golden_question
 from agent.wire.documents.kinds import key_of
@@ -57,25 +61,25 @@ class PushPlan:
         """The golden question of a version that has no other; empty if its kind has none."""
         self.metadata = ""
         """What the version's trial has reported; empty without one."""
-        rows = [row for row in client.get("/1/models", model=options.name)["models"] if row["name"] == options.name]
+        rows = list_versions(client, options.name)
         number = _next_version(rows, blobs) if options.version is None else options.version
-        known = next((row for row in rows if row["version"] == number), None)
+        known = next((row for row in rows if row.version == number), None)
         if known is not None and blobs_in(known) != tuple(blobs):
-            raise content_differs(options.name, number, [row["version"] for row in rows])
+            raise content_differs(options.name, number, [row.version for row in rows])
         self.is_known = known is not None
         """Whether the same bytes are published under this version."""
-        self._here = client.get("/1/status")
-        self._placed = client.get("/1/publishing", model=options.name)
+        self._here = Status.read(client.get("/1/status"))
+        self._placed = PresentDeployment.read(client.get("/1/publishing", model=options.name))
         self._old_version = find_body(client, ModelVersion, "model", f"{options.name}:{number}")
         self._old_deployment = find_body(client, Deployment, "deployment", options.name)
-        if rows and not (self._placed["deployment"] or self._old_deployment):
+        if rows and not (self._placed.deployment or self._old_deployment):
             # A version that was never deployed passes its label on, too.
-            self._placed["residency"] = max(rows, key=lambda row: row.get("published_ms", 0))["residency"]
+            self._placed.residency = max(rows, key=lambda row: row.published_ms).residency
         self.version = self._version(options, number, blobs, length, known)
         self.deployment: Deployment | None = None
         """None with ``--no-deploy``."""
         if not options.no_deploy:
-            self.deployment = self._in_waves(wanted_deployment(options, self._placed, self._here["name"], kind, number))
+            self.deployment = self._in_waves(wanted_deployment(options, self._placed, self._here.name, kind, number))
 
     @property
     def keeps_version(self) -> bool:
@@ -113,23 +117,22 @@ class PushPlan:
         return [self.version] if self.deployment is None else [self.version, self.deployment]
 
     def _version(
-        self, options: PushOptions, number: str, blobs: Sequence[Digest], length: int, known: Mapping[str, Any] | None
+        self, options: PushOptions, number: str, blobs: Sequence[Digest], length: int, known: ListedVersion | None
     ) -> ModelVersion:
         former = self._old_version
         if former is None:
-            like = self._placed if known is None else {**known, "golden": ""}
             source = options.file.name if options.source is None else options.source
-            source = source[:SOURCE_CHARS_MAX] if known is None else known["source"]
-            published_ms = int(self._client.get("/1/stamp")["wall_ms"]) if known is None else 0
+            source = source[:SOURCE_CHARS_MAX] if known is None else known.source
+            published_ms = NextStamp.read(self._client.get("/1/stamp")).wall_ms if known is None else 0
             former = ModelVersion(
                 options.name,
                 number,
                 blobs[0],
                 length,
                 "onnx",
-                tuple(like["residency"]),
+                tuple(self._placed.residency if known is None else known.residency),
                 source,
-                like["golden"],
+                self._placed.golden if known is None else "",
                 published_ms=published_ms,
                 weights=b"".join(blobs[1:2]),
                 more_files=tuple(blobs[2:]),
@@ -147,7 +150,7 @@ class PushPlan:
             former = replace(former, golden=self._golden)
         if options.no_deploy and self._old_version is not None:
             return former
-        return replace(former, is_retired=False, origin=bytes.fromhex(self._here["site"]))
+        return replace(former, is_retired=False, origin=bytes.fromhex(self._here.site))
 
     def _in_waves(self, wanted: Deployment) -> Deployment:
         """With the waves of the deployment that it replaces, if that has any."""
@@ -163,16 +166,15 @@ class PushPlan:
 
 def has_other_bytes(client: AdminClient, options: PushOptions, blobs: Sequence[Digest]) -> bool:
     """Whether the push names a version that is published with other files."""
-    rows = client.get("/1/models", model=options.name)["models"]
-    known = [row for row in rows if row["name"] == options.name and row["version"] == options.version]
+    known = [row for row in list_versions(client, options.name) if row.version == options.version]
     return any(blobs_in(row) != tuple(blobs) for row in known)
 
 
 def draft_documents(client: AdminClient, options: PushOptions, kind: ModelKind) -> tuple[ModelVersion, Deployment]:
     """Return documents that select the same sites as those of the push, before its files are known."""
-    placed = client.get("/1/publishing", model=options.name)
-    deployment = wanted_deployment(options, placed, client.get("/1/status")["name"], kind, "0")
-    residency = tuple(placed["residency"]) if options.residency is None else options.residency
+    placed = PresentDeployment.read(client.get("/1/publishing", model=options.name))
+    deployment = wanted_deployment(options, placed, Status.read(client.get("/1/status")).name, kind, "0")
+    residency = tuple(placed.residency) if options.residency is None else options.residency
     return ModelVersion(options.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency), deployment
 
 
@@ -187,16 +189,16 @@ def check_no_place(options: PushOptions) -> None:
         )
 
 
-def present_deployment(placed: Mapping[str, Any]) -> Deployment | None:
+def present_deployment(placed: PresentDeployment) -> Deployment | None:
     """The deployment in an answer of ``/1/publishing``."""
-    found = unpack_body(placed["deployment"]) if placed["deployment"] else None
+    found = unpack_body(placed.deployment) if placed.deployment else None
     return found if isinstance(found, Deployment) else None
 
 
 def wanted_deployment(
-    options: PushOptions, placed: Mapping[str, Any], here: str, kind: ModelKind, version: str
+    options: PushOptions, placed: PresentDeployment, here: str, kind: ModelKind, version: str
 ) -> Deployment:
-    """Where the version is to be served; ``placed``: the answer of ``/1/publishing``, ``here``: this site's name."""
+    """Where the version is to be served; ``here``: this site's name."""
     former = present_deployment(placed)
     publisher = options.scope.publisher
     if publisher is None or not (publisher.sites or publisher.regions or publisher.tiers):
@@ -259,16 +261,16 @@ def _select_sites(
     )
 
 
-def blobs_in(row: Mapping[str, Any]) -> tuple[Digest, ...]:
-    """``ModelVersion.blobs`` of a row of ``/1/models``; older agents do not send ``weights``."""
-    given = row["digest"], row.get("weights", ""), *row.get("more_files", ())
+def blobs_in(row: ListedVersion) -> tuple[Digest, ...]:
+    """``ModelVersion.blobs`` of a listed version; older agents do not send ``weights``."""
+    given = row.digest, row.weights, *row.more_files
     return tuple(Digest(bytes.fromhex(digest)) for digest in given if digest)
 
 
-def _next_version(rows: Sequence[Mapping[str, Any]], blobs: Sequence[Digest]) -> str:
+def _next_version(rows: Sequence[ListedVersion], blobs: Sequence[Digest]) -> str:
     """The version that has the same bytes, else the number after the highest one."""
-    numbers = [int(row["version"]) for row in rows if row["version"].isdecimal()]
-    same = (row["version"] for row in rows if blobs_in(row) == tuple(blobs))
+    numbers = [int(row.version) for row in rows if row.version.isdecimal()]
+    same = (row.version for row in rows if blobs_in(row) == tuple(blobs))
     return next(same, str(max(numbers, default=0) + 1))
 
 

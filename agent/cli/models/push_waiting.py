@@ -4,19 +4,22 @@ import contextlib
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.models.scaling_reports import open_scaling_reports
 from agent.cli.shared.caller import Caller
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.download_progress import PushProgress
+from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, span
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import AtollError, NotFound
 from agent.logic.catalog.deployment_site_matching import LACKS_PACKAGES
 from agent.logic.catalog.immutable_versions import content_differs
+from agent.wire.answers.members import Members
+from agent.wire.answers.models import ListedVersion, ModelAtSite
+from agent.wire.answers.publishing import RefusalReason
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import BEING_FETCHED, BEING_LOADED, BEING_READ
 
@@ -55,7 +58,7 @@ class Patience:
 class Readiness:
     """Where a pushed model is ready, and where it is not."""
 
-    places: tuple[dict[str, Any], ...]
+    places: tuple[ModelAtSite, ...]
     """``sites`` of ``/1/models``, as far as the push is for them."""
     missing: tuple[str, ...]
     """Names asked for at which the cluster does not (yet) expect it."""
@@ -68,29 +71,29 @@ class Readiness:
     def is_settled(self) -> bool:
         """Whether waiting longer is of no use: ready everywhere, or refused somewhere."""
         if self.replicas:
-            ready = [place for place in self.places if place["state"] in ("ready", "failing")]
+            ready = [place for place in self.places if place.state in ("ready", "failing")]
             return len(ready) >= self.replicas
         if self.refused and not self.is_up_to_sites:
             return True
-        is_ready = all(place["state"] in ("ready", "failing", "refused", "unloaded") for place in self.places)
+        is_ready = all(place.state in ("ready", "failing", "refused", "unloaded") for place in self.places)
         return bool(self.places) and not self.missing and is_ready
 
     @property
-    def refused(self) -> tuple[dict[str, Any], ...]:
+    def refused(self) -> tuple[ModelAtSite, ...]:
         """Sites that will not serve it as it is."""
         if self.replicas:
             return ()
-        return tuple(place for place in self.places if place["state"] in ("refused", "unloaded"))
+        return tuple(place for place in self.places if place.state in ("refused", "unloaded"))
 
     def lacks_only(self, sites: set[str]) -> bool:
         """Whether it would be settled if these sites were ready."""
-        others = [place for place in self.places if place["name"] not in sites]
-        places = (*others, *({"name": name, "state": "ready"} for name in sites))
+        others = [place for place in self.places if place.name not in sites]
+        places = (*others, *(ModelAtSite(name=name, state="ready", reason="", service_us=0) for name in sites))
         return replace(self, places=places, missing=tuple({*self.missing} - sites)).is_settled
 
     def __str__(self) -> str:
         """One line for a person."""
-        parts = [f"{place['name']} {place['state']}" for place in self.places]
+        parts = [f"{place.name} {place.state}" for place in self.places]
         parts += [f"{name} not yet" for name in self.missing]
         if len(parts) > ROWS_MAX:
             parts.sort(key=lambda part: part.endswith(" ready"))
@@ -103,7 +106,7 @@ class Served:
 
     is_ready: bool
     """Whether the sites that the push is for serve the version, and none fails."""
-    sites: tuple[Json, ...]
+    sites: tuple[ModelAtSite, ...]
     """The version's ``sites`` in ``/1/models``."""
     ready: tuple[str, ...]
     """The sites that the push is for, and that serve it."""
@@ -116,7 +119,7 @@ class Served:
 
 def read_site_ids(client: AdminClient) -> dict[str, str]:
     """Return the id of each site, by its name."""
-    return {row["name"]: row["site"] for row in client.get("/1/members")["members"]}
+    return {row.name: row.site for row in Members.read(client.get("/1/members")).members}
 
 
 def _present_names(client: AdminClient, site_ids: dict[str, str]) -> tuple[str, ...]:
@@ -136,13 +139,13 @@ def wait_until_served(
     paused: list[str] = []
     while True:
         asked_at = time.monotonic()
-        answer = client.get("/1/models", model=version.name)
+        listed = list_versions(client, version.name)
         if patience.skips_lost_sites:
             expected = _without_lost_sites(client, expected)
         pause_s = max(POLL_S, POLL_RATIO * (time.monotonic() - asked_at))
-        _require_ours(answer, version)
-        places = _places(answer, version.name, version.version)
-        if new_names := {place["name"] for place in places} - seen:
+        _require_ours(listed, version)
+        places = _places(listed, version.name, version.version)
+        if new_names := {place.name for place in places} - seen:
             expected, seen = _present_names(client, site_ids), seen | new_names
         state = _readiness(places, expected, deployment, version)
         took_s = time.monotonic() - before
@@ -155,10 +158,10 @@ def wait_until_served(
         if paused or took_s > patience.timeout_s:
             break
         time.sleep(pause_s)
-    is_ready = state.is_settled and not state.refused and all(place["state"] != "failing" for place in places)
-    ready = tuple(place["name"] for place in state.places if place["state"] == "ready")
+    is_ready = state.is_settled and not state.refused and all(place.state != "failing" for place in places)
+    ready = tuple(place.name for place in state.places if place.state == "ready")
     served = Served(is_ready, places, ready, tuple(paused), took_s)
-    _note_not_serving(place for place in places if place["name"] in expected and place not in state.refused)
+    _note_not_serving(place for place in places if place.name in expected and place not in state.refused)
     named = f"{version.name}:{version.version}"
     _warn_if_all_drained(client, named, ready)
     try:
@@ -178,21 +181,21 @@ def _is_recovering(client: AdminClient, state: Readiness, version: ModelVersion)
     if not state.refused:
         return False
     present = _ask_reason(client, state.refused[0], f"{version.name}:{version.version}")
-    reason = present or state.refused[0]["reason"]
+    reason = present or state.refused[0].reason
     return present in RECOVERED or any(words in reason for words in FETCH_FAILURES)
 
 
-def _ask_reason(client: AdminClient, place: dict[str, Any], model: str) -> str | None:
+def _ask_reason(client: AdminClient, place: ModelAtSite, model: str) -> str | None:
     """Return the full and present reason of a site that refuses; None if it does not tell."""
-    if place["state"] == "refused":
+    if place.state == "refused":
         with contextlib.suppress(AtollError):
-            return str(client.get("/1/publishing/reason", site=place["name"], model=model)["reason"])
+            return RefusalReason.read(client.get("/1/publishing/reason", site=place.name, model=model)).reason
     return None
 
 
 def _without_lost_sites(client: AdminClient, expected: tuple[str, ...]) -> tuple[str, ...]:
-    members = client.get("/1/members")["members"]
-    lost = {member["name"] for member in members if member["status"] in ("dead", "left")}.intersection(expected)
+    members = Members.read(client.get("/1/members")).members
+    lost = {member.name for member in members if member.status in ("dead", "left")}.intersection(expected)
     if not lost or len(lost) == len(expected):
         return expected
     note(f"atoll: not waiting for {abridged([*map(clean, sorted(lost))], NAMES_SHOWN_MAX)}, which went off meanwhile")
@@ -200,8 +203,8 @@ def _without_lost_sites(client: AdminClient, expected: tuple[str, ...]) -> tuple
 
 
 def _warn_if_all_drained(client: AdminClient, named: str, ready: Sequence[str]) -> None:
-    members = client.get("/1/members")["members"] if ready else []
-    if ready and {member["name"] for member in members if member["status"] == "draining"}.issuperset(ready):
+    members = Members.read(client.get("/1/members")).members if ready else []
+    if ready and {member.name for member in members if member.status == "draining"}.issuperset(ready):
         names = abridged([*map(clean, ready)], NAMES_SHOWN_MAX)
         note(f"atoll: WARNING: only drained sites have {named} ({names}); other sites use it after `atoll undrain`")
 
@@ -222,15 +225,15 @@ def _report_refusals(client: AdminClient, state: Readiness, deployment: Deployme
         is_passed_over = LACKS_PACKAGES in refusal.why and not deployment.sites and state.refused != state.places
         if APPROVES not in refusal.why and not is_passed_over:
             raise refusal
-        note(f"atoll: {clean(place['name'])} does not serve it yet: {refusal.why}")
+        note(f"atoll: {clean(place.name)} does not serve it yet: {refusal.why}")
 
 
-def _note_not_serving(places: Iterable[dict[str, Any]]) -> None:
+def _note_not_serving(places: Iterable[ModelAtSite]) -> None:
     for place in places:
-        if place["state"] == "unloaded":
-            note(f"atoll: {clean(place['name'])} does not serve it: {clean(place['reason'])}")
-        elif place["state"] == "failing":
-            note(f"atoll: it is failing at {clean(place['name'])}: {clean(place['reason'])}")
+        if place.state == "unloaded":
+            note(f"atoll: {clean(place.name)} does not serve it: {clean(place.reason)}")
+        elif place.state == "failing":
+            note(f"atoll: it is failing at {clean(place.name)}: {clean(place.reason)}")
 
 
 def _report_paused(patience: Patience, named: str, paused: Sequence[str], progress: PushProgress) -> None:
@@ -246,13 +249,13 @@ def _report_paused(patience: Patience, named: str, paused: Sequence[str], progre
     note(f"atoll: {names} will fetch it in the hours for transfers; see atoll model status")
 
 
-def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollError:
+def _refusal(client: AdminClient, place: ModelAtSite, model: str) -> AtollError:
     """Why a site does not serve the model; the site is asked for the full reason."""
-    reason = (_ask_reason(client, place, model) or place["reason"]).partition(REMOVES)[0]
+    reason = (_ask_reason(client, place, model) or place.reason).partition(REMOVES)[0]
     mend = (
         f"correct the model and push it as the next version; atoll model remove {model} takes this one out of service"
     )
-    if place["state"] == "unloaded":
+    if place.state == "unloaded":
         mend = f"run at that site: atoll model load {model.partition(':')[0]}"
     elif LACKS_PACKAGES in reason:
         mend = "until then, that site forwards requests to the sites that serve the model"
@@ -264,45 +267,44 @@ def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollErr
         reason, _, mend = clean(reason).rpartition("; ")
     elif "cannot be fetched" in reason:
         mend = "once that is fixed, the site continues by itself"
-    return AtollError(f"{clean(place['name'])} refuses {model}", why=clean(reason), mend=mend)
+    return AtollError(f"{clean(place.name)} refuses {model}", why=clean(reason), mend=mend)
 
 
-def _require_ours(answer: dict[str, Any], version: ModelVersion) -> None:
+def _require_ours(rows: Sequence[ListedVersion], version: ModelVersion) -> None:
     """Check that nobody has published other bytes under this version at the same time.
 
     Raises:
         Refused: somebody has; the bytes that were published first count.
     """
-    rows = [row for row in answer["models"] if row["name"] == version.name]
     for row in rows:
-        if row["version"] == version.version and blobs_in(row) != version.blobs:
-            taken = [row["version"] for row in rows]
+        if row.version == version.version and blobs_in(row) != version.blobs:
+            taken = [row.version for row in rows]
             raise content_differs(version.name, version.version, taken)
 
 
 def _readiness(
-    places: Sequence[dict[str, Any]], expected: Sequence[str], deployment: Deployment, version: ModelVersion
+    places: Sequence[ModelAtSite], expected: Sequence[str], deployment: Deployment, version: ModelVersion
 ) -> Readiness:
     """Return how far the sites are that the push is for; what others have done with the model does not count."""
     wanted = {*expected}
     # A push for all sites is not for one whose operator has unloaded the model, unless there is no other.
-    unloaded = {place["name"] for place in places if place["state"] == "unloaded"} - {*deployment.sites}
+    unloaded = {place.name for place in places if place.state == "unloaded"} - {*deployment.sites}
     wanted = wanted - unloaded or wanted
     needs = deployment.accelerator, deployment.memory_bytes_min, deployment.power_free_w_min
     # Only the sites know which of them meet these needs.
     is_open = deployment.replicas or version.kind.needs_upstream or any(needs)
-    missing = () if is_open else tuple(sorted(wanted - {place["name"] for place in places}))
-    own = tuple(place for place in places if place["name"] in wanted)
+    missing = () if is_open else tuple(sorted(wanted - {place.name for place in places}))
+    own = tuple(place for place in places if place.name in wanted)
     return Readiness(own, missing, deployment.replicas, version.kind.needs_sandbox)
 
 
-def _places(answer: dict[str, Any], name: str, version: str) -> tuple[dict[str, Any], ...]:
-    """Where ``name:version`` stands, in an answer of ``/1/models``.
+def _places(rows: Sequence[ListedVersion], name: str, version: str) -> tuple[ModelAtSite, ...]:
+    """Where ``name:version`` stands.
 
     Raises:
-        NotFound: the answer lacks it, though it was just published.
+        NotFound: it is not listed, though it was just published.
     """
-    for row in answer["models"]:
-        if (row["name"], row["version"]) == (name, version):
-            return tuple(row["sites"])
+    for row in rows:
+        if (row.name, row.version) == (name, version):
+            return tuple(row.sites)
     raise NotFound(f"{name}:{version} is not in the catalog", why="it was published a moment ago")

@@ -2,14 +2,15 @@
 
 import base64
 from collections.abc import Sequence
-from typing import Any
+from typing import NamedTuple
 
 from agent.cli.shared.catalog_document_submission import requests_of
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.confirmation import Confirmation
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
+from agent.wire.answers.publishing import AffectedHolding, ChangePlans, DeploymentPlan
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.documents.stream import Stream
@@ -19,10 +20,19 @@ _KEEP = "; to keep it there, name those sites too or leave out the placement opt
 _CORRECT = "; otherwise correct the residency or the sites"
 
 
+class ConfirmedChange(NamedTuple):
+    """A change of the catalog to which nobody has objected."""
+
+    plans: dict[str, DeploymentPlan]
+    """Of each changed deployment, by model."""
+    has_losses: bool
+    """Sites lose a model or their work, and the user has accepted that."""
+
+
 def confirm_losses(
     client: AdminClient, confirmation: Confirmation, bodies: Sequence[Body], *, is_needed: bool = True
-) -> dict[str, dict[str, Any]]:
-    """Ask for confirmation if sites would lose a model; returns the plan of each changed deployment, by model.
+) -> ConfirmedChange:
+    """Ask for confirmation if sites would lose a model.
 
     A deployment changes also when the version that it names gets another residency label. Whoever withdraws
     a deployment has said so, and is asked only if a site's own work would stop.
@@ -34,14 +44,14 @@ def confirm_losses(
     """
     rows, holdings = plan_changes(client, _group_changes(bodies))
     withdrawn = {body.model for body in bodies if isinstance(body, Deployment) and not body.is_active}
-    losses = [row for row in rows if row["losing"] and row["model"] not in withdrawn]
-    texts = [f"{abridged(row['losing'], NAMES_SHOWN_MAX)} would lose {clean(row['model'])}" for row in losses]
-    conflicts = [*dict.fromkeys(clean(text) for row in losses for text in row.get("conflicts", ()))]
+    losses = [row for row in rows if row.losing and row.model not in withdrawn]
+    texts = [f"{abridged(row.losing, NAMES_SHOWN_MAX)} would lose {clean(row.model)}" for row in losses]
+    conflicts = [*dict.fromkeys(clean(text) for row in losses for text in row.conflicts)]
     keep = _KEEP if texts else ""
     if conflicts:
         keep = _CORRECT
     confirm(confirmation, "; ".join([*conflicts, *texts]), keep, is_needed=is_needed, holdings=holdings)
-    return {row["model"]: row | {"is_confirmed": bool(texts or _refusals(holdings))} for row in rows}
+    return ConfirmedChange({row.model: row for row in rows}, has_losses=bool(texts or _refusals(holdings)))
 
 
 def _group_changes(bodies: Sequence[Body]) -> list[tuple[Body, ...]]:
@@ -58,31 +68,40 @@ def _group_changes(bodies: Sequence[Body]) -> list[tuple[Body, ...]]:
     return changes
 
 
-def plan_changes(client: AdminClient, changes: Sequence[Sequence[Body]]) -> tuple[list[Json], list[Json]]:
+def plan_changes(
+    client: AdminClient, changes: Sequence[Sequence[Body]]
+) -> tuple[list[DeploymentPlan], list[AffectedHolding]]:
     """Return the plans of the deployments, and the affected holdings of sites. Each change is judged as a whole."""
-    plans, holdings = [], []
+    plans: list[DeploymentPlan] = []
+    holdings: list[AffectedHolding] = []
     for packed in requests_of([BODIES.pack(body) for body in change] for change in changes):
-        told = client.post("/1/publishing/plan", {"bodies": [base64.b64encode(body).decode() for body in packed]})
-        plans += told["plans"]
-        holdings += told.get("holdings", ())
-        for text in told.get("warnings", ()):
+        bodies = [base64.b64encode(body).decode() for body in packed]
+        told = ChangePlans.read(client.post("/1/publishing/plan", {"bodies": bodies}))
+        plans += told.plans
+        holdings += told.holdings
+        for text in told.warnings:
             note(f"atoll: WARNING: {clean(text)}")
     return plans, holdings
 
 
-def _refusals(holdings: Sequence[Json]) -> list[Json]:
-    return [holding for holding in holdings if holding["action"] == "refuse"]
+def _refusals(holdings: Sequence[AffectedHolding]) -> list[AffectedHolding]:
+    return [holding for holding in holdings if holding.action == "refuse"]
 
 
-def _sentences(holdings: Sequence[Json]) -> list[str]:
+def _sentences(holdings: Sequence[AffectedHolding]) -> list[str]:
     sites: dict[str, list[str]] = {}
     for holding in holdings:
-        sites.setdefault(holding["text"], []).append(holding["site"])
+        sites.setdefault(holding.text, []).append(holding.site)
     return [f"{abridged(names, NAMES_SHOWN_MAX)}: {clean(text)}" for text, names in sites.items()]
 
 
 def confirm(
-    confirmation: Confirmation, loss: str, keep: str = "", *, is_needed: bool = True, holdings: Sequence[Json] = ()
+    confirmation: Confirmation,
+    loss: str,
+    keep: str = "",
+    *,
+    is_needed: bool = True,
+    holdings: Sequence[AffectedHolding] = (),
 ) -> None:
     """Return if no site loses a model, or the user confirms it.
 
@@ -96,7 +115,7 @@ def confirm(
     Raises:
         UsageError: the user does not, or cannot be asked.
     """
-    for text in _sentences([holding for holding in holdings if confirmation.is_given or holding["action"] != "refuse"]):
+    for text in _sentences([holding for holding in holdings if confirmation.is_given or holding.action != "refuse"]):
         if text not in confirmation.told:
             note(f"note: {text}")
     confirmation.told.update(_sentences(holdings))

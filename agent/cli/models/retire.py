@@ -8,6 +8,7 @@ from agent.cli.shared.catalog_document_submission import find_body, load_signer,
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.confirmation import confirmation_of
+from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import print_json
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.ids import Digest
@@ -38,9 +39,9 @@ def find_version(client: AdminClient, name: str, number: str) -> ModelVersion:
     """The version from the catalog, or as a training job published it."""
     if (version := find_body(client, ModelVersion, "model", f"{name}:{number}")) is not None:
         return version
-    for row in client.get("/1/models", model=name)["models"]:
-        if (row["name"], row["version"]) == (name, number):
-            if row.get("is_code"):
+    for row in list_versions(client, name):
+        if row.version == number:
+            if row.is_code:
                 raise UsageError(
                     f"{name}:{number} is the code of a training job, and goes with the version that it has published",
                     mend="name that version; atoll code revoke stops the code at one site",
@@ -48,13 +49,13 @@ def find_version(client: AdminClient, name: str, number: str) -> ModelVersion:
             return ModelVersion(
                 name,
                 number,
-                Digest(bytes.fromhex(row["digest"])),
-                row["bytes"],
+                Digest(bytes.fromhex(row.digest)),
+                row.bytes,
                 "onnx",
-                tuple(row["residency"]),
-                row["source"],
-                published_ms=row.get("published_ms", 0),
-            ).as_kind(KINDS.get(row.get("kind"), ONNX))
+                tuple(row.residency),
+                row.source,
+                published_ms=row.published_ms,
+            ).as_kind(KINDS.get(row.kind, ONNX))
     raise NotFound(f"there is no model {name}:{number}", mend="see atoll model list")
 
 
@@ -82,8 +83,8 @@ def refuse_if_deployed(client: AdminClient, name: str, number: str) -> None:
             )
         if body.rollout is not None:
             return  # sites that serve a job's version go back to an earlier one
-    rows = client.get("/1/models", model=name)["models"]
-    if any(row["deployed"] and (row["name"], row["version"]) == (name, number) for row in rows):
+    rows = list_versions(client, name)
+    if any(row.deployed and row.version == number for row in rows):
         raise UsageError(
             f"{name}:{number} is the default version of {name}",
             why="it is the newest result of a training job",

@@ -19,6 +19,7 @@ from agent.foundation.fleet_answers import merge_unanswered
 from agent.logic.catalog.rollout import continued, is_rollout, with_waiver
 from agent.logic.catalog.rollout_conditions import find_required
 from agent.logic.catalog.rollout_history import find_unproven, is_revert, is_same_change
+from agent.wire.answers.catalog import DocumentHistory
 from agent.wire.answers.rollouts import ModelRollout, RolloutList
 from agent.wire.answers.waves import WaveSite
 from agent.wire.catalog_documents import ATTEMPT_BITS, Body, Deployment, FleetSettings, Key, Rollout
@@ -73,8 +74,8 @@ def continue_rollouts(client: AdminClient, wanted: Mapping[Key, Body], present: 
 def _warn_of_second_try(client: AdminClient, wanted: Deployment, present: Deployment | None) -> None:
     if present is None or present.version == wanted.version or not is_rollout(wanted):
         return
-    rows = client.get("/1/documents/history", kind="deployment", name=wanted.model)["history"]
-    unproven = find_unproven([unpack_body(row["body"]) for row in rows])
+    rows = DocumentHistory.read(client.get("/1/documents/history", kind="deployment", name=wanted.model)).history
+    unproven = find_unproven([unpack_body(row.body) for row in rows])
     if any(is_same_change(former, wanted) for former in unproven):
         note(
             f"atoll: WARNING: {wanted.model}:{wanted.version} did not pass an earlier rollout. Unless the rollout sets"
@@ -86,8 +87,8 @@ def _waive_revert(client: AdminClient, wanted: Deployment) -> Deployment:
     """A return to an earlier version keeps its waves, but must not leave a bad one serving for lack of measurements."""
     if not (wanted.rollout and is_rollout(wanted) and find_required(wanted.rollout)):
         return wanted
-    rows = client.get("/1/documents/history", kind="deployment", name=wanted.model)["history"]
-    if is_revert([unpack_body(row["body"]) for row in rows], wanted.version):
+    rows = DocumentHistory.read(client.get("/1/documents/history", kind="deployment", name=wanted.model)).history
+    if is_revert([unpack_body(row.body) for row in rows], wanted.version):
         return with_waiver(wanted, wanted.version, wanted.rollout.previous)
     return wanted
 

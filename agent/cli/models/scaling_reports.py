@@ -2,15 +2,12 @@
 
 # ruff: noqa: ARG002 - the subclass uses the arguments
 
-from typing import Any
-
 from agent.cli.shared.client import AdminClient
 from agent.drivers.system.feature_registry import load_part
+from agent.wire.answers.placement import PlacementReport
 from agent.wire.catalog_documents import Deployment
 
 NAMES_SHOWN_MAX = 5
-
-Json = dict[str, Any]
 
 
 class ScalingReports:
@@ -19,11 +16,11 @@ class ScalingReports:
     def __init__(self, client: AdminClient) -> None:
         self._client = client
 
-    def read(self, model: str) -> Json:
+    def read(self, model: str) -> PlacementReport:
         """Return the report on one model, or on all that follow demand."""
-        return {"models": [], "unanswered": []}
+        return PlacementReport(models=[], unanswered=[])
 
-    def show(self, report: Json, *, is_detailed: bool) -> None:
+    def show(self, report: PlacementReport, *, is_detailed: bool) -> None:
         """Print what ``read`` has returned."""
 
     def waits_for_request(self, deployment: Deployment) -> bool:

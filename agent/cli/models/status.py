@@ -2,40 +2,54 @@
 
 import argparse
 
-from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, Json, open_scaling_reports
+from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, open_scaling_reports
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import progress_of
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, print_unanswered
 from agent.foundation.errors import NotFound
+from agent.foundation.json_object import JsonObject
+from agent.wire.answers.downloads import Download, DownloadList
+from agent.wire.answers.models import FileCopies, ListedVersion, ModelFileList, ModelList
+
+
+class SiteRow(JsonObject):
+    """One version at one site, as ``--json`` prints it."""
+
+    model: str
+    site: str
+    state: str
+    reason: str
+    download: Download | None
 
 
 def status(args: argparse.Namespace) -> int:
     """Print a row for each version at each site, those that are not ready first."""
     client = admin_client(args)
     name, _, version = (args.model or "").partition(":")
-    found = client.get("/1/downloads", name=name)
-    models = [model for model in client.get("/1/models", model=name)["models"] if version in ("", model["version"])]
+    found = DownloadList.read(client.get("/1/downloads", name=name))
+    listed = ModelList.read(client.get("/1/models", model=name))
+    models = [model for model in listed.models if version in ("", model.version)]
     if name and not models:
         raise NotFound(f"there is no model {args.model}", mend="see atoll model list")
     rows = [row for model in models for row in _site_rows(model, found)]
-    rows.sort(key=lambda row: row["state"] == "ready")
+    rows.sort(key=lambda row: row.state == "ready")
     scaling = open_scaling_reports(client)
     placement = scaling.read(name)
-    files = [row for row in _read_files(client, name) if not version or row["model"] == args.model]
+    files = [row for row in _read_files(client, name) if not version or row.model == args.model]
     if args.json:
         print_json(
             {
                 "sites": rows,
-                "silent": found["silent"],
-                "not_asked": found["not_asked"],
-                "unanswered": found.get("unanswered"),
+                "silent": found.silent,
+                "not_asked": found.not_asked,
+                "unanswered": found.unanswered,
                 "placement": placement,
                 "files": files,
             }
         )
         return 0
-    nothing = "No site has a replica now." if placement["models"] else "Nothing is served or downloaded."
+    nothing = "No site has a replica now." if placement.models else "Nothing is served or downloaded."
     _print_site_rows(rows, nothing)
     _print_silent_sites(found)
     _print_files(files, is_detailed=bool(name))
@@ -43,59 +57,59 @@ def status(args: argparse.Namespace) -> int:
     return 0
 
 
-def _site_rows(model: Json, found: Json) -> list[Json]:
+def _site_rows(model: ListedVersion, found: DownloadList) -> list[SiteRow]:
     """Return a row for each site that has one version of a model, downloads it or waits for its server."""
-    key = model["name"], model["version"]
-    downloads = {row["site"]: row for row in found["downloads"] if (row["name"], row["version"]) == key}
+    key = model.name, model.version
+    downloads = {row.site: row for row in found.downloads if (row.name, row.version) == key}
     states = dict.fromkeys(downloads, ("fetching", ""))
     # Gossip says nothing of a model that waits for its server.
-    unserved = [row for row in found.get("unserved", ()) if (row["name"], row["version"]) == key]
-    states |= {row["site"]: ("loading", row["reason"]) for row in unserved}
-    states |= {site["name"]: (site["state"], site["reason"]) for site in model["sites"]}
+    unserved = [row for row in found.unserved if (row.name, row.version) == key]
+    states |= {row.site: ("loading", row.reason) for row in unserved}
+    states |= {site.name: (site.state, site.reason) for site in model.sites}
     for site in downloads:
         if states[site][0] == "refused":  # gossip has no other word for a download that is stuck
             states[site] = "fetching", f"its download keeps failing; {states[site][1]}"
     rows = []
     for site, (state, reason) in states.items():
         download = None if state == "ready" else downloads.get(site)
-        rows.append({"model": ":".join(key), "site": site, "state": state, "reason": reason, "download": download})
+        rows.append(SiteRow(model=":".join(key), site=site, state=state, reason=reason, download=download))
     return rows
 
 
-def _print_site_rows(rows: list[Json], nothing: str) -> None:
+def _print_site_rows(rows: list[SiteRow], nothing: str) -> None:
     cells = []
     for row in rows[:ROWS_MAX]:
-        progress = progress_of(row["download"]) if row["download"] else ""
-        cells.append((row["model"], row["site"], row["state"], progress, row["reason"]))
+        progress = progress_of(row.download) if row.download else ""
+        cells.append((row.model, row.site, row.state, progress, row.reason))
     print_table(("model", "site", "state", "download", "why"), cells, nothing=nothing)
     if len(rows) > ROWS_MAX:
         print(f"--json lists all {len(rows)} rows")
 
 
-def _print_silent_sites(found: Json) -> None:
+def _print_silent_sites(found: DownloadList) -> None:
     print_unanswered(found, "no progress is known of")
-    if "unanswered" not in found and (found["silent"] or found["not_asked"]):  # the agent here is older
-        print(f"no progress is known of {len(found['silent']) + found['not_asked']} sites")
+    if found.unanswered is None and (found.silent or found.not_asked):  # the agent here is older
+        print(f"no progress is known of {len(found.silent) + found.not_asked} sites")
 
 
-def _read_files(client: AdminClient, model: str) -> list[Json]:
+def _read_files(client: AdminClient, model: str) -> list[FileCopies]:
     try:
-        return list(client.get("/1/model-files", model=model).get("files", ()))
+        return list(ModelFileList.read(client.get("/1/model-files", model=model)).files)
     except NotFound:  # the agent here is older
         return []
 
 
-def _print_files(files: list[Json], *, is_detailed: bool) -> None:
+def _print_files(files: list[FileCopies], *, is_detailed: bool) -> None:
     """Name the sites that have a model's files; without details, only where they are too few."""
-    for row in [row for row in files if is_detailed or row["lacks_copy"]][:ROWS_MAX]:
-        model, sites = row["model"], abridged(row["sites"], NAMES_SHOWN_MAX)
-        if not row["is_complete"]:
+    for row in [row for row in files if is_detailed or row.lacks_copy][:ROWS_MAX]:
+        model, sites = row.model, abridged(row.sites, NAMES_SHOWN_MAX)
+        if not row.is_complete:
             text = (
                 f"the files of {model} were found at {sites or 'no site'}; not all sites were asked or have responded"
             )
-        elif not row["sites"]:
+        elif not row.sites:
             text = f"no running site has the files of {model}; start a site that had them, or push the model again"
-        elif row["lacks_copy"]:
+        elif row.lacks_copy:
             text = f"{sites} has the last copy of {model}; atoll doctor there says why"
         else:
             text = f"the files of {model} are at {sites}"

@@ -17,6 +17,8 @@ from agent.foundation.errors import NotFound, UsageError
 from agent.logic.serving.model_signature import signature_of_metadata
 from agent.logic.serving.named.model_names import names_of
 from agent.logic.serving.tensor_meaning import TensorMeaning, read_meaning
+from agent.wire.answers.catalog import NextStamp
+from agent.wire.answers.publishing import ServedMetadata
 from agent.wire.catalog_documents import ModelVersion
 
 
@@ -92,15 +94,15 @@ def _is_strict(metadata: str) -> bool:
 def _read_served_meaning(client: AdminClient, name: str) -> TensorMeaning:
     """Return the meaning of the default version; it has no facts if that is unknown."""
     try:
-        served = client.get("/1/publishing/served", model=name)
+        served = ServedMetadata.read(client.get("/1/publishing/served", model=name))
     except NotFound:
-        served = {"problem": "this site's agent is older than the command"}
-    if "metadata" in served:
-        return read_meaning(signature_of_metadata(served["metadata"]))
-    if "problem" in served:
-        note(f"atoll: the push cannot compare it with the served version: {clean(served['problem'])}")
+        served = ServedMetadata(problem="this site's agent is older than the command")
+    if served.metadata is not None:
+        return read_meaning(signature_of_metadata(served.metadata))
+    if served.problem is not None:
+        note(f"atoll: the push cannot compare it with the served version: {clean(served.problem)}")
     return TensorMeaning("", {})
 
 
 def _mark_confirmed(client: AdminClient, version: ModelVersion) -> ModelVersion:
-    return replace(version, expected_tensors=b"", tensors_confirmed_ms=int(client.get("/1/stamp")["wall_ms"]))
+    return replace(version, expected_tensors=b"", tensors_confirmed_ms=NextStamp.read(client.get("/1/stamp")).wall_ms)

@@ -7,6 +7,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged
 from agent.cli.shared.reporting import note
 from agent.logic.catalog.deployment_site_matching import list_unknown_places
+from agent.wire.answers.members import Members
 from agent.wire.catalog_documents import Body, Deployment
 
 
@@ -15,9 +16,9 @@ def warn_of_unknown_places(client: AdminClient, bodies: Iterable[Body]) -> None:
     placed = [
         body for body in bodies if isinstance(body, Deployment) and body.is_active and (body.sites or body.regions)
     ]
-    members = client.get("/1/members")["members"] if placed else []
-    sites = {name for member in members for name in (member["name"], *member.get("aliases", ()))}
-    regions = {member["region"] for member in members}
+    members = Members.read(client.get("/1/members")).members if placed else []
+    sites = {name for member in members for name in (member.name, *member.aliases)}
+    regions = {member.region for member in members}
     for deployment in placed:
         if unknown := list_unknown_places(deployment, sites, regions):
             note(f"atoll: {describe_unknown_places(deployment.model, unknown)}")

@@ -25,6 +25,7 @@ from agent.cli.shared.watched_connection import WatchedConnection
 from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, OutsideResidency, Unreachable
 from agent.logic.identity.invitations import Invitation, LoginSite
 from agent.logic.identity.login_handshake import Purpose
+from agent.wire.answers.blobs import StoredBlob
 from agent.wire.limits import LOGIN_REQUESTS_MAX
 
 T = TypeVar("T")
@@ -372,7 +373,7 @@ class _Work(threading.local):
     def reset(self) -> None:
         self.is_active = False
         self.site: LoginSite | None = None
-        self.uploaded: list[Json] = []
+        self.uploaded: list[StoredBlob] = []
         self.given_up: dict[LoginSite, AtollError] = {}
 
 

@@ -6,10 +6,11 @@ from functools import partial
 from typing import BinaryIO, TypeAlias
 from urllib.parse import urlencode
 
-from agent.cli.shared.client import UPLOAD_TIMEOUT_S, AdminClient, Json
+from agent.cli.shared.client import UPLOAD_TIMEOUT_S, AdminClient
 from agent.cli.shared.output import size as format_size
 from agent.foundation.errors import Busy, Unreachable, UsageError
 from agent.logic.distribution.manifest import build, digest_of, encode
+from agent.wire.answers.blobs import StoredBlob, UploadProgress
 from agent.wire.limits import CHUNK_BYTES, UPLOAD_PIECE_BYTES_MAX
 
 ShowProgress: TypeAlias = Callable[[int, int], None]
@@ -24,8 +25,8 @@ RETRY_S = 2.0
 
 def upload_in_pieces(
     client: AdminClient, file: BinaryIO, size: int, residency: Sequence[str], show: ShowProgress
-) -> Json:
-    """Return ``digest`` and ``bytes``, as ``POST /1/blobs`` does.
+) -> StoredBlob:
+    """Return what ``POST /1/blobs`` would.
 
     Raises:
         OutsideResidency: the site may not have the file; nothing of it was sent.
@@ -35,7 +36,7 @@ def upload_in_pieces(
     manifest = build(iter(partial(file.read, CHUNK_BYTES), b""))
     if manifest.bytes != size:
         raise UsageError("the file has changed while it was read", mend="run the command again")
-    stored = {"digest": digest_of(encode(manifest)).hex(), "bytes": size}
+    stored = StoredBlob(digest=digest_of(encode(manifest)).hex(), bytes=size)
     piece_bytes, piece = CHUNK_BYTES, b""
     at, most, progressed_at = 0, -1, time.monotonic()
     while True:
@@ -48,10 +49,10 @@ def upload_in_pieces(
             time.sleep(RETRY_S)
             piece_bytes, piece = CHUNK_BYTES, b""  # asks where to go on
             continue
-        at = answer["at"]
-        if piece or not answer["is_stored"]:
+        at = answer.at
+        if piece or not answer.is_stored:
             show(at, size)
-        if answer["is_stored"]:
+        if answer.is_stored:
             return stored
         if at > most or not piece:
             most, progressed_at = at, time.monotonic()
@@ -62,14 +63,14 @@ def upload_in_pieces(
         piece = file.read(piece_bytes)
 
 
-def refresh_upload(client: AdminClient, stored: Json) -> None:
+def refresh_upload(client: AdminClient, stored: StoredBlob) -> None:
     """Have the site keep a finished upload for another hour."""
     _send(client, stored, 0, b"", ())
 
 
-def _send(client: AdminClient, stored: Json, at: int, piece: bytes, residency: Sequence[str]) -> Json:
-    query = urlencode({"bytes": stored["bytes"], "at": at, "residency": " ".join(residency)})
-    return client.post_bytes(f"/1/uploads/{stored['digest']}?{query}", piece, UPLOAD_TIMEOUT_S)
+def _send(client: AdminClient, stored: StoredBlob, at: int, piece: bytes, residency: Sequence[str]) -> UploadProgress:
+    query = urlencode({"bytes": stored.bytes, "at": at, "residency": " ".join(residency)})
+    return UploadProgress.read(client.post_bytes(f"/1/uploads/{stored.digest}?{query}", piece, UPLOAD_TIMEOUT_S))
 
 
 def _next_size(piece_bytes: int, took_s: float) -> int:

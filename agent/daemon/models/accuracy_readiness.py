@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.findings import Finding, Reader
@@ -19,11 +19,11 @@ from agent.logic.catalog.deployment_site_matching import place_of, selects
 from agent.logic.catalog.rollout import is_rollout
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import Judged
+from agent.wire.answers.rollouts import AccuracyReadiness, AccuracySurveys, Baseline, SurveyedVersion
 from agent.wire.catalog_documents import Deployment, ModelVersion, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Condition
 from agent.wire.messagepack_codec import pack, unpack
-from agent.wire.question_types import AccuracyReadiness
 from agent.wire.questions import ACCURACY_READINESS, MODEL_REQUESTS
 
 ASKING_S_MAX = 5.0
@@ -54,14 +54,14 @@ class AccuracySurvey:
         item = self._site.site_models.items.get(model_key(version.name, version.version))
         is_tested = item is not None and Condition.ACCURACY in item.tested
         is_ready = item is not None and item.stage == "ready"
-        return {
-            "obstacle": probe_obstacle(self.plan, version, judged),
-            "has_passed": is_tested and is_ready,
-            "has_failed": is_tested and not is_ready,
-        }
+        return AccuracyReadiness(
+            obstacle=probe_obstacle(self.plan, version, judged),
+            has_passed=is_tested and is_ready,
+            has_failed=is_tested and not is_ready,
+        )
 
-    async def survey(self, deployment: Deployment, version: ModelVersion) -> Json:
-        """Keys: model, version, has_waves, is_undecided, sites {name: ``AccuracyReadiness``}, unanswered."""
+    async def survey(self, deployment: Deployment, version: ModelVersion) -> SurveyedVersion:
+        """Ask the sites that the deployment selects."""
         terms = deployment.rollout
         assert terms is not None
         packed = base64.b64encode(pack(replace(version, golden=""))).decode()
@@ -73,30 +73,30 @@ class AccuracySurvey:
             offline=[name for name in is_alive if not is_alive[name]],
             wait_s=ASKING_S_MAX,
         )
-        return {
-            "model": deployment.model,
-            "version": deployment.version,
-            "has_waves": is_rollout(deployment),
-            "is_undecided": is_rollout(deployment) and self._site.site_blobs.rollouts.is_undecided(deployment),
-            "sites": found.answers,
-            "unanswered": found.list_unanswered(),
-        }
+        return SurveyedVersion(
+            model=deployment.model,
+            version=deployment.version,
+            has_waves=is_rollout(deployment),
+            is_undecided=is_rollout(deployment) and self._site.site_blobs.rollouts.is_undecided(deployment),
+            sites=found.answers,
+            unanswered=found.list_unanswered(),
+        )
 
-    async def count_baseline(self, model: str, number: str) -> Json:
-        """Keys: requests (the most that a site has had for this version), is_complete (all sites have told theirs)."""
+    async def count_baseline(self, model: str, number: str) -> Baseline:
+        """Ask the same sites how many requests they have had for this version."""
         deployed = self._site.site_blobs.rollouts.deployed
         deployment = deployed.deployment(model)
         version = deployed.model(model, number)
         if deployment is None or version is None:
-            return {"requests": 0, "is_complete": False}
+            return Baseline(requests=0, is_complete=False)
         is_alive = dict(self._list_sites(deployment, version))
         found = await ask_fleet(
             sort_for_sample(name for name in is_alive if is_alive[name]),
             lambda name: self._questions.ask(name, MODEL_REQUESTS, MODEL_REQUESTS.arguments(model=model)),
             wait_s=ASKING_S_MAX,
         )
-        counts = [reply["timed"].get(number, 0) for reply in found.answers.values() if "timed" in reply]
-        return {"requests": max(counts, default=0), "is_complete": len(counts) == len(is_alive)}
+        counts = [reply.timed.get(number, 0) for reply in found.answers.values() if reply.timed is not None]
+        return Baseline(requests=max(counts, default=0), is_complete=len(counts) == len(is_alive))
 
     def _list_sites(self, deployment: Deployment, version: ModelVersion) -> Iterator[tuple[str, bool]]:
         """Yield the name of each site that the deployment selects, and whether it is alive."""
@@ -132,7 +132,7 @@ class AccuracySurvey:
                 if request.query.get("model", "") in ("", deployment.model)
                 and not (request.query.get("without_waves") and is_rollout(deployment))
             ]
-            return answer({"surveys": await asyncio.gather(*surveys)})
+            return answer(AccuracySurveys(surveys=await asyncio.gather(*surveys)))
 
         async def show_baseline(request: web.Request) -> web.Response:
             return answer(await self.count_baseline(request.query.get("model", ""), request.query.get("version", "")))

@@ -12,7 +12,7 @@ from typing import Any
 from aiohttp import web
 
 from agent.config.sections.network import ListenPart
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.findings import Finding, problem_if
 from agent.daemon.core.listen_checks import host_port
@@ -35,6 +35,7 @@ from agent.logic.serving.token_authentication import EVERY_MODEL, MAKE_ONE, PAGE
 from agent.logic.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
 from agent.logic.site.entries_in_force import list_all_entries, list_entries
 from agent.logic.site.site import Site
+from agent.wire.answers.application_tokens import ChangedToken, NewToken, TokenList, TokenRow
 from agent.wire.catalog_documents import Scope
 from agent.wire.documents.application import ApplicationEntry, EntryToken, token_id
 from agent.wire.gateway_control_messages import ApplicationToken
@@ -188,7 +189,7 @@ class AdminApplications:
         await self.tell()
 
     # --- the operator ------------------------------------------------------------------------------
-    def tokens(self) -> list[Json]:
+    def tokens(self) -> list[TokenRow]:
         """All tokens."""
         valid = {token.hash for token in self._of_fleet()}
         catalog = self._site.catalog if self._site is not None else ()
@@ -197,19 +198,15 @@ class AdminApplications:
             body = as_scope(entry.body) if isinstance(entry.body, EntryToken) else entry.body
             if isinstance(body, Scope):
                 fleet.append(_fleet_row(body, entry.document.stamp.wall_ms / 1000, valid))
-        rows = [*map(_row, self._book.all()), *sorted(fleet, key=lambda row: (row["name"], row["created_at"]))]
+        rows = [*map(_row, self._book.all()), *sorted(fleet, key=lambda row: (row.name, row.created_at))]
         withdrawn = {name for name, terms in self._list_entries().items() if not terms.is_active}
         for row in rows:
-            if row["name"] in withdrawn and row["state"] in ("valid", "elsewhere"):
-                row["state"] = "suspended"
+            if row.name in withdrawn and row.state in ("valid", "elsewhere"):
+                row.state = "suspended"
         return rows
 
-    async def create(self, name: str, scopes: tuple[str, ...], life_s: float) -> Json:
+    async def create(self, name: str, scopes: tuple[str, ...], life_s: float) -> NewToken:
         """Make a token that ends after ``life_s`` (0: never); durable when this returns.
-
-        Returns:
-            Its row, ``token``: the secret itself, told nowhere else, and ``is_in_force``: whether the
-            gateway has confirmed that it lets it in (otherwise it does so within moments).
 
         Raises:
             UsageError: the name is taken, or there are too many.
@@ -222,14 +219,10 @@ class AdminApplications:
             kept = KeptToken(name, digest, scopes, now, expires_at)
             if self._awaits_witnesses:
                 self._created_anew.add(digest)
-            return {"token": token, **await self._change(self._book.create(kept, now))}
+            return NewToken.read({"token": token} | await self._change(self._book.create(kept, now)))
 
-    async def revoke(self, name: str) -> Json:
+    async def revoke(self, name: str) -> ChangedToken:
         """Revoke the token of ``name``; durable when this returns.
-
-        Returns:
-            Its row, and ``is_in_force``: whether the gateway has confirmed that the next request with
-            it will be refused. Also ``warning``, if too few witnesses have acknowledged the revocation.
 
         Raises:
             NotFound: there is none.
@@ -237,15 +230,17 @@ class AdminApplications:
         async with self._changing:
             row = await self._change(self._book.revoke(name, wall_s()))
         if self._notes is not None and (warning := await self._notes.publish()):
-            row["warning"] = warning
+            row.warning = warning
         return row
 
-    async def _change(self, change: TokenChange) -> Json:
+    async def _change(self, change: TokenChange) -> ChangedToken:
         revoked = (await self._read_revoked()).with_tokens([change.token])
         await self._store.commit([*change.writes(), revoked.put()])
         self._book.apply(change)
         assert self.tell is not None, "set before the admin socket opens"
-        return {**_row(change.token), "is_in_force": await self.tell()}
+        changed = ChangedToken.read(_row(change.token))
+        changed.is_in_force = await self.tell()
+        return changed
 
     # --- for status and doctor ---------------------------------------------------------------------
     def check(self) -> Finding:
@@ -267,7 +262,7 @@ class AdminApplications:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def show(_: web.Request) -> web.Response:
-            return answer({"tokens": self.tokens()})
+            return answer(TokenList(tokens=self.tokens()))
 
         async def create(request: web.Request) -> web.Response:
             body = await read_object(request, {"name", "scopes", "life_s"})
@@ -289,36 +284,36 @@ class AdminApplications:
         ]
 
 
-def _row(token: KeptToken) -> Json:
-    return {
-        "name": token.name,
-        "id": token_id(token.hash),
-        "scopes": list(token.scopes),
-        "created_at": token.created_at,
-        "expires_at": token.expires_at,
-        "revoked_at": token.revoked_at,
-        "state": token.state(wall_s()),
-        "is_fleet": False,
-    }
+def _row(token: KeptToken) -> TokenRow:
+    return TokenRow(
+        name=token.name,
+        id=token_id(token.hash),
+        scopes=list(token.scopes),
+        created_at=token.created_at,
+        expires_at=token.expires_at,
+        revoked_at=token.revoked_at,
+        state=token.state(wall_s()),
+        is_fleet=False,
+    )
 
 
-def _fleet_row(scope: Scope, at: float, valid: set[bytes]) -> Json:
+def _fleet_row(scope: Scope, at: float, valid: set[bytes]) -> TokenRow:
     expires_at = float(scope.expires_at_s) or None
     state = "valid" if not valid.isdisjoint(scope.tokens) else "elsewhere"
     if not scope.is_active:
         state = "revoked"
     elif expires_at is not None and wall_s() >= expires_at:
         state = "ended"
-    return {
-        "name": scope.name,
-        "id": ",".join(map(token_id, scope.tokens)),
-        "scopes": list(scope.scopes),
-        "created_at": at,
-        "expires_at": expires_at,
-        "revoked_at": None if scope.is_active else at,
-        "state": state,
-        "is_fleet": True,
-    }
+    return TokenRow(
+        name=scope.name,
+        id=",".join(map(token_id, scope.tokens)),
+        scopes=list(scope.scopes),
+        created_at=at,
+        expires_at=expires_at,
+        revoked_at=None if scope.is_active else at,
+        state=state,
+        is_fleet=True,
+    )
 
 
 def _name(body: Mapping[str, Any]) -> str:

@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.site_names import living_names
@@ -18,8 +17,9 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.logic.catalog.rollout_gates import RequestCounts
 from agent.logic.site.site import Site
+from agent.wire.answers.models import ModelRequests, RequestFigures
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.question_types import ModelRequests, ModelWanted
+from agent.wire.question_types import ModelWanted
 from agent.wire.questions import MODEL_REQUESTS
 
 MODELS_TOLD_MAX = 200
@@ -38,7 +38,7 @@ class ClusterModelRequests:
     def __init__(self, site: Site, questions: SiteQuestions, recent: RecentModelRequests) -> None:
         """``recent``: this site's own."""
         self._site, self._questions, self._recent = site, questions, recent
-        self._kept: dict[str, tuple[float, asyncio.Task[FleetAnswers[Json]]]] = {}
+        self._kept: dict[str, tuple[float, asyncio.Task[FleetAnswers[dict[str, RequestFigures]]]]] = {}
 
     async def answer(self, arguments: Mapping[str, Any], by: str) -> ModelRequests:  # noqa: ARG002 - all may know
         """This site's figures of the versions of one ``model``, with each sample, or else the sums of all."""
@@ -47,22 +47,23 @@ class ClusterModelRequests:
             model_key(*version): version for version in self._site.versions.all_versions() if name in (None, version[0])
         }
         used = [key for key in self._recent.used(now) if key in versions][:MODELS_TOLD_MAX]
-        reply: ModelRequests = {
-            "models": {
-                ":".join(versions[key]): _figures(self._recent.total(key, now))
-                | ({} if name is None else _series(self._recent.series(key, now)))
-                for key in used
-            }
-        }
+        reply = ModelRequests(models={})
+        for key in used:
+            figures = _figures(self._recent.total(key, now))
+            if name is not None:
+                _add_series(figures, self._recent.series(key, now))
+            reply.models[":".join(versions[key])] = figures
         if name is not None:
-            reply["timed"] = {versions[key][1]: count for key, count in self._recent.timed.items() if key in versions}
+            reply.timed = {versions[key][1]: count for key, count in self._recent.timed.items() if key in versions}
         return reply
 
     def asked(self) -> list[str]:
         """The other sites that are asked about all models: of a large fleet a sample, the same each time."""
         return sort_for_sample(living_names(self._site))[:LISTED_MAX]
 
-    async def by_site(self, model: str = "", sites: Collection[str] | None = None) -> FleetAnswers[Json]:
+    async def by_site(
+        self, model: str = "", sites: Collection[str] | None = None
+    ) -> FleetAnswers[dict[str, RequestFigures]]:
         """The answers of ``sites``, or else of this one and those of ``asked``."""
         now = monotonic_s()
         for known, (asked_at, _) in tuple(self._kept.items()):
@@ -74,7 +75,7 @@ class ClusterModelRequests:
             self._kept[key] = now, asking
         return await asyncio.shield(self._kept[key][1])
 
-    async def _ask_all(self, model: str, sites: Collection[str] | None) -> FleetAnswers[Json]:
+    async def _ask_all(self, model: str, sites: Collection[str] | None) -> FleetAnswers[dict[str, RequestFigures]]:
         names = [self._site.identity.claims.name, *sort_for_sample(living_names(self._site))]
         offline = self._questions.list_offline()  # a stopped site no longer says what it serves
         if sites is not None:
@@ -82,16 +83,16 @@ class ClusterModelRequests:
             offline = offline + [name for name in sites if name not in names]
         arguments: ModelWanted = {"model": model} if model else {}
 
-        async def ask(name: str) -> Json:
+        async def ask(name: str) -> dict[str, RequestFigures]:
             reply = await self._questions.ask(name, MODEL_REQUESTS, arguments)
-            return checked(reply["models"])
+            return checked(reply.models)
 
         return await ask_fleet(names, ask, offline=offline, wait_s=WAIT_S, sites_max=1 + LISTED_MAX)
 
 
-def checked(reply: object) -> dict[str, Json]:
+def checked(reply: object) -> dict[str, RequestFigures]:
     """Validate another site's answer: keep only known keys with numbers, of a limited number of models."""
-    found: dict[str, Json] = {}
+    found: dict[str, RequestFigures] = {}
     if not isinstance(reply, dict):
         return found
     for model, given in list(reply.items())[:MODELS_TOLD_MAX]:
@@ -99,7 +100,7 @@ def checked(reply: object) -> dict[str, Json]:
         sums = {key: figures.get(key) for key in _SUMS}
         series = {key: figures[key] for key in _SERIES if key in figures}
         if all(map(_is_number, sums.values())) and all(map(_is_series, series.values())):
-            found[model] = sums | series
+            found[model] = RequestFigures.read(sums | series)
     return found
 
 
@@ -115,13 +116,11 @@ def _is_series(values: object) -> bool:
     )
 
 
-def _figures(counts: RequestCounts) -> Json:
-    return {"requests": counts.requests, "errors": counts.errors, "p99_ms": round(counts.percentile_ms(99), 3)}
+def _figures(counts: RequestCounts) -> RequestFigures:
+    return RequestFigures(requests=counts.requests, errors=counts.errors, p99_ms=round(counts.percentile_ms(99), 3))
 
 
-def _series(samples: list[RequestCounts]) -> Json:
+def _add_series(figures: RequestFigures, samples: list[RequestCounts]) -> None:
     assert len(samples) == SAMPLES
-    return {
-        "requests_by_sample": [counts.requests for counts in samples],
-        "p99_ms_by_sample": [round(counts.percentile_ms(99), 3) or None for counts in samples],
-    }
+    figures.requests_by_sample = [counts.requests for counts in samples]
+    figures.p99_ms_by_sample = [round(counts.percentile_ms(99), 3) or None for counts in samples]

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Mapping, Sequence
 
 from agent.config.holding_kinds import unknown_row
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.holdings import Change, Holdings
 from agent.daemon.core.site_names import name_of
 from agent.daemon.models.holdings import ASKED_MAX, ready_at
@@ -12,6 +11,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.catalog.deployment_site_matching import place_of, selects
 from agent.logic.identity.certificates import Identity
 from agent.logic.site.site import Site
+from agent.wire.answers.publishing import AffectedHolding, DeploymentPlan
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.documents.stream import Stream
 
@@ -19,7 +19,7 @@ from agent.wire.documents.stream import Stream
 class DeployImpact:
     """The impact of one set of documents; ``plans``: their rows of ``AdminPublishing.plan``."""
 
-    def __init__(self, site: Site, bodies: Sequence[Body], plans: Sequence[Json]) -> None:
+    def __init__(self, site: Site, bodies: Sequence[Body], plans: Sequence[DeploymentPlan]) -> None:
         self._site = site
         versions = [body for body in bodies if isinstance(body, ModelVersion)]
         deployments = [body for body in bodies if isinstance(body, Deployment)]
@@ -36,7 +36,7 @@ class DeployImpact:
         trained = _trained_models(site, usable)  # a job's model is served without a deployment too
         withdrawn = {deployment.model for deployment in deployments if not deployment.is_active}
         still_served = withdrawn & trained
-        self._losing = {plan["model"]: {*plan["losing"]} for plan in plans if plan["model"] not in still_served}
+        self._losing = {plan.model: {*plan.losing} for plan in plans if plan.model not in still_served}
 
         retired = [version for version in versions if version.is_retired]
         deployed = site.versions.deployed()
@@ -86,7 +86,7 @@ class DeployImpact:
         deployed = (version for version in versions if version.version == deployment.version)
         return any(selects(deployment, version.residency, place, groups) for version in deployed)
 
-    async def rows(self, holdings: Holdings) -> list[Json]:
+    async def rows(self, holdings: Holdings) -> list[AffectedHolding]:
         """Return the rows of ``Holdings.of``, each with the name of its ``site``."""
         changes = [*self.changes().items()]
         answers = await asyncio.gather(*(holdings.of(site, change) for site, change in changes[:ASKED_MAX]))
@@ -94,9 +94,12 @@ class DeployImpact:
         rows = []
         for (site, change), told in zip(changes, answers, strict=True):
             # Where a stream may be hit, doubt is reason enough to stop.
-            if_unknown = {"action": "refuse"} if any(map(change.affects, self._needed)) else {}
-            name = name_of(self._site, site)
-            rows += [row | {"site": name} | (if_unknown if row.action == "unknown" else {}) for row in told]
+            may_hit_stream = any(map(change.affects, self._needed))
+            for holding in map(AffectedHolding.read, told):
+                holding.site = name_of(self._site, site)
+                if may_hit_stream and holding.action == "unknown":
+                    holding.action = "refuse"
+                rows.append(holding)
         return rows
 
 

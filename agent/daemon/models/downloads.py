@@ -6,13 +6,13 @@ Sites are asked only while somebody looks, so this costs no gossip.
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from operator import itemgetter
-from typing import Any
+from operator import attrgetter
+from typing import Any, NamedTuple, TypeVar
 
 from aiohttp import web
 
 from agent.daemon.api.derived import no_data
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
@@ -26,16 +26,24 @@ from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.ids import Digest
 from agent.logic.catalog.deployment_site_matching import place_of, selects
 from agent.logic.site.site import Site
+from agent.wire.answers.downloads import Download, DownloadList, SiteDownloads, UnservedModel
 from agent.wire.catalog_documents import Deployment, Key
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import CHUNK_BYTES
-from agent.wire.question_types import SiteDownloads
 from agent.wire.questions import DOWNLOADS, NOTHING
 
 FRESH_S, SITES_PER_S = 2.0, 20
 """Answers are used again for this time, or for longer if there are many, since a page reads them every second."""
 _TYPES = {"kind": str, "name": str, "version": str, "bytes": int, "total_bytes": int, "waits_for_hours": str}
 _UNSERVED_TYPES = {"name": str, "version": str, "reason": str}
+Row = TypeVar("Row", Download, UnservedModel)
+
+
+class _SiteRows(NamedTuple):
+    """The well-formed rows of a site's answer."""
+
+    downloads: list[Download]
+    unserved: list[UnservedModel]
 
 
 class Downloads:
@@ -45,44 +53,46 @@ class Downloads:
         self._site = site
         self._blobs = blobs
         self._questions = questions
-        self._heard = FleetAnswers[SiteDownloads]()
+        self._heard = FleetAnswers[_SiteRows]()
         self._fresh_until = 0.0
         self._asking = asyncio.Lock()
 
     async def answer(self, _: Mapping[str, Any], by: str) -> SiteDownloads:  # noqa: ARG002 - the same for all
-        """Answer with ``downloads``, which have the keys of ``_TYPES``; ``waits_for_hours`` is empty unless paused.
-
-        A paused model also has ``resumes_in_s``. The rows of ``unserved`` have the keys of ``_UNSERVED_TYPES``.
-        """
+        """Tell what this site is fetching, and which of its models wait for their server."""
         site = self._site
-        rows = []
+        rows: list[Download] = []
 
         async def add(kind: str, name: str, version: str, files: Iterable[Digest], total: int, *, waits: bool) -> None:
             done = await asyncio.to_thread(bytes_here, self._blobs, files)
-            values = kind, name, version, min(done, total or done), total, site.settings.transfer_hours if waits else ""
-            rows.append(dict(zip(_TYPES, values, strict=True)))
+            rows.append(
+                Download(
+                    kind=kind,
+                    name=name,
+                    version=version,
+                    bytes=min(done, total or done),
+                    total_bytes=total,
+                    waits_for_hours=site.settings.transfer_hours if waits else "",
+                )
+            )
 
         for item in [item for item in site.site_models.items.values() if item.needs_fetch][:MODELS_TOLD_MAX]:
             model = item.version
             await add("model", model.name, model.version, model.blobs, model.bytes, waits=item.is_put_off)
             if item.is_put_off:
                 key = model_key(model.name, model.version)
-                rows[-1]["resumes_in_s"] = int(site.site_models.paused_for_s(key, monotonic_s()))
+                rows[-1].resumes_in_s = int(site.site_models.paused_for_s(key, monotonic_s()))
         if missing := site.upgrade.missing_package(monotonic_s()):
             release, build, waits = missing
             await add(release.kind, release.name, release.version, [build.manifest], build.bytes, waits=waits)
         unserved = [
-            {"name": item.version.name, "version": item.version.version, "reason": item.reason}
+            UnservedModel(name=item.version.name, version=item.version.version, reason=item.reason)
             for item in site.site_models.items.values()
             if item.is_delayed and (item.version.kind.needs_upstream or item.version.kind.needs_llama_server)
         ]
-        return {"downloads": rows, "unserved": unserved[:MODELS_TOLD_MAX]}
+        return SiteDownloads(downloads=rows, unserved=unserved[:MODELS_TOLD_MAX])
 
-    async def of_fleet(self, kind: str, name: str) -> Json:
-        """Keys: downloads and unserved (as in ``answer``, with site), silent [site names], not_asked (a number).
-
-        ``unanswered`` names all of these and the offline sites; see ``FleetAnswers``.
-        """
+    async def of_fleet(self, kind: str, name: str) -> DownloadList:
+        """Collect the downloads of one ``kind``; an empty ``name`` matches all."""
         sites = [self._site.identity.claims.name, *living_names(self._site)]
         if len(sites) > LISTED_MAX:
             lacking = self._lacking(name)
@@ -92,15 +102,15 @@ class Downloads:
         async with self._asking:
             await self._ask(asked, offline)
         found = self._heard.select(sites + offline)
-        rows = [row for told in found.answers.values() for row in told["downloads"] if row["kind"] == kind]
-        unserved = [row for told in found.answers.values() for row in told["unserved"] if kind == "model"]
-        return {
-            "downloads": sorted((row for row in rows if name in ("", row["name"])), key=itemgetter("site")),
-            "unserved": sorted((row for row in unserved if name in ("", row["name"])), key=itemgetter("site")),
-            "silent": [site for site in asked if site not in found.answers],
-            "not_asked": len(sites) - len(asked),
-            "unanswered": found.list_unanswered(),
-        }
+        rows = [row for told in found.answers.values() for row in told.downloads if row.kind == kind]
+        unserved = [row for told in found.answers.values() for row in told.unserved if kind == "model"]
+        return DownloadList(
+            downloads=sorted((row for row in rows if name in ("", row.name)), key=attrgetter("site")),
+            unserved=sorted((row for row in unserved if name in ("", row.name)), key=attrgetter("site")),
+            silent=[site for site in asked if site not in found.answers],
+            not_asked=len(sites) - len(asked),
+            unanswered=found.list_unanswered(),
+        )
 
     def _lacking(self, model: str) -> set[str]:
         """The members that the model's deployment selects, and that do not serve its version yet."""
@@ -123,12 +133,12 @@ class Downloads:
             self._fresh_until = began_at + max(FRESH_S, len(sites) / SITES_PER_S)
         tried = {*self._heard.answers, *self._heard.failures, *self._heard.not_asked}
 
-        async def ask(site: str) -> SiteDownloads:
+        async def ask(site: str) -> _SiteRows:
             reply = await self._questions.ask(site, DOWNLOADS, NOTHING)
-            return {
-                "downloads": _read_rows(reply["downloads"], _TYPES, site),
-                "unserved": _read_rows(reply.get("unserved", []), _UNSERVED_TYPES, site),
-            }
+            return _SiteRows(
+                _read_rows(reply.downloads, Download, _TYPES, site),
+                _read_rows(reply.unserved, UnservedModel, _UNSERVED_TYPES, site),
+            )
 
         untried = [site for site in sites if site not in tried]
         found = await ask_fleet(untried, ask, offline=set(offline) - tried, wait_s=WAIT_S)
@@ -157,10 +167,10 @@ def bytes_here(blobs: BlobStore, files: Iterable[Digest]) -> int:
     return total
 
 
-def _read_rows(rows: Sequence[object], types: Mapping[str, type], site: str) -> list[Json]:
+def _read_rows(rows: Sequence[object], row_type: type[Row], types: Mapping[str, type], site: str) -> list[Row]:
     """Return the well-formed rows of another site's answer, with its name."""
     return [
-        row | {"site": site}
+        row_type.read(row | {"site": site})
         for row in rows[: MODELS_TOLD_MAX + 1]
         if isinstance(row, dict) and all(type(row.get(key)) is kind for key, kind in types.items())
     ]

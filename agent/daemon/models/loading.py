@@ -30,6 +30,7 @@ from agent.logic.site.models.handovers import HANDED_OVER
 from agent.logic.site.models.lifecycle import ModelState
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import ModelOverridden, ModelReleased
+from agent.wire.answers.health import Done
 from agent.wire.answers.models import ListedVersion, LocalModel, ModelAtSite, ModelList, VersionState
 from agent.wire.answers.routing import RouteExplanation
 from agent.wire.catalog_documents import ModelVersion
@@ -362,7 +363,7 @@ class AdminModels:
         async def control(request: web.Request, *, is_load: bool) -> web.Response:
             model = _checked_name((await read_object(request)).get("model"))
             await self.control(model, OPERATOR, is_load=is_load)
-            return answer({})
+            return answer(Done())
 
         return [
             PageRoute("viewer", web.get("/1/models", open_to_members(models))),

@@ -8,7 +8,7 @@ from typing import cast
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
+from agent.daemon.api.json_bodies import answer, read_digest, read_object
 from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.holdings import Holdings
@@ -24,6 +24,14 @@ from agent.logic.catalog.deployment_impact import Holder, list_label_conflicts, 
 from agent.logic.catalog.deployment_site_matching import lacking_packages, place_of, selects
 from agent.logic.site.models.trained_versions import newest
 from agent.logic.site.site import Site
+from agent.wire.answers.publishing import (
+    AffectedHolding,
+    ChangePlans,
+    DeploymentPlan,
+    PresentDeployment,
+    RefusalReason,
+    TrialResult,
+)
 from agent.wire.catalog_documents import Body, Deployment, Key, ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
@@ -48,28 +56,19 @@ class AdminPublishing:
         self._waiting = 0
 
     # --- where it is served ----------------------------------------------------------------------
-    def placed(self, model: str) -> Json:
-        """How the model is deployed now.
-
-        Keys: deployment (base64 of its body; None: nothing places the model), golden and residency of the
-        version that it names, has_llama_server (this site).
-        """
+    def placed(self, model: str) -> PresentDeployment:
+        """How the model is deployed now."""
         present = self._present(model)
         deployment, version = present or (None, None)
-        return {
-            "has_llama_server": self._site.versions.abilities.has_llama_server,
-            "deployment": deployment and base64.b64encode(BODIES.pack(deployment)).decode(),
-            "golden": "" if version is None else version.golden,
-            "residency": [] if version is None else list(version.residency),
-        }
+        return PresentDeployment(
+            has_llama_server=self._site.versions.abilities.has_llama_server,
+            deployment=None if deployment is None else base64.b64encode(BODIES.pack(deployment)).decode(),
+            golden="" if version is None else version.golden,
+            residency=[] if version is None else list(version.residency),
+        )
 
-    def plan(self, bodies: Sequence[Body]) -> list[Json]:
-        """What each deployment among ``bodies`` would change if it were signed.
-
-        Keys: model, expected (names of the living sites that it selects) and losing (names of sites that have
-        the model now and would not). For some kinds also lacking: the selected sites that are unfit for the kind,
-        which are not among the expected ones. If a label is at fault, also conflicts: sentences that say how.
-        """
+    def plan(self, bodies: Sequence[Body]) -> list[DeploymentPlan]:
+        """What each deployment among ``bodies`` would change if it were signed."""
         published = self._site.versions.all_versions()
         given = {(b.name, b.version): b for b in bodies if isinstance(b, ModelVersion)}
         rows = []
@@ -91,13 +90,14 @@ class AdminPublishing:
                 if holder.is_alive and selects(body, version.residency, holder.place, groups)
             ]
             losing = lose(before, (body, version), holders, groups)
-            rows.append({"model": body.model, "expected": sorted(expected), "losing": losing})
+            plan = DeploymentPlan(model=body.model, expected=sorted(expected), losing=losing)
             if conflicts := list_label_conflicts(body, version, holders, groups):
-                rows[-1]["conflicts"] = conflicts
+                plan.conflicts = conflicts
             if why_unfit(version.kind):
                 lacking = {site.name for site in unfit_sites(self._site, version.kind)}
-                rows[-1]["expected"] = sorted({*expected} - lacking)
-                rows[-1]["lacking"] = sorted({*expected} & lacking)
+                plan.expected = sorted({*expected} - lacking)
+                plan.lacking = sorted({*expected} & lacking)
+            rows.append(plan)
         return rows
 
     def warnings(self, bodies: Sequence[Body]) -> list[str]:
@@ -107,7 +107,7 @@ class AdminPublishing:
         found = (text for version in given.values() for text in list_shared_files(version, versions, groups))
         return list(dict.fromkeys(found))
 
-    async def affected_holdings(self, bodies: Sequence[Body], plans: Sequence[Json]) -> list[Json]:
+    async def affected_holdings(self, bodies: Sequence[Body], plans: Sequence[DeploymentPlan]) -> list[AffectedHolding]:
         """The work at sites that would lack its model; see ``DeployImpact``."""
         from agent.daemon.models.deploy_impact import DeployImpact  # noqa: PLC0415 - loaded on first use
 
@@ -191,10 +191,8 @@ class AdminPublishing:
         raise NotFound(f"no site {site!r} is known")
 
     # --- whether it can be served ----------------------------------------------------------------
-    async def check(self, version: ModelVersion) -> Json:
+    async def check(self, version: ModelVersion) -> TrialResult:
         """Load a model whose files are here and try it, beside what is served.
-
-        Keys: providers and service_us as it ran, its metadata, and may_fuse (see ``ModelVersion``).
 
         Raises:
             UsageError: no site of this release will serve it; says what is wrong with it.
@@ -214,12 +212,12 @@ class AdminPublishing:
                 loaded = await self._workers.try_model(version)
         finally:
             self._waiting -= 1
-        return {
-            "providers": list(loaded.providers),
-            "service_us": loaded.service_us,
-            "may_fuse": loaded.may_fuse,
-            "metadata": loaded.metadata,
-        }
+        return TrialResult(
+            providers=list(loaded.providers),
+            service_us=loaded.service_us,
+            may_fuse=loaded.may_fuse,
+            metadata=loaded.metadata,
+        )
 
     async def _check_code(self, version: ModelVersion) -> None:
         """Raise ``Busy`` if this site runs no code, or lacks what this code needs."""
@@ -266,16 +264,16 @@ class AdminPublishing:
                 raise UsageError("bodies: expected base64 text") from None
             plans = self.plan(bodies)
             holdings = await self.affected_holdings(bodies, plans)
-            return answer({"plans": plans, "holdings": holdings, "warnings": self.warnings(bodies)})
+            return answer(ChangePlans(plans=plans, holdings=holdings, warnings=self.warnings(bodies)))
 
         async def reason(request: web.Request) -> web.Response:
             site, model = request.query.get("site", ""), request.query.get("model", "")
-            return answer({"reason": await self.reason(site, model)})
+            return answer(RefusalReason(reason=await self.reason(site, model)))
 
         async def check(request: web.Request) -> web.Response:
             version = _read_version(await read_object(request))
             if (login := LOGIN.get()) and (reason := await self._why_not_tried_for(login, version)):
-                return answer({"not_tried": reason})
+                return answer(TrialResult(not_tried=reason))
             return answer(await self.check(version))
 
         return [

@@ -3,10 +3,10 @@
 from contextlib import closing
 from typing import Final
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.foundation.errors import AtollError
+from agent.wire.answers.publishing import ServedMetadata
 from agent.wire.internal.calls import Caller
 
 JURISDICTIONS_MAX: Final = 64
@@ -25,16 +25,16 @@ def list_callers(core: Core, application: str, model: str) -> tuple[Caller, Call
     return Caller(application), at_any_site
 
 
-async def find_served_metadata(core: Core, model: str) -> Json:
-    """Keys: metadata, or problem if no site tells it; none if the model is not deployed."""
+async def find_served_metadata(core: Core, model: str) -> ServedMetadata:
+    """Ask this site first, and then any other."""
     version = core.site.versions.deployed().get(model)
     if version is None:
-        return {}
+        return ServedMetadata()
     problem = ""
     with closing(GatewayClient(core.settings.calls_socket)) as client:
         for caller in dict.fromkeys(list_callers(core, "push", model)):
             try:
-                return {"metadata": (await client.metadata(model, caller)).body.decode()}
+                return ServedMetadata(metadata=(await client.metadata(model, caller)).body.decode())
             except AtollError as error:
                 problem = str(error)
-    return {"problem": problem}
+    return ServedMetadata(problem=problem)

@@ -8,6 +8,7 @@ from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute
 from agent.logic.site.gateway_view import revoked_sites
 from agent.logic.site.site import Site
+from agent.wire.answers.application_tokens import TokenSites
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.residency_matching import is_within
 
@@ -29,7 +30,7 @@ def sites_route(site: Site, list_absent: Callable[[], list[str]]) -> web.RouteDe
     async def show(request: web.Request) -> web.Response:
         residency = [place for place in request.query.get("residency", "").split(",") if place]
         within = _count_sites_within(site, residency)
-        return answer({"older": list_older_sites(site), "absent": list_absent(), "within": within})
+        return answer(TokenSites(older=list_older_sites(site), absent=list_absent(), within=within))
 
     return LoginRoute("admin", web.get("/1/applications/sites", show))
 

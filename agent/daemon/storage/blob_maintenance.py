@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer, read_digest, read_object
+from agent.daemon.api.json_bodies import answer, read_digest, read_object
 from agent.daemon.api.unix_socket import peer_pid
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
@@ -22,6 +22,7 @@ from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.distribution.retention import BlobUse
 from agent.logic.site.site_events_and_effects import BlobDamaged, BlobsFull, BlobStored, CollectRequested
+from agent.wire.answers.blobs import Blob, BlobList, CollectedBlobs, StoredBlob, VerifiedBlob
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.residency_matching import is_within
 
@@ -42,12 +43,8 @@ class AdminBlobs:
         loop = asyncio.get_running_loop()
         blobs.room.on_full = lambda: loop.call_soon_threadsafe(driver.feed, BlobsFull())
 
-    async def blobs(self) -> Json:
+    async def blobs(self) -> BlobList:
         """Every blob at this site.
-
-        Keys: blobs [{digest, bytes (on disk), state (``whole`` | ``partial`` | ``fetching``), standing
-        (``wanted`` | ``named`` | ``unnamed``), names [str], residency [str], goes_in_s (None: stays)}],
-        used_bytes and bytes_max of all (0: no bound), free_bytes and reserve_bytes of the disk.
 
         Raises:
             Malformed: a newer version has decided something that this one cannot read.
@@ -63,34 +60,34 @@ class AdminBlobs:
             goes_in_s = None if removal_at == NEVER else math.ceil(max(0.0, removal_at - now))
             state = "whole" if digest in sizes else "partial"
             rows.append(
-                {
-                    "digest": digest.hex(),
-                    "bytes": sizes.get(digest, parts.get(digest, 0)),
-                    "state": "fetching" if self._blobs.is_fetching(digest) else state,
-                    "standing": use.name.lower(),
-                    "names": sorted({text for text, _ in uses}),
-                    "residency": list(site.labels.get(digest, ())),
-                    "goes_in_s": goes_in_s,
-                }
+                Blob(
+                    digest=digest.hex(),
+                    bytes=sizes.get(digest, parts.get(digest, 0)),
+                    state="fetching" if self._blobs.is_fetching(digest) else state,
+                    standing=use.name.lower(),
+                    names=sorted({text for text, _ in uses}),
+                    residency=list(site.labels.get(digest, ())),
+                    goes_in_s=goes_in_s,
+                )
             )
         room = self._blobs.room
-        return {
-            "blobs": rows,
-            "used_bytes": room.used_bytes,
-            "bytes_max": room.bytes_max,
-            "free_bytes": free_bytes,
-            "reserve_bytes": room.reserve_bytes,
-        }
+        return BlobList(
+            blobs=rows,
+            used_bytes=room.used_bytes,
+            bytes_max=room.bytes_max,
+            free_bytes=free_bytes,
+            reserve_bytes=room.reserve_bytes,
+        )
 
-    async def store_blob(self, stream: AsyncIterator[bytes]) -> Json:
-        """Keep a blob under its digest. Keys: digest (hex of its manifest), bytes.
+    async def store_blob(self, stream: AsyncIterator[bytes]) -> StoredBlob:
+        """Keep a blob under its digest.
 
         Raises:
             Refused: larger than BLOB_BYTES_MAX. StoreFault: the disk is full.
         """
         digest = await self._blobs.put_stream(stream)
         self._driver.feed(BlobStored(digest))
-        return {"digest": digest.hex(), "bytes": self._blobs.size(digest)}
+        return StoredBlob(digest=digest.hex(), bytes=self._blobs.size(digest))
 
     async def collect(self, spared: frozenset[Digest] = frozenset()) -> list[str]:
         """Remove blobs that nothing refers to, and partial ones that are not wanted; returns digests in hex."""
@@ -144,17 +141,17 @@ class AdminBlobs:
             pid = peer_pid(connection) if (connection := request.get_extra_info("socket")) else 0
             async with uploads:
                 stored = await self.store_blob(_body(request, size))
-            self._uploaders.append((read_digest(stored["digest"]), pid))
+            self._uploaders.append((read_digest(stored.digest), pid))
             return answer(stored)
 
         async def collect(_: web.Request) -> web.Response:
             # A command that still runs may be about to sign the document that names its uploads.
             spared = frozenset(digest for digest, pid in self._uploaders if _is_running(pid))
-            return answer({"removed": await self.collect(spared)})
+            return answer(CollectedBlobs(removed=await self.collect(spared)))
 
         async def verify(request: web.Request) -> web.Response:
             digest = read_digest((await read_object(request)).get("digest"))
-            return answer({"is_sound": await self.verify(digest)})
+            return answer(VerifiedBlob(is_sound=await self.verify(digest)))
 
         return [
             web.get("/1/blobs", show),

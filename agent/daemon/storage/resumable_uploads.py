@@ -23,6 +23,7 @@ from agent.drivers.blobs.file_writing import Incoming
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, Corruption, Malformed, NotFound, OutsideResidency, Refused, UsageError
 from agent.foundation.ids import Digest
+from agent.wire.answers.blobs import UploadProgress
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES, UPLOAD_PIECE_BYTES_MAX
 
 UNFINISHED_MAX = 32
@@ -84,9 +85,9 @@ class ResumableUploads:
             login = LOGIN.get()
             reached = await self._append((login.key_id if login else b"", digest), size, at, piece)
             if reached < size:
-                return answer({"at": reached, "is_stored": False})
+                return answer(UploadProgress(at=reached, is_stored=False))
         self._on_stored(digest)
-        return answer({"at": size, "is_stored": True})
+        return answer(UploadProgress(at=size, is_stored=True))
 
     async def _read_piece(self, request: web.Request) -> bytes:
         if not request.body_exists:

@@ -1,6 +1,7 @@
 """How far sites have downloaded models and upgrades."""
 
 from collections.abc import Sequence
+from typing import Any
 
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
@@ -42,3 +43,12 @@ class DownloadList(JsonObject):
     not_asked: int
     unanswered: list[Unanswered] | None = None
     """Names the silent sites, those that were not asked, and the offline ones."""
+
+
+class SiteDownloads(JsonObject):
+    """The answer to the question ``downloads``. The asker checks each row, so that a wrong one costs no other."""
+
+    downloads: Sequence[dict[str, Any]]
+    """Each is a ``Download``."""
+    unserved: Sequence[dict[str, Any]] = ()
+    """Each is an ``UnservedModel``. Not sent by 0.5 or earlier."""

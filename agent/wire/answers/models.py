@@ -1,6 +1,7 @@
 """The models of the catalog, where each is served, and the GPUs that hold them."""
 
 from collections.abc import Sequence
+from typing import Any
 
 from agent.foundation.json_object import JsonObject
 
@@ -112,3 +113,22 @@ class ModelFileList(JsonObject):
     """``GET /1/model-files``."""
 
     files: Sequence[FileCopies] = ()
+
+
+class RequestFigures(JsonObject):
+    """The recent requests for a version at one site. The samples are told only if the question names the model."""
+
+    requests: int
+    errors: int
+    p99_ms: float
+    requests_by_sample: Sequence[int] = ()
+    p99_ms_by_sample: Sequence[float | None] = ()
+
+
+class ModelRequests(JsonObject):
+    """The answer to the question ``model-requests``."""
+
+    models: dict[str, Any]
+    """``RequestFigures`` by ``MODEL:VERSION``. The asker checks each, so that a wrong one costs no other."""
+    timed: dict[str, int] | None = None
+    """If a model is named: each version's requests since the agent started. Not sent before 0.5."""

@@ -113,7 +113,7 @@ class ModelsStatus(JsonObject):
     gpus: Sequence[GpuUse] = ()
     http: str
     """``host:port``."""
-    http_certificate: str
+    http_certificate: str = ""
     """A path; empty: the port has no TLS."""
 
 

@@ -37,6 +37,7 @@ from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.logic.federation.job_spec import JobSpec
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.document_signing import check_author, check_document, sign_packed
+from agent.wire.answers.blobs import StoredBlob
 from agent.wire.answers.catalog import DocumentRow, SubmittedDocument
 from agent.wire.catalog_documents import Body, Deployment, Document, Job, Key, ModelVersion, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
@@ -385,10 +386,10 @@ class CannedSite:
         self.asked.append("collect")
         return [row["digest"] for row in self.blob_rows if row["standing"] == "unnamed"]
 
-    async def store_blob(self, stream: AsyncIterator[bytes]) -> Json:
+    async def store_blob(self, stream: AsyncIterator[bytes]) -> StoredBlob:
         self.blob = b"".join([part async for part in stream])
         digest = digest_of(encode(build(batches(self.blob))))
-        return {"digest": digest.hex(), "bytes": len(self.blob)}
+        return StoredBlob(digest=digest.hex(), bytes=len(self.blob))
 
     def placed(self, model: str) -> Json:
         bodies = {key_of(body): body for body in reversed(self.known)}

@@ -5,11 +5,13 @@ from fnmatch import fnmatchcase
 
 from agent.cli.models.entry_review import EntryReview
 from agent.cli.shared.client import AdminClient
+from agent.cli.shared.model_queries import list_all_versions
 from agent.cli.shared.output import abridged
 from agent.cli.shared.reporting import note
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.logic.serving.cluster_wide_application_tokens import list_unenforced
+from agent.wire.answers.application_tokens import TokenSites
 from agent.wire.catalog_documents import Body, Key, ModelVersion, Scope
 from agent.wire.documents.application import TARGET_SHARE, ApplicationEntry
 from agent.wire.documents.kinds import key_of
@@ -35,7 +37,7 @@ class ApplicationReview(EntryReview):
             return
         _check_older_sites(client, entries, [body for body in catalog if isinstance(body, Scope)])
         models = {body.name for body in catalog if isinstance(body, ModelVersion)}
-        models.update(row["name"] for row in client.get("/1/models")["models"])  # jobs publish without a document
+        models.update(row.name for row in list_all_versions(client))  # jobs publish without a document
         for entry in entries:
             _check_entry(entry, present.get(key_of(entry)), models)
         _check_residencies(client, [entry for entry in entries if entry.is_active and entry.residency])
@@ -44,13 +46,13 @@ class ApplicationReview(EntryReview):
 def _check_residencies(client: AdminClient, entries: list[ApplicationEntry]) -> None:
     for residency in sorted({entry.residency for entry in entries}):
         places = ",".join(residency)
-        if not client.get("/1/applications/sites", residency=places)["within"]:
+        if not TokenSites.read(client.get("/1/applications/sites", residency=places)).within:
             names = abridged([entry.name for entry in entries if entry.residency == residency], NAMES_SHOWN_MAX)
             _note(f"no site is in {places}, so every request of {names} is refused; a group must be defined first")
 
 
 def _check_older_sites(client: AdminClient, entries: list[ApplicationEntry], scopes: list[Scope]) -> None:
-    older = client.get("/1/applications/sites")["older"]
+    older = TokenSites.read(client.get("/1/applications/sites")).older
     if not older:
         return
     sites = abridged(older, NAMES_SHOWN_MAX)

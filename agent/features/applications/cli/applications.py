@@ -3,31 +3,41 @@
 import argparse
 from collections import Counter
 from dataclasses import replace
-from typing import Any
 
 from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, print_table
 from agent.cli.trust.application_tokens import find_fleet_tokens, list_own_ids
 from agent.foundation.errors import NotFound
+from agent.foundation.json_object import JsonObject
 from agent.logic.catalog.document_lifetime import withdrawn
 from agent.logic.catalog.toml_format import table_of
+from agent.wire.answers.application_tokens import TokenList
 from agent.wire.documents.application import APPLICATION, ApplicationEntry
+
+
+class ApplicationRow(JsonObject):
+    """An application, as ``--json`` prints it."""
+
+    name: str
+    state: str
+    tokens: int
+    entry: dict[str, object] | None
 
 
 def list_applications(args: argparse.Namespace) -> int:
     """Print the applications that have an entry or a token, so that a misspelt name stands out."""
     client = admin_client(args)
     entries = {entry.name: entry for entry in find_bodies(client, ApplicationEntry, APPLICATION)}
-    tokens = client.get("/1/applications/tokens")["tokens"]
-    counts = Counter(token["name"] for token in tokens if token["state"] in ("valid", "elsewhere", "suspended"))
-    rows: list[dict[str, Any]] = [
-        {
-            "name": name,
-            "state": _find_state(entries.get(name), counts[name]),
-            "tokens": counts[name],
-            "entry": table_of(replace(entries[name], is_active=True)) if name in entries else None,
-        }
+    tokens = TokenList.read(client.get("/1/applications/tokens")).tokens
+    counts = Counter(token.name for token in tokens if token.state in ("valid", "elsewhere", "suspended"))
+    rows = [
+        ApplicationRow(
+            name=name,
+            state=_find_state(entries.get(name), counts[name]),
+            tokens=counts[name],
+            entry=table_of(replace(entries[name], is_active=True)) if name in entries else None,
+        )
         for name in sorted({*entries, *counts})
     ]
     if args.json:
@@ -35,7 +45,7 @@ def list_applications(args: argparse.Namespace) -> int:
         return 0
     print_table(
         ("application", "state", "tokens", "entry"),
-        [(row["name"], row["state"], row["tokens"], _describe(row["entry"])) for row in rows],
+        [(row.name, row.state, row.tokens, _describe(row.entry)) for row in rows],
         nothing="There is no application; `atoll apply` takes a file with [application.NAME].",
     )
     return 0

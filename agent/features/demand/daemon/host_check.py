@@ -10,6 +10,7 @@ from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s
 from agent.features.demand.daemon.site_report import get_placement
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
+from agent.wire.answers.placement import HostCheck
 from agent.wire.placement_messages import DemandCounted, ModelCounts
 
 WAIT_S: Final = 4.0
@@ -28,4 +29,4 @@ async def check_hosts(driver: Driver, request: web.Request) -> web.Response:
         if not searches.is_searching(model):
             break
     reason, failed_at = searches.failures.get(model, ("", began_at))
-    return answer({"unplaced": reason if failed_at >= began_at else ""})
+    return answer(HostCheck(unplaced=reason if failed_at >= began_at else ""))

@@ -14,9 +14,9 @@ from agent.features.demand.logic.surroundings import Label
 from agent.logic.site.models.handovers import HANDED_OVER
 from agent.logic.site.site import Site
 from agent.logic.training.origin_policy import WITHHELD
+from agent.wire.answers.placement import Placements, SiteDemand
 from agent.wire.origin import Origin
 from agent.wire.placement_messages import ONLY_HERE
-from agent.wire.question_types import Placements, SiteDemand
 
 MODELS_TOLD_MAX: Final = 200
 """Rows in an answer about all models, those in trouble and the busiest first: about 60 KB."""
@@ -54,8 +54,8 @@ async def answer_placement(
             found = (found or _NO_DEMAND)._replace(reason=_describe_failed_load(site, model))
         if found is not None:
             rows.append(_describe(site, model, found))
-    rows.sort(key=lambda row: (bool(row["unplaced"]), row["requests_per_s"] + row["received_per_s"]), reverse=True)
-    return {"models": rows[:MODELS_TOLD_MAX], "is_partial": is_partial}
+    rows.sort(key=lambda row: (bool(row.unplaced), row.requests_per_s + row.received_per_s), reverse=True)
+    return Placements(models=rows[:MODELS_TOLD_MAX], is_partial=is_partial)
 
 
 def _explain_in_part(site: Site, model: str, now: float) -> Explanation | None:
@@ -88,19 +88,19 @@ def _describe(site: Site, model: str, found: Explanation) -> SiteDemand:
     surroundings = get_placement(site).surroundings
     is_unable = bool(surroundings.why_unable(model))
     is_leaving = model in site.versions.handovers.kept
-    return {
-        "model": model,
-        "copy": "leaving" if is_leaving else found.stage,
-        "requests_per_s": round(float(found.own_per_s), 2),
-        "received_per_s": round(float(found.received_per_s), 2),
-        "why": HANDED_OVER if is_leaving else found.reason,
-        "is_late": found.is_late,
-        "can_take": not (is_unable or found.lacks_memory or get_placement(site).machine.cache.why_too_large(model)),
-        "lacks_capacity": found.lacks_memory or (is_unable and surroundings.is_selected(model)),
-        "is_overloaded": found.is_overloaded,
-        "unplaced": found.unplaced,
-        "is_shut_out": found.is_shut_out,
-    }
+    return SiteDemand(
+        model=model,
+        copy_="leaving" if is_leaving else found.stage,
+        requests_per_s=round(float(found.own_per_s), 2),
+        received_per_s=round(float(found.received_per_s), 2),
+        why=HANDED_OVER if is_leaving else found.reason,
+        is_late=found.is_late,
+        can_take=not (is_unable or found.lacks_memory or get_placement(site).machine.cache.why_too_large(model)),
+        lacks_capacity=found.lacks_memory or (is_unable and surroundings.is_selected(model)),
+        is_overloaded=found.is_overloaded,
+        unplaced=found.unplaced,
+        is_shut_out=found.is_shut_out,
+    )
 
 
 def check_placement(site: Site) -> Iterator[Finding]:

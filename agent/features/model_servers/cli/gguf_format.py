@@ -19,6 +19,7 @@ from agent.cli.shared.reporting import note
 from agent.features.language.cli.language_conversion import GOLDEN, converted
 from agent.features.model_servers.cli.gguf_files import check_sizes, is_gguf, open_gguf
 from agent.foundation.errors import UsageError
+from agent.wire.answers.publishing import ChangePlans, PresentDeployment
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.model_kinds import GGUF, LANGUAGE, ModelKind
@@ -142,17 +143,17 @@ def _note_gaps(options: PushOptions, sites: Sites, this_site: str) -> None:
 
 
 def _sites(client: AdminClient, options: PushOptions) -> Sites:
-    placed = client.get("/1/publishing", model=options.name)
+    placed = PresentDeployment.read(client.get("/1/publishing", model=options.name))
     version, deployment = draft_documents(client, options, GGUF)
     bodies = [base64.b64encode(BODIES.pack(body)).decode() for body in (version.as_kind(GGUF), deployment)]
-    (plan,) = client.post("/1/publishing/plan", {"bodies": bodies})["plans"]
+    (plan,) = ChangePlans.read(client.post("/1/publishing/plan", {"bodies": bodies})).plans
     present = present_deployment(placed)
     numbers = filter(None, (options.version, present and present.version))
     known = (find_body(client, ModelVersion, "model", f"{options.name}:{number}") for number in numbers)
     former = next((body.kind for body in known if body is not None), None)
-    if "lacking" not in plan:  # an older agent
-        return Sites((), tuple(plan["expected"]), False, former)
-    return Sites(tuple(plan["expected"]), tuple(plan["lacking"]), placed["has_llama_server"], former)
+    if plan.lacking is None:  # an older agent
+        return Sites((), tuple(plan.expected), False, former)
+    return Sites(tuple(plan.expected), tuple(plan.lacking), placed.has_llama_server, former)
 
 
 def _names(sites: tuple[str, ...]) -> str:

@@ -14,12 +14,15 @@ import pytest
 from agent.cli.models import push as model_push
 from agent.cli.models import push_preparation, push_waiting
 from agent.cli.models.formats import onnx, python_code
+from agent.cli.models.removal_confirmation import ConfirmedChange
 from agent.cli.shared.client import AdminClient
 from agent.features.language.cli import language_format as language
 from agent.features.model_servers.cli import gguf_format as gguf
 from agent.features.pipelines.cli import pipeline_format as pipeline
 from agent.foundation.errors import UsageError
 from agent.logic.distribution.manifest import build, digest_of, encode
+from agent.wire.answers.models import ModelAtSite
+from agent.wire.answers.publishing import DeploymentPlan
 from agent.wire.catalog_documents import Deployment, ModelVersion, Stamp
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.model_kinds import KINDS, ModelKind
@@ -397,8 +400,8 @@ def test_a_push_depends_only_on_the_sites_that_it_is_for(
     canned.model_states, rows = [(state, "the operator did it")], canned.models
     paris = {"name": "paris", "state": "ready", "reason": "", "service_us": 10}
     monkeypatch.setattr(canned, "models", lambda _: [{**row, "sites": [*row["sites"], paris]} for row in rows()])
-    plan = {"magika": {"expected": sites or ["berlin", "paris"], "losing": [], "is_confirmed": False}}
-    monkeypatch.setattr(model_push, "confirm_losses", lambda *_: plan)
+    plans = {"magika": DeploymentPlan(expected=sites or ["berlin", "paris"], losing=[])}
+    monkeypatch.setattr(model_push, "confirm_losses", lambda *_: ConfirmedChange(plans, has_losses=False))
     found = push(*(["--sites", *sites] if sites else ["--everywhere"]), "--timeout", "1s", "--json")
     assert (found.code, json.loads(found.out)["ready"]) == (0, True)
     assert ("berlin does not serve it: the operator did it" in found.err) == is_told
@@ -419,9 +422,9 @@ def test_the_comparison_with_the_original_is_shown_beside_json_and_can_be_left_o
 
 
 def test_settled_means_ready_everywhere_asked_for_or_refused_somewhere() -> None:
-    ready = {"name": "a", "state": "ready", "reason": ""}
-    loading = {"name": "b", "state": "loading", "reason": ""}
-    refused = {"name": "b", "state": "refused", "reason": "x"}
+    ready = ModelAtSite.read({"name": "a", "state": "ready", "reason": ""})
+    loading = ModelAtSite.read({"name": "b", "state": "loading", "reason": ""})
+    refused = ModelAtSite.read({"name": "b", "state": "refused", "reason": "x"})
     assert not push_waiting.Readiness((), ()).is_settled
     assert push_waiting.Readiness((ready,), ()).is_settled
     assert not push_waiting.Readiness((ready,), ("b",)).is_settled

@@ -9,6 +9,7 @@ from agent.cli.models.formats.registry import read_push_options
 from agent.cli.models.push_documents import wanted_deployment
 from agent.cli.parser import parse
 from agent.foundation.errors import UsageError
+from agent.wire.answers.publishing import PresentDeployment
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.kinds import BODIES
 from agent.wire.model_kinds import ONNX
@@ -20,7 +21,7 @@ IN_GERMANY = replace(BY_DEMAND, jurisdictions=("DE",), replicas_min=0, idle_s=60
 
 def pushed(former, options):
     args = parse(["model", "push", "m.onnx", "--name", "m", *options.split()])
-    placed = {"deployment": former and base64.b64encode(BODIES.pack(former)).decode()}
+    placed = PresentDeployment.read({"deployment": former and base64.b64encode(BODIES.pack(former)).decode()})
     return wanted_deployment(read_push_options(args), placed, "here", ONNX, "1")
 
 

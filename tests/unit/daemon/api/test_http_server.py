@@ -36,6 +36,7 @@ from agent.foundation.errors import (
 )
 from agent.foundation.ids import JobId, SiteId
 from agent.logic.federation.job_spec import JobSpec
+from agent.wire.answers.blobs import StoredBlob
 from agent.wire.catalog_documents import Job, Stamp
 from agent.wire.documents.kinds import BODIES
 from tests.unit.daemon.fake_admin_routes import basic_routes
@@ -107,14 +108,14 @@ class Site:
         self._note("draft", spec.name)
         return spec.job(identifier=JobId("digits-00000001"), committee=(SiteId(b"\1" * 32),))
 
-    async def store_blob(self, stream: AsyncIterator[bytes]) -> Json:
+    async def store_blob(self, stream: AsyncIterator[bytes]) -> StoredBlob:
         data = bytearray()
         async for part in stream:
             data += part
             if self.gate is not None:
                 await self.gate.wait()
         self._note("blob", bytes(data))
-        return {"digest": "00" * 32, "bytes": len(data)}
+        return StoredBlob.read({"digest": "00" * 32, "bytes": len(data)})
 
     def warning(self) -> str:
         return ""

@@ -12,6 +12,7 @@ from agent.daemon.models.recent_requests import SAMPLES, RecentModelRequests
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
 from agent.logic.catalog.rollout_gates import BOUNDS_S, RequestCounts
+from agent.wire.answers.models import ModelRequests
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.questions import MODEL_REQUESTS
 
@@ -36,7 +37,7 @@ class Questions:
             await asyncio.Event().wait()
         if name not in self.told:
             raise Unreachable(name)
-        return self.told[name]
+        return ModelRequests.read(self.told[name])
 
 
 def counts(requests: int) -> RequestCounts:

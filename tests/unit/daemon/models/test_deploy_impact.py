@@ -7,6 +7,7 @@ import pytest
 
 from agent.config.holding_kinds import unknown_row
 from agent.daemon.models.deploy_impact import DeployImpact
+from agent.wire.answers.publishing import DeploymentPlan
 from agent.wire.documents.stream import Stream
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
 
@@ -42,7 +43,7 @@ def test_retiring_the_old_version_affects_a_site_that_still_fetches_the_new_one(
 @pytest.mark.parametrize(("stream", "action"), [(STREAM, "refuse"), (replace(STREAM, is_active=False), "unknown")])
 async def test_a_silent_site_stops_a_withdrawal_only_if_a_stream_still_uses_the_model(stream, action):
     site = site_with(STREAM)
-    plans = [{"model": "m", "losing": [site.identity.claims.name]}]
+    plans = [DeploymentPlan.read({"model": "m", "losing": [site.identity.claims.name]})]
     impact = DeployImpact(site, [replace(deployment(), is_active=False), stream], plans)
     rows = await impact.rows(Mock(of=AsyncMock(return_value=[unknown_row("deploy", "it is off")])))
     assert [row["action"] for row in rows] == [action]

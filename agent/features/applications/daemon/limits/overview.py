@@ -7,7 +7,7 @@ from typing import Final
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.site_names import name_of, name_some
@@ -17,6 +17,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.applications.daemon.limits.directory import Directory
 from agent.features.applications.daemon.limits.exchange import Exchange, call_site
 from agent.features.applications.daemon.limits.recount import Recount
+from agent.features.applications.logic.answers import LimitedApplication, LimitList
 from agent.features.applications.logic.limits.coordinator import Coordinator
 from agent.features.applications.logic.limits.terms import (
     KEYS,
@@ -73,10 +74,10 @@ class Overview:
             raise NotFound(f"no application called {wanted!r:.80} has limits", mend="atoll limits lists those that do")
         groups = self.directory.group([wanted] if wanted else entries)
         found = await asyncio.gather(*(self._ask(site, [entries[name] for name in names]) for site, names in groups))
-        rows = sorted((row for rows in found for row in rows), key=lambda row: row["application"])
-        return answer({"applications": rows})
+        rows = sorted((row for rows in found for row in rows), key=lambda row: row.application)
+        return answer(LimitList(applications=rows))
 
-    async def _ask(self, coordinator: SiteId, entries: list[ApplicationEntry]) -> list[Json]:
+    async def _ask(self, coordinator: SiteId, entries: list[ApplicationEntry]) -> list[LimitedApplication]:
         name = name_of(self.core.site, coordinator)
         statements = {}
         problem = f"its residency excludes this site, or {name} does not have its entry yet"
@@ -89,7 +90,7 @@ class Overview:
 
         rows = []
         for entry in entries:
-            row: Json = {"application": entry.name, "coordinator": name, "limits": {}, "problem": problem}
+            row = LimitedApplication(application=entry.name, coordinator=name, limits={}, problem=problem)
             rows.append(row)
             if entry.name not in statements:
                 continue
@@ -97,10 +98,10 @@ class Overview:
             zone = read_zone(entry)
             for balance in statements[entry.name].balances:
                 if balance.limit in sizes:
-                    row["limits"][KEYS[balance.limit]] = describe_balance(balance, sizes[balance.limit], zone)
-            row["problem"] = ""
+                    row.limits[KEYS[balance.limit]] = describe_balance(balance, sizes[balance.limit], zone)
+            row.problem = ""
             if not statements[entry.name].is_recounted:
-                row["problem"] = f"it may have used more: {name} has not read the stored usage of every site"
+                row.problem = f"it may have used more: {name} has not read the stored usage of every site"
         return rows
 
     def check_quotas(self) -> Iterator[Finding]:

@@ -115,15 +115,15 @@ class Recount:
         with answering(OPERATOR):
             report = await usage.report(read_query(parameters, begun_s))
         stored = []
-        for row in report["rows"]:
-            if row["outcome"] in BILLED:
-                tokens = row["prompt_tokens"] + row["answer_tokens"]
-                stored.append(StoredUsage(row["application"], _read_id(row["site_id"]), row["requests"], tokens))
+        for row in report.rows:
+            if row.outcome in BILLED:
+                tokens = row.prompt_tokens + row.answer_tokens
+                stored.append(StoredUsage(row.application, _read_id(row.site_id), row.requests, tokens))
         self._coordinator.take_recount(quotas, zone, stored, monotonic_s(), begun_s)
         self._exchange.warn_outdated()
 
-        reasons = {name: group["reason"] for group in report["unanswered"] for name in group["sites"]}
-        self._withheld_applications.update(report["withheld_applications"])
+        reasons = {name: group.reason for group in report.unanswered for name in group.sites}
+        self._withheld_applications.update(report.withheld_applications)
         return {name for name, reason in reasons.items() if reason not in ("withheld", "too_old")}
 
 

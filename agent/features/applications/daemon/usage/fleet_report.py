@@ -13,10 +13,10 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.features.applications.daemon.usage.site_usage import pack_json, unpack_json
+from agent.features.applications.logic.answers import UsageReport
 from agent.features.applications.logic.usage.gaps import describe_gaps
 from agent.features.applications.logic.usage.query import KEPT_DAYS, UsageQuery, read_query
 from agent.features.applications.logic.usage.sums import Sums, add_figures, list_rows, list_targets
@@ -53,8 +53,8 @@ class FleetUsage:
     find_last_name: Callable[[SiteId], str] = lambda _: ""
     """Returns the name of a retired site, if this site still knows it. Its ledgers may have an earlier one."""
 
-    async def report(self, query: UsageQuery) -> Json:
-        """Return what the present recipient may get; docs/operate/usage.md explains the keys.
+    async def report(self, query: UsageQuery) -> UsageReport:
+        """Return what the present recipient may get.
 
         Raises:
             TooLarge: the report has too many rows.
@@ -88,17 +88,22 @@ class FleetUsage:
             advice = f"for the rest, repeat this report at {withholding[0]} with --withheld-from {reported}"
             lists.failures.update(dict.fromkeys(withholding, Withheld(f"some usage is {WITHHELD}; {advice}")))
         unanswered = lists.list_unanswered()
-        return {
-            **query.spell(),
-            "by": list(query.by),
-            "is_complete": not (unanswered or problems),
-            "unanswered": unanswered,
-            "withheld_applications": _withheld_applications(lists.answers.values()),
-            "problems": problems,
-            "copied_until": copied_until,
-            "rows": await asyncio.to_thread(list_rows, query.by, sums),
-            "targets": await asyncio.to_thread(list_targets, query, sums, self.list_entries()),
-        }
+        return UsageReport(
+            since=str(query.since),
+            until=str(query.until),
+            time_zone=str(query.zone),
+            by=list(query.by),
+            application=query.application,
+            model=query.model,
+            withheld_from=",".join(query.withheld_from),
+            is_complete=not (unanswered or problems),
+            unanswered=unanswered,
+            withheld_applications=_withheld_applications(lists.answers.values()),
+            problems=problems,
+            copied_until=copied_until,
+            rows=await asyncio.to_thread(list_rows, query.by, sums),
+            targets=await asyncio.to_thread(list_targets, query, sums, self.list_entries()),
+        )
 
     async def is_kept_elsewhere(self, heads: list[LedgerHead], now: float) -> bool:
         """Whether others have the copies that this site keeps for members, which may be lost or restored."""

@@ -2,9 +2,10 @@
 
 from datetime import UTC, datetime, time, timedelta, tzinfo
 from functools import lru_cache
-from typing import Any, Final
+from typing import Final
 from zoneinfo import ZoneInfo
 
+from agent.features.applications.logic.answers import LimitBalance
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.limit_messages import Balance, Limit
 from agent.wire.usage_records import QUARTER_S
@@ -75,14 +76,14 @@ def format_limit(limit: Limit, size: int) -> str:
     return f"{size:,} {KEYS[limit].replace('_', ' ')}"
 
 
-def describe_balance(balance: Balance, size: int, zone: tzinfo) -> dict[str, Any]:
+def describe_balance(balance: Balance, size: int, zone: tzinfo) -> LimitBalance:
     """Return the JSON that operators and applications get for one limit."""
     resets_at = None
     if balance.limit in QUOTAS:
         resets_at = int(find_end(balance.limit, balance.period, zone))
     remaining = max(0, int(size - balance.used - balance.held))
     used = round(balance.used)
-    return {"limit": size, "used": used, "held": balance.held, "remaining": remaining, "resets_at": resets_at}
+    return LimitBalance(limit=size, used=used, held=balance.held, remaining=remaining, resets_at=resets_at)
 
 
 def find_fullest(size: int) -> int:

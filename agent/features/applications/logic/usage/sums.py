@@ -6,6 +6,7 @@ from functools import lru_cache
 from operator import add
 from typing import Any, Final, TypeAlias, TypeVar
 
+from agent.features.applications.logic.answers import TargetRow, UsageRow
 from agent.features.applications.logic.usage.query import UsageQuery
 from agent.wire.documents.application import ApplicationEntry
 from agent.wire.usage_records import FIGURES, ROWS_MAX, Figures, Ledger, RowKey, UsageSums
@@ -65,16 +66,18 @@ def _spell_hour(start: int, zone: tzinfo) -> str:
     return datetime.fromtimestamp(start, zone).replace(minute=0).isoformat(timespec="minutes")
 
 
-def list_rows(by: Sequence[str], sums: Sums) -> list[dict[str, Any]]:
+def list_rows(by: Sequence[str], sums: Sums) -> list[UsageRow]:
     """Return a row for each group and outcome."""
-    rows: list[dict[str, Any]] = []
+    rows = []
     for key in sorted(sums):
-        rows.append(dict(zip((*by, *COLUMNS), (*key, *sums[key]), strict=True)))
-        rows[-1]["compute_s"] /= 1e6
+        cells: dict[str, Any] = dict(zip((*by, *COLUMNS), (*key, *sums[key]), strict=True))
+        row = UsageRow(**cells)
+        row.compute_s /= 1e6
+        rows.append(row)
     return rows
 
 
-def list_targets(query: UsageQuery, sums: Sums, entries: Mapping[str, ApplicationEntry]) -> list[dict[str, Any]]:
+def list_targets(query: UsageQuery, sums: Sums, entries: Mapping[str, ApplicationEntry]) -> list[TargetRow]:
     """Return the share of each group's requests that has met a target, over all outcomes."""
     verdicts: Sums = {}
     for key, figures in sums.items():
@@ -85,5 +88,5 @@ def list_targets(query: UsageQuery, sums: Sums, entries: Mapping[str, Applicatio
             group = dict(zip(query.by, key, strict=True))
             entry = entries.get(group.get("application", query.application))
             goal = None if entry is None else entry.target_share
-            targets.append({**group, "met": met, "missed": missed, "share": met / (met + missed), "target_share": goal})
+            targets.append(TargetRow(**group, met=met, missed=missed, share=met / (met + missed), target_share=goal))
     return targets

@@ -162,9 +162,9 @@ class PageModels:
         for models in by_site.answers.values():
             for model, figures in models.items():
                 known = total.setdefault(model, dict.fromkeys(_FIGURES, 0))
-                known["requests"] += figures["requests"]
-                known["errors"] += figures["errors"]
-                known["p99_ms"] = max(known["p99_ms"], figures["p99_ms"])
+                known["requests"] += figures.requests
+                known["errors"] += figures.errors
+                known["p99_ms"] = max(known["p99_ms"], figures.p99_ms)
         asked = self._requests.asked()
         return {
             "window_s": SAMPLE_S * SAMPLES,

@@ -3,12 +3,15 @@
 import pytest
 
 from agent.features.applications.daemon.token_expiry import check_expiry
+from agent.wire.answers.application_tokens import TokenRow
 
 DAY_S = 86_400
 
 
 def token(days, state="valid"):
-    return {"name": "law", "is_fleet": True, "state": state, "created_at": 0, "expires_at": days and days * DAY_S}
+    return TokenRow.read(
+        {"name": "law", "is_fleet": True, "state": state, "created_at": 0, "expires_at": days and days * DAY_S}
+    )
 
 
 @pytest.mark.parametrize(

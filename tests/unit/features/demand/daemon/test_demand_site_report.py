@@ -5,6 +5,7 @@ from agent.features.demand.daemon.fleet_report import sum_regions
 from agent.features.demand.daemon.site_report import list_demand_origins, list_unlabelled_origins
 from agent.features.demand.logic.explanation import count_labels, explain
 from agent.logic.training.origin_policy import Recipient
+from agent.wire.answers.placement import LocatedDemand
 from agent.wire.origin import UNKNOWN, Origin
 from agent.wire.placement_messages import ModelCounts
 from tests.simulation.placement_fleet import Fleet, core, model
@@ -48,6 +49,8 @@ def test_a_forwarded_request_counts_once_although_a_full_site_passes_it_on_and_t
 
 
 def test_a_region_lacks_capacity_if_its_copy_may_not_answer_its_requests():
-    row = {"site": "oslo", "region": "north", "copy": "", "requests_per_s": 1.0, "can_take": True, "is_shut_out": True}
+    row = LocatedDemand.read(
+        {"site": "oslo", "region": "north", "copy": "", "requests_per_s": 1.0, "can_take": True, "is_shut_out": True}
+    )
     (region,) = sum_regions([row], ["north"])
     assert region["shortage"].startswith("at oslo, replicas_max is reached")

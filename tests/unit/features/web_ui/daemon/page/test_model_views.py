@@ -11,7 +11,9 @@ from agent.features.web_ui.daemon.page import model_views
 from agent.features.web_ui.daemon.page.model_views import PageModels
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import FleetAnswers
+from agent.foundation.json_object import read_as
 from agent.logic.site.site_events_and_effects import BlobStored, LeaveRequested
+from agent.wire.answers.models import RequestFigures
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
 from agent.wire.documents.kinds import BODIES
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
@@ -27,7 +29,7 @@ class Figures:
         return ["site-2"]
 
     async def by_site(self, *_: object) -> FleetAnswers:
-        return FleetAnswers(self.told)
+        return FleetAnswers(read_as(dict[str, dict[str, RequestFigures]], self.told))
 
 
 class Models:
