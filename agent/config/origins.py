@@ -1,16 +1,16 @@
 """Each effective setting with its value and its origin, as ``atoll settings show`` lists them."""
 
 from collections.abc import Iterator
-from typing import Any
 
 from agent.config.delegation import is_secret, settings_in
 from agent.config.layers import DEFAULT, FILE, Layers
 from agent.config.shown_settings import shown_settings
 from agent.foundation.secret_redaction import HIDDEN
+from agent.wire.answers.setting_origins import SettingOrigin
 
 
-def with_origins(layers: Layers, *, is_for_operator: bool) -> Iterator[dict[str, Any]]:
-    """Yield key, value, origin, and overrides (the documents that set it in vain).
+def with_origins(layers: Layers, *, is_for_operator: bool) -> Iterator[SettingOrigin]:
+    """Yield each setting.
 
     Secrets are masked. What else the file keeps from admins at other sites, such as where the data are, is shown only
     if ``is_for_operator``.
@@ -24,9 +24,6 @@ def with_origins(layers: Layers, *, is_for_operator: bool) -> Iterator[dict[str,
             value = HIDDEN  # a short token in a camera's path looks like any other path
         elif given is not None and (is_for_operator or origin != FILE):
             value = given.value
-        yield {
-            "key": setting.key,
-            "value": value,
-            "origin": DEFAULT if given is None else origin,
-            "overrides": overridden,
-        }
+        yield SettingOrigin(
+            key=setting.key, value=value, origin=DEFAULT if given is None else origin, overrides=overridden
+        )

@@ -40,17 +40,6 @@ class AbsentSites(TypedDict):
     absent: NotRequired[list[str]]
 
 
-class LastBackup(TypedDict):
-    """A site's last scheduled backup that a destination has confirmed."""
-
-    state: str
-    made_at: float | None
-    held_at: list[str]
-    note: str
-    holds: dict[str, float]
-    """When the newest backup that it holds of each absent site was made."""
-
-
 class LogWanted(TypedDict, total=False):
     """``since`` is a Unix time, and ``after`` that of the last answer."""
 

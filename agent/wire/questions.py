@@ -6,6 +6,7 @@ from typing import Any, Final, Generic, Literal, TypeVar
 
 from agent.wire import question_types as types
 from agent.wire.answers.audit import Flows
+from agent.wire.answers.backups import LastBackup
 from agent.wire.answers.downloads import SiteDownloads
 from agent.wire.answers.enrolment import MachineDecided, Machines
 from agent.wire.answers.health import Checks, Draining, Log
@@ -15,6 +16,7 @@ from agent.wire.answers.models import ModelRequests
 from agent.wire.answers.moves import MoveEffects
 from agent.wire.answers.placement import Placements
 from agent.wire.answers.rollouts import AccuracyReadiness
+from agent.wire.answers.setting_origins import SettingOrigins
 from agent.wire.answers.status import Certificate, Status
 from agent.wire.answers.streams import CountPage, LatestEvents, SiteStreams
 from agent.wire.answers.trust import CreatedToken
@@ -63,13 +65,11 @@ RESTART = Question("restart", types.RestartWanted, types.Restarting, "admins", "
 HISTORY = Question("history", types.HistoryWanted, types.History, "members", "itemized", _SINCE_0_2)
 SITE_MOVE = Question("move", types.MoveWanted, MoveEffects, "members", "itemized", _SINCE_0_3)
 HOLDINGS = Question("holdings", types.HoldingsWanted, SiteHoldings, "members", "itemized", _SINCE_0_4)
-LAST_BACKUP = Question(
-    "last-backup", types.AbsentSites, types.LastBackup, "members", "open to members", Capability.RECOVERY
-)
+LAST_BACKUP = Question("last-backup", types.AbsentSites, LastBackup, "members", "open to members", Capability.RECOVERY)
 
 # Settings
 SETTINGS = Question("settings", types.Nothing, types.Settings, "admins", "no data", _SINCE_0_1)
-SETTINGS_ORIGINS = Question("settings-origins", types.Nothing, types.Json, "admins", "no data", _SINCE_0_2)
+SETTINGS_ORIGINS = Question("settings-origins", types.Nothing, SettingOrigins, "admins", "no data", _SINCE_0_2)
 SETTINGS_REASONS = Question("settings-reasons", types.Nothing, types.SettingsReasons, "members", "no data", _SINCE_0_2)
 SETTINGS_LABELS = Question("settings-labels", types.Nothing, types.SiteLabels, "members", "no data", _SINCE_0_2)
 

@@ -29,6 +29,7 @@ from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.alerts.daemon.delivery import as_event, as_json, channels, failed, receiver, send
 from agent.features.alerts.logic.alerts import ALERTS_MAX, NEXT_SITES, SHARED, Alert, Alerts, Cause, gone, senders
+from agent.features.alerts.logic.answers import ChannelResult, ChannelResults
 from agent.features.alerts.logic.lasting import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
 from agent.features.alerts.logic.messages import CAUSES_SHOWN, KEPT_S, MESSAGES_MAX, AlertOutbox, Message, compose
 from agent.features.alerts.settings import AlertsPart
@@ -404,10 +405,8 @@ class Alerting:
         self._wake()
         return {}
 
-    async def test(self) -> list[Json]:
+    async def test(self) -> list[ChannelResult]:
         """Send a test message through each channel.
-
-        Keys of each: channel (``webhook``, ``mail`` or ``receiver NAME``), to, is_delivered, problem, mend.
 
         Raises:
             Refused: nobody gets alerts from here.
@@ -436,7 +435,7 @@ class Alerting:
         settings, names = self._settings, self._channels
         outcomes = await asyncio.gather(*(send(settings, channel, message, [event], self._proxy) for channel in names))
         return [
-            {"channel": channel, "to": receiver(settings, channel), **outcome}
+            ChannelResult(channel=channel, to=receiver(settings, channel), **outcome)
             for channel, outcome in zip(names, outcomes, strict=True)
         ]
 
@@ -473,7 +472,7 @@ class Alerting:
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def test(_: web.Request) -> web.Response:
-            return answer({"results": await self.test()})
+            return answer(ChannelResults(results=await self.test()))
 
         return [web.post("/1/alerts/test", test)]
 

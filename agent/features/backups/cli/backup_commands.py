@@ -10,6 +10,7 @@ from agent.cli.shared.output import clean, print_json, print_table, print_unansw
 from agent.cli.shared.text_files import create_private, unwritable
 from agent.drivers.system.age_keys import BackupKey
 from agent.drivers.system.state_files import open_replacement, replace_file, sync_path
+from agent.features.backups.logic.answers import BackupList, FetchedBackup, FleetBackups, MadeBackup
 from agent.foundation.errors import NotFound, UsageError
 
 
@@ -38,40 +39,46 @@ def list_backups(args: argparse.Namespace) -> int:
         print_json(answer)
         return 0
     if args.all:
-        rows = [
-            [row["name"], row["state"], row["made_at"] and utc(row["made_at"]), row["held_at"], row["note"]]
-            for row in answer["sites"]
-        ]
-        print_table(("SITE", "STATE", "LAST GOOD BACKUP", "HELD AT", "NOTE"), rows, nothing="no site has responded")
+        _print_fleet(FleetBackups.read(answer))
     else:
-        rows = [
-            [
-                row["id"][:8],
-                utc(row["made_at"]),
-                f"{row['name']} ({row['site'][:8]}{', revoked' if row['is_revoked'] else ''})",
-                size(row["bytes"]),
-                row["datasets"],
-                [*row["holders"], *filter(None, [row["file"]])],
-            ]
-            for row in answer["backups"]
-        ]
-        print_table(("ID", "MADE", "BY", "SIZE", "SAMPLES", "HELD AT"), rows, nothing="no backup was found")
-        for began_at in sorted({row["began_at"] for row in answer["backups"]})[1:]:
-            ids = [row["id"][:8] for row in answer["backups"] if row["began_at"] == began_at]
-            print(f"made after the site began with an empty or damaged database: {clean(ids)}")
-    print_unanswered(answer, "no response from")
+        _print_own(BackupList.read(answer))
     return 0
+
+
+def _print_fleet(answer: FleetBackups) -> None:
+    rows = [[row.name, row.state, row.made_at and utc(row.made_at), row.held_at, row.note] for row in answer.sites]
+    print_table(("SITE", "STATE", "LAST GOOD BACKUP", "HELD AT", "NOTE"), rows, nothing="no site has responded")
+    print_unanswered(answer, "no response from")
+
+
+def _print_own(answer: BackupList) -> None:
+    rows = [
+        [
+            row.id[:8],
+            utc(row.made_at),
+            f"{row.name} ({row.site[:8]}{', revoked' if row.is_revoked else ''})",
+            size(row.bytes),
+            row.datasets,
+            [*row.holders, *filter(None, [row.file])],
+        ]
+        for row in answer.backups
+    ]
+    print_table(("ID", "MADE", "BY", "SIZE", "SAMPLES", "HELD AT"), rows, nothing="no backup was found")
+    for began_at in sorted({row.began_at for row in answer.backups})[1:]:
+        ids = [row.id[:8] for row in answer.backups if row.began_at == began_at]
+        print(f"made after the site began with an empty or damaged database: {clean(ids)}")
+    print_unanswered(answer, "no response from")
 
 
 def back_up_now(args: argparse.Namespace) -> int:
     """Have the agent make a backup, and wait until its destination holds it."""
-    answer = admin_client(args).post("/1/backups/now")
-    if answer["note"]:
-        print(f"atoll: WARNING: {clean(answer['note'])}", file=sys.stderr)
+    answer = MadeBackup.read(admin_client(args).post("/1/backups/now"))
+    if answer.note:
+        print(f"atoll: WARNING: {clean(answer.note)}", file=sys.stderr)
     if args.json:
         print_json(answer)
     else:
-        print(f"backup {answer['id'][:8]} ({size(answer['bytes'])}) is verified and held at {clean(answer['held_at'])}")
+        print(f"backup {answer.id[:8]} ({size(answer.bytes)}) is verified and held at {clean(answer.held_at)}")
     return 0
 
 
@@ -82,20 +89,23 @@ def fetch(args: argparse.Namespace) -> int:
         if path.exists():
             raise UsageError(f"{path} exists already", mend="name a new file")
     client = admin_client(args)
-    ids = [row["id"] for row in client.get("/1/backups")["backups"] if row["id"].startswith(args.id)]
+    ids = [row.id for row in BackupList.read(client.get("/1/backups")).backups if row.id.startswith(args.id)]
     if len(ids) != 1:
         raise NotFound(f"{len(ids)} backups have an id that begins with {args.id!r}", mend="see atoll backups list")
-    answer = client.post("/1/backups/fetch", {"id": ids[0]})
-    fetched = Path(answer["file"])
+    answer = FetchedBackup.read(client.post("/1/backups/fetch", {"id": ids[0]}))
+    assert answer.file is not None, "the agent has copied it"
+    fetched = Path(answer.file)
     try:
         with fetched.open("rb") as source, open_replacement(args.file) as file:
             fetched.unlink()
             shutil.copyfileobj(source, file)
-        replace_file(signed, bytes.fromhex(answer.pop("signed")))
+        replace_file(signed, bytes.fromhex(answer.signed))
     except OSError as error:
         raise unwritable(args.file, error, "name another file, and run the command as root") from None
     if args.json:
-        print_json({**answer, "file": str(args.file)})
+        del answer.signed
+        answer.file = str(args.file)
+        print_json(answer)
     else:
-        print(f"the backup of {utc(answer['made_at'])} is verified and in {args.file}; keep {signed.name} beside it")
+        print(f"the backup of {utc(answer.made_at)} is verified and in {args.file}; keep {signed.name} beside it")
     return 0

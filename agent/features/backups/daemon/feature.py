@@ -10,7 +10,7 @@ from aiohttp import web
 
 from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import answer_with, open_to_members
-from agent.daemon.api.json_bodies import Json, read_hex, read_object
+from agent.daemon.api.json_bodies import read_hex, read_object
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.audit.feature import AuditFeature
@@ -23,6 +23,7 @@ from agent.features.backups.daemon.fleet_report import list_last_backups, tell_l
 from agent.features.backups.daemon.holding import HeldBackups
 from agent.features.backups.daemon.memory import BackupMemory, load_memory
 from agent.features.backups.daemon.standing import Standing
+from agent.features.backups.logic.answers import BackupList, FetchedBackup, MadeBackup
 from agent.features.backups.settings import BackupsPart
 from agent.foundation.errors import NotFound, Refused
 from agent.foundation.ids import ID_BYTES
@@ -94,15 +95,15 @@ class AdminBackups:
             return Standing("off")
         return self._schedule.standing()
 
-    async def _list_own(self) -> Json:
+    async def _list_own(self) -> BackupList:
         from agent.features.backups.daemon.search import search_backups  # noqa: PLC0415 - loaded on first use
 
         found, unanswered = await search_backups(self._core)
         if self._schedule is not None:
             self._schedule.check_soon()  # the doctor must not go on naming a copy that this list lacks
-        return {"backups": [entry.row() for entry in found], "unanswered": unanswered}
+        return BackupList(backups=[entry.row() for entry in found], unanswered=unanswered)
 
-    async def _back_up_now(self) -> Json:
+    async def _back_up_now(self) -> MadeBackup:
         if self._schedule is None or not self._core.settings.get_section(BackupsPart).recipients:
             raise Refused(
                 "this site makes no scheduled backups",
@@ -111,9 +112,13 @@ class AdminBackups:
             )
         backup = await self._schedule.back_up_now()
         standing = self.standing()
-        return {**backup.row(), "state": standing.state, "held_at": standing.held_at, "note": standing.note}
+        made = MadeBackup.merge(backup.row())
+        made.state = standing.state
+        made.held_at = standing.held_at
+        made.note = standing.note
+        return made
 
-    async def _fetch(self, digest: bytes) -> Json:
+    async def _fetch(self, digest: bytes) -> FetchedBackup:
         from agent.features.backups.daemon.search import fetch_backup, search_backups  # noqa: PLC0415 - loaded on first use
 
         found, _ = await search_backups(self._core)
@@ -125,7 +130,10 @@ class AdminBackups:
             with as_store_fault("the backup cannot be fetched"):
                 await asyncio.to_thread(path.parent.mkdir, mode=0o700, exist_ok=True)
             await fetch_backup(self._core, entry, path)
-        return {**entry.row(), "file": str(path), "signed": pack(entry.backup.signed).hex()}
+        fetched = FetchedBackup.merge(entry.row())
+        fetched.file = str(path)
+        fetched.signed = pack(entry.backup.signed).hex()
+        return fetched
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API."""

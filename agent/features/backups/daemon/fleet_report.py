@@ -3,14 +3,15 @@
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
 from agent.features.backups.daemon.holding import HeldBackups
 from agent.features.backups.daemon.standing import Standing
+from agent.features.backups.logic.answers import FleetBackups, SiteBackup
 from agent.foundation.errors import UsageError
-from agent.wire.question_types import AbsentSites, LastBackup, has_type
+from agent.wire.answers.backups import LastBackup
+from agent.wire.question_types import AbsentSites, has_type
 from agent.wire.questions import LAST_BACKUP
 
 WAIT_S: Final = 20.0
@@ -32,7 +33,7 @@ async def tell_last_backup(
     )
 
 
-async def list_last_backups(core: Core) -> Json:
+async def list_last_backups(core: Core) -> FleetBackups:
     """Return a row for each site that has answered, and for each offline one of which another holds a backup."""
     offline = core.questions.list_offline()
     wanted = LAST_BACKUP.arguments(absent=offline[:ABSENT_MAX])
@@ -43,14 +44,16 @@ async def list_last_backups(core: Core) -> Json:
         wait_s=WAIT_S,
         sites_max=None,
     )
-    standings = {
-        name: {key: value for key, value in answer.items() if key != "holds"} for name, answer in found.answers.items()
-    }
+    rows = {}
+    for name, answer in found.answers.items():
+        rows[name] = SiteBackup.merge({key: value for key, value in answer.items() if key != "holds"})
+        rows[name].name = name
     for name in offline[:ABSENT_MAX]:
-        times = {holder: answer["holds"][name] for holder, answer in found.answers.items() if name in answer["holds"]}
+        times = {holder: answer.holds[name] for holder, answer in found.answers.items() if name in answer.holds}
         if times:
             newest = max(times.values())
             holders = sorted(holder for holder, made_at in times.items() if made_at == newest)
-            standings[name] = {"state": "offline", "made_at": newest, "held_at": holders, "note": "as its holders say"}
-    rows = [{**standings[name], "name": name} for name in sorted(standings)]
-    return {"sites": rows, "unanswered": found.list_unanswered()}
+            rows[name] = SiteBackup(
+                state="offline", made_at=newest, held_at=holders, note="as its holders say", name=name
+            )
+    return FleetBackups(sites=[rows[name] for name in sorted(rows)], unanswered=found.list_unanswered())

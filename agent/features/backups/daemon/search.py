@@ -5,13 +5,13 @@ import shutil
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.backups.daemon.destinations import OperatorFolder, OtherSite
 from agent.features.backups.drivers.backup_folder import compute_digest
+from agent.features.backups.logic.answers import HeldBackup
 from agent.features.backups.logic.backup_signing import Backup
 from agent.features.backups.settings import BackupsPart
 from agent.foundation.errors import AtollError, Corruption, Unreachable
@@ -31,14 +31,13 @@ class FoundBackup:
     holders: list[OtherSite] = field(default_factory=list)
     file: Path | None = None
 
-    def row(self) -> Json:
+    def row(self) -> HeldBackup:
         """Describe it for the admin API."""
-        return {
-            **self.backup.row(),
-            "holders": sorted(holder.name for holder in self.holders),
-            "file": self.file and str(self.file),
-            "is_revoked": self.is_revoked,
-        }
+        row = HeldBackup.merge(self.backup.row())
+        row.holders = sorted(holder.name for holder in self.holders)
+        row.file = None if self.file is None else str(self.file)
+        row.is_revoked = self.is_revoked
+        return row
 
 
 async def search_backups(core: Core) -> tuple[list[FoundBackup], list[Unanswered]]:

@@ -6,8 +6,9 @@ The certificate may have expired or been revoked since, as those of lost sites h
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from agent.features.backups.logic.answers import BackupRow
 from agent.foundation.errors import Refused
 from agent.logic.identity.certificates import Identity, is_signed_with, read_passport
 from agent.wire.backup_messages import DESCRIPTION_BYTES_MAX, BackupDescription, SignedBackup
@@ -30,18 +31,18 @@ class Backup:
         """Identifies the backup."""
         return self.description.digest
 
-    def row(self) -> dict[str, Any]:
+    def row(self) -> BackupRow:
         """Describe it for the admin API."""
         description = self.description
-        return {
-            "id": description.digest.hex(),
-            "name": self.identity.claims.name,
-            "site": self.identity.site.hex(),
-            "made_at": description.made_at,
-            "began_at": description.began_at,
-            "bytes": description.size_bytes,
-            "datasets": [samples.dataset for samples in description.samples],
-        }
+        return BackupRow(
+            id=description.digest.hex(),
+            name=self.identity.claims.name,
+            site=self.identity.site.hex(),
+            made_at=description.made_at,
+            began_at=description.began_at,
+            bytes=description.size_bytes,
+            datasets=[samples.dataset for samples in description.samples],
+        )
 
 
 def sign_backup(description: BackupDescription, sign: Callable[[bytes], bytes], passport: Passport) -> SignedBackup:

@@ -10,6 +10,8 @@ from rich.live import Live
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
+from agent.wire.answers.members import MemberRow
+
 Json = dict[str, Any]
 STATUS_COLOUR = {"alive": "green", "suspect": "yellow", "dead": "red"}
 
@@ -82,28 +84,28 @@ class MembersView:
 
     def __init__(self, console: Console) -> None:
         """``live`` is set while the table is on the screen."""
-        self.console, self.rows = console, list[Json]()
+        self.console, self.rows = console, list[MemberRow]()
         self.live: Live | None = None
 
-    def show(self, rows: list[Json]) -> None:
+    def show(self, rows: list[MemberRow]) -> None:
         """The newest view."""
         self.rows = rows
         if self.live is not None:
             self.live.update(self.table(rows))
 
-    def table(self, rows: list[Json]) -> Table:
+    def table(self, rows: list[MemberRow]) -> Table:
         """The table of these members."""
         cells = [
             (
-                row["name"],
-                row["tier"],
-                row["region"],
-                row["jurisdiction"],
-                f"[{STATUS_COLOUR.get(row['status'], 'white')}]{row['status']}[/]",
-                "here" if row["self"] else "-" if row["rtt_ms"] is None else f"{row['rtt_ms']:.1f}",
-                f"relayed by {row['via']}" if row["via"] else row["connection"] or "-",
-                f"{row['load']:.2f}",
-                ", ".join(row["serving"]) or "-",
+                row.name,
+                row.tier,
+                row.region,
+                row.jurisdiction,
+                f"[{STATUS_COLOUR.get(row.status, 'white')}]{row.status}[/]",
+                "here" if row.self_ else "-" if row.rtt_ms is None else f"{row.rtt_ms:.1f}",
+                f"relayed by {row.via}" if row.via else row.connection or "-",
+                f"{row.load:.2f}",
+                ", ".join(row.serving) or "-",
             )
             for row in rows
         ]

@@ -15,6 +15,11 @@ from agent.features.demo.cli.round_history_checks import check_history, check_ma
 from agent.features.demo.cli.screen import Screen
 from agent.foundation.package_folder import PACKAGE_FOLDER
 from agent.logic.bundles.answer_checks import HELD_OUT
+from agent.wire.answers.members import MemberRow, Members, Peers
+from agent.wire.answers.models import ModelList
+from agent.wire.answers.routing import RouteExplanation
+from agent.wire.answers.status import Status
+from agent.wire.answers.streams import SiteStreams
 
 Json = dict[str, Any]
 SEED = 1
@@ -113,20 +118,20 @@ class Story:
 
             def all_see_all() -> bool | None:
                 seen = [_alive(site) for site in cluster.sites]
-                view.show(founder.admin.get("/1/members")["members"])
+                view.show(_list_members(founder))
                 return True if all(names == everyone for names in seen) else None
 
             _, took_s = until("five sites see each other", PATIENCE_S, all_see_all)
             for site in cluster.sites[1:]:
                 _ready(site)
-            view.show(founder.admin.get("/1/members")["members"])
+            view.show(_list_members(founder))
         self.figures["discovery_s"] = took_s
         self.figures["all_ready_s"] = time.monotonic() - began
         mechanisms = {
-            peer["source"]
+            peer.source
             for site in cluster.sites
-            for peer in site.admin.get("/1/peers")["peers"]
-            if peer["outcome"] == "connected"
+            for peer in Peers.read(site.admin.get("/1/peers")).peers
+            if peer.outcome == "connected"
         }
         if "mdns" not in mechanisms:
             raise DemoFailed(f"no site was found by mDNS, only by {', '.join(sorted(mechanisms))}")
@@ -164,8 +169,8 @@ class Story:
         self.figures["model_spread_s"] = time.monotonic() - began
 
         def known() -> list[str] | None:
-            rows = asker.admin.get("/1/models")["models"]
-            sites = [s["name"] for r in rows if r["name"] == "magika" for s in r["sites"] if s["state"] == "ready"]
+            rows = ModelList.read(asker.admin.get("/1/models")).models
+            sites = [site.name for row in rows if row.name == "magika" for site in row.sites if site.state == "ready"]
             return sites if set(sites) == set(holders) else None
 
         sites, _ = until(f"{asker.name} knows where magika is served", PATIENCE_S, known)
@@ -173,7 +178,7 @@ class Story:
         content = Path(__file__).read_bytes()
 
         def nearest() -> str:
-            return str(asker.admin.get("/1/route/explain", model="magika")["chosen"])
+            return str(RouteExplanation.read(asker.admin.get("/1/route/explain", model="magika")).chosen)
 
         def agreed() -> tuple[str, triton_client.Classification] | None:
             """Round trips move: what was nearest just before the answer, or is just after it."""
@@ -199,10 +204,10 @@ class Story:
         screen, cluster = self.screen, self._cluster
         hidden = next(site for site in cluster.sites if site.place.is_hidden)
         screen.step(f"{hidden.name} accepts no calls, like a shop behind a router, and serves all the same")
-        network = hidden.admin.get("/1/status")["network"]
-        if not network["hidden"] or hidden.has_mesh_port():
+        network = _read_status(hidden).network
+        if not (network and network.hidden) or hidden.has_mesh_port():
             raise DemoFailed(f"{hidden.name} listens for other sites")
-        screen.say(f"it has \\[network] inbound = false, and keeps connections to {' and '.join(network['homes'])}")
+        screen.say(f"it has \\[network] inbound = false, and keeps connections to {' and '.join(network.homes)}")
         model, content = triton_client.FileTypes.find(), Path(__file__).read_bytes()
         place = hidden.place.jurisdiction
         screen.say(f"requests labelled {place} may be served only there:")
@@ -212,8 +217,8 @@ class Story:
             answer, _ = until(f"{hidden.name} responds {asker.name}", PATIENCE_S, ask)
             if (answer.served_by, answer.label) != (hidden.name, "python"):
                 raise DemoFailed(f"{asker.name} got {answer.label!r} from {answer.served_by!r}")
-            members = asker.admin.get("/1/members")["members"]
-            way = next(row["connection"] for row in members if row["name"] == hidden.name)
+            members = _list_members(asker)
+            way = next(row.connection for row in members if row.name == hidden.name)
             rows.append((asker.name, answer.served_by, way, f"{answer.took_ms:.1f}"))
         screen.table(("asked", "served by", "connection", "ms"), rows)
         self._prove(
@@ -413,7 +418,13 @@ class Story:
         site.atoll("apply", str(file), "--admin-key", str(cluster.founder.admin_key))
 
         def analysed() -> bool | None:
-            return any(stream["events"] >= PICTURES for stream in site.admin.get("/1/streams")["streams"]) or None
+            return (
+                any(
+                    (stream.events or 0) >= PICTURES
+                    for stream in SiteStreams.read(site.admin.get("/1/streams")).streams
+                )
+                or None
+            )
 
         until("the stream has analysed all files", PATIENCE_S, analysed)
         printed = site.atoll("stream", "watch", "scans", "--after", "0", "--count", str(PICTURES), "--json")
@@ -510,9 +521,9 @@ class Story:
     def _measure(self, figure: str) -> None:
         """Memory of each process of one site, now."""
         site = self._cluster.running[0]
-        processes = site.admin.get("/1/status")["processes"]
+        processes = _read_status(site).processes
         self.figures[figure] = {
-            p["name"].split()[0]: round(memory_bytes(p["pid"]) / 2**20, 1) for p in processes if p["pid"]
+            process.name.split()[0]: round(memory_bytes(process.pid) / 2**20, 1) for process in processes if process.pid
         }
 
     def _summary(self) -> None:
@@ -572,20 +583,27 @@ def _ready(site: DemoSite) -> None:
     def look() -> bool | None:
         if site.process is not None and site.process.poll() is not None:
             raise DemoFailed(f"the daemon of {site.name} ended:\n{site.tail()}")
-        status = site.admin.get("/1/status")
-        return None if status["state"] == "starting" else True
+        status = _read_status(site)
+        return None if status.state == "starting" else True
 
     until(f"{site.name} is ready", PATIENCE_S, look)
 
 
 def _alive(site: DemoSite) -> set[str]:
-    members = site.admin.get("/1/members")["members"]
-    return {row["name"] for row in members if row["status"] == "alive"}
+    members = _list_members(site)
+    return {row.name for row in members if row.status == "alive"}
 
 
 def _digest(site: DemoSite) -> str:
     """The digest of the ``digits`` model that is ready at the site; empty if none is."""
-    models = site.admin.get("/1/status")["models"]
-    versions = (m for m in models if m["name"] == "digits" and not m["version"].endswith("-load"))
-    ready = [m["digest"] for m in versions if m["state"] == "ready"]
-    return str(ready[0]) if ready else ""
+    models = _read_status(site).models
+    versions = (model for model in models if model.name == "digits" and not model.version.endswith("-load"))
+    return next((model.digest for model in versions if model.state == "ready"), "")
+
+
+def _list_members(site: DemoSite) -> list[MemberRow]:
+    return list(Members.read(site.admin.get("/1/members")).members)
+
+
+def _read_status(site: DemoSite) -> Status:
+    return Status.read(site.admin.get("/1/status"))

@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.shared.catalog_document_submission import load_signer
-from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
+from agent.cli.shared.client import UPLOAD_TIMEOUT_S
 from agent.cli.shared.config_lookup import admin_client, settings
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, utc
 from agent.cli.shared.text_files import create_private, read_text, unwritable
 from agent.drivers.system import keystore
+from agent.features.erasure.logic.answers import ErasureList, OrderDraft, PlacedOrder, Receipt
 from agent.features.erasure.logic.erasure_orders import seal_order
 from agent.features.erasure.logic.erasure_receipts import DONE, RECEIPT_BYTES_MAX, verify_receipt
 from agent.features.learning.cli import samples
@@ -45,15 +46,17 @@ def order_erasure(args: argparse.Namespace) -> int:
     officer = load_signer(args)
     client = admin_client(args)
     wanted = {name: getattr(args, name) for name in ("dataset", "residency", "similar", "unsearchable")}
-    draft = client.post("/1/erasures/draft", wanted | {"officer": officer.public_key().public_bytes_raw().hex()})
-    order = unpack(Order, bytes.fromhex(draft["order"]))
-    roster = unpack(Roster, bytes.fromhex(draft["roster"]))
-    sealed = seal_order(order, roster, [*map(bytes.fromhex, draft["recipients"])], key, officer, os.urandom)
-    placed = client.post("/1/erasures", {"order": pack(sealed).hex()}, UPLOAD_TIMEOUT_S)
-    print(f"Ordered. To get its receipt again: atoll erasure receipt {placed['erasure']}", file=sys.stderr)
-    if len(roster.sites) > 1 and not placed["kept_at"]:
+    draft = OrderDraft.read(
+        client.post("/1/erasures/draft", wanted | {"officer": officer.public_key().public_bytes_raw().hex()})
+    )
+    order = unpack(Order, bytes.fromhex(draft.order))
+    roster = unpack(Roster, bytes.fromhex(draft.roster))
+    sealed = seal_order(order, roster, [*map(bytes.fromhex, draft.recipients)], key, officer, os.urandom)
+    placed = PlacedOrder.read(client.post("/1/erasures", {"order": pack(sealed).hex()}, UPLOAD_TIMEOUT_S))
+    print(f"Ordered. To get its receipt again: atoll erasure receipt {placed.erasure}", file=sys.stderr)
+    if len(roster.sites) > 1 and not placed.kept_at:
         print("atoll: WARNING: no other site has the order yet, so it would be lost with this one", file=sys.stderr)
-    return _fetch_receipt(args, placed["erasure"], args.receipt, wants_retry=False)
+    return _fetch_receipt(args, placed.erasure, args.receipt, wants_retry=False)
 
 
 def show_receipt(args: argparse.Namespace) -> int:
@@ -66,13 +69,13 @@ def show_receipt(args: argparse.Namespace) -> int:
 
 def list_erasures(args: argparse.Namespace) -> int:
     """Print the fleet's orders with this site's part in each."""
-    found = admin_client(args).get("/1/erasures")
+    found = ErasureList.read(admin_client(args).get("/1/erasures"))
     if args.json:
         print_json(found)
         return 0
     rows = [
-        (row["erasure"], utc(row["ordered_at"]), row["officer"][:8], row["dataset"], row["state"] or "-", row["reason"])
-        for row in found["erasures"]
+        (row.erasure, utc(row.ordered_at), row.officer[:8], row.dataset, row.state or "-", row.reason)
+        for row in found.erasures
     ]
     columns = ("erasure", "ordered", "officer", "dataset", "at this site", "reason")
     print_table(columns, rows, nothing="This site knows of no erasure for the cluster.")
@@ -90,14 +93,15 @@ def verify(args: argparse.Namespace) -> int:
             mend="give the id with --cluster; atoll status --json shows it at any site",
         ) from None
     try:
-        receipt: Any = json.loads(read_text(args.file, RECEIPT_BYTES_MAX))
+        decoded: Any = json.loads(read_text(args.file, RECEIPT_BYTES_MAX))
     except (ValueError, RecursionError):
         raise Malformed(f"{args.file} is no receipt of an erasure", why="it is not JSON") from None
-    verify_receipt(receipt, cluster)
+    verify_receipt(decoded, cluster)
+    receipt = Receipt.read(decoded)
     if args.json:
         print_json(receipt)
     else:
-        print(f"The receipt is genuine. {receipt['issued_by']} issued it at {utc(receipt['issued_at'])}.")
+        print(f"The receipt is genuine. {receipt.issued_by} issued it at {utc(receipt.issued_at)}.")
         _print_receipt(receipt)
     return 0
 
@@ -109,7 +113,9 @@ def _require_new(path: Path | None) -> None:
 
 def _fetch_receipt(args: argparse.Namespace, erasure: str, path: Path | None, *, wants_retry: bool) -> int:
     body = {"wait_s": args.wait, "wants_retry": wants_retry}
-    receipt = admin_client(args).post(f"/1/erasures/{erasure}/receipt", body, args.wait + UPLOAD_TIMEOUT_S)
+    receipt = Receipt.read(
+        admin_client(args).post(f"/1/erasures/{erasure}/receipt", body, args.wait + UPLOAD_TIMEOUT_S)
+    )
     if args.json:
         print_json(receipt)
     else:
@@ -120,25 +126,23 @@ def _fetch_receipt(args: argparse.Namespace, erasure: str, path: Path | None, *,
                 file.write(json.dumps(receipt, indent=2).encode() + b"\n")
         except OSError as error:
             raise unwritable(path, error) from None
-    return 0 if receipt["is_complete"] and receipt["was_found"] else 1
+    return 0 if receipt.is_complete and receipt.was_found else 1
 
 
-def _print_receipt(receipt: Json) -> None:
-    print(
-        f"Erasure {receipt['erasure']}, ordered at {utc(receipt['ordered_at'])} with the key {receipt['officer'][:8]}"
-    )
+def _print_receipt(receipt: Receipt) -> None:
+    print(f"Erasure {receipt.erasure}, ordered at {utc(receipt.ordered_at)} with the key {receipt.officer[:8]}")
     groups: dict[tuple[str, str], list[str]] = {}
-    for row in receipt["sites"]:
-        groups.setdefault((row["state"], row["reason"]), []).append(row["site"])
+    for row in receipt.sites:
+        groups.setdefault((row.state, row.reason), []).append(row.site)
     for (state, reason), names in sorted(groups.items()):
         shown = abridged(names, ROWS_MAX) if state == DONE else ", ".join(names)
         print(f"  {state:<16} {clean(shown)}" + (reason and f": {clean(reason)}"))
-    if receipt["waiting"]:
+    if receipt.waiting:
         print("NOT COMPLETE: some sites are waiting. One that is off catches up by itself.")
-    elif not receipt["done"]:
+    elif not receipt.done:
         print("NOT COMPLETE: no site takes part. Each consents in its own [erasure]; see docs/compliance/erasure.md.")
-    elif not receipt["was_found"]:
+    elif not receipt.was_found:
         print("NOT FOUND: no site has found this key, so this is no proof of an erasure. Check the key.")
-    if receipt["not_taking_part"]:
+    if receipt.not_taking_part:
         print("Sites that do not take part may still have the person. Run the command without --fleet there.")
     print("This does not reach trained models, the files of backups and exports, or events in sinks.")

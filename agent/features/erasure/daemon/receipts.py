@@ -27,6 +27,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.erasure.daemon.exchange import KEEPERS, Exchange
 from agent.features.erasure.daemon.order_book import OrderBook
 from agent.features.erasure.daemon.participation import OUTSIDE_RESIDENCY, Participation
+from agent.features.erasure.logic.answers import ErasureList, ListedErasure, OrderDraft, PlacedOrder
 from agent.features.erasure.logic.erasure_orders import (
     find_position,
     find_secret,
@@ -98,7 +99,7 @@ class ErasureDesk:
         if self._participation.refusal(order):
             allowed.discard(site.me)
         recipients = [identity.claims.gossip_key.hex() if identity.site in allowed else "" for identity in sites]
-        return answer({"order": pack(order).hex(), "roster": pack(roster).hex(), "recipients": recipients})
+        return answer(OrderDraft(order=pack(order).hex(), roster=pack(roster).hex(), recipients=recipients))
 
     def _read_key_terms(
         self, dataset: str, chosen: Sequence[str], sites: Sequence[Identity]
@@ -162,7 +163,7 @@ class ErasureDesk:
         await self._exchange.take_order(_for_keeper(message, me))
         keepers = [identity for identity in self._exchange.list_callable() if identity.claims.name in order.keepers]
         kept_at = await self._ask(keepers, lambda keeper: _for_keeper(message, keeper))
-        return answer({"erasure": erasure.hex(), "kept_at": [identity.claims.name for identity in kept_at]})
+        return answer(PlacedOrder(erasure=erasure.hex(), kept_at=[identity.claims.name for identity in kept_at]))
 
     async def _ask(self, sites: Sequence[Identity], message: Callable[[Identity], ErasureOrdered]) -> list[Identity]:
         """Deliver an order, keep the statements that come back, and return the sites that have answered."""
@@ -266,17 +267,17 @@ class ErasureDesk:
         if not book.is_informed:
             await self._exchange.compare_orders()
         rows = [
-            {
-                "erasure": erasure.hex(),
-                "ordered_at": int(order.at),
-                "officer": order.officer.hex(),
-                "dataset": order.terms.dataset,
-                "state": book.own[erasure].state if erasure in book.own else None,
-                "reason": book.own[erasure].reason if erasure in book.own else "",
-            }
+            ListedErasure(
+                erasure=erasure.hex(),
+                ordered_at=int(order.at),
+                officer=order.officer.hex(),
+                dataset=order.terms.dataset,
+                state=book.own[erasure].state if erasure in book.own else None,
+                reason=book.own[erasure].reason if erasure in book.own else "",
+            )
             for erasure, order in sorted(book.orders.items(), key=lambda item: item[1].at)
         ]
-        return answer({"erasures": rows})
+        return answer(ErasureList(erasures=rows))
 
 
 def _may_share_keys(named_column: str, other_column: str) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from agent.features.erasure.logic.answers import Receipt, ReceiptText, SiteOutcome
 from agent.features.erasure.logic.erasure_orders import (
     find_position,
     order_id,
@@ -50,10 +51,13 @@ class Proof:
     """Ids of lost machines. Their statements prove no erasure, since a backup may have brought the person back."""
 
 
-def issue_receipt(proof: Proof, sign: Callable[[bytes], bytes]) -> dict[str, Any]:
+def issue_receipt(proof: Proof, sign: Callable[[bytes], bytes]) -> Receipt:
     """Return the receipt. This verifies each statement, so call it in a thread."""
     packed = pack(proof)
-    return _summarize(proof) | {"proof": b64encode(packed).decode(), "signature": sign(FORMAT.encode() + packed).hex()}
+    receipt = Receipt.merge(_summarize(proof))
+    receipt.proof = b64encode(packed).decode()
+    receipt.signature = sign(FORMAT.encode() + packed).hex()
+    return receipt
 
 
 def verify_receipt(receipt: Mapping[str, Any], cluster: bytes) -> None:
@@ -74,33 +78,33 @@ def verify_receipt(receipt: Mapping[str, Any], cluster: bytes) -> None:
         raise Refused("the receipt was changed", why="its text differs from what the sites have signed")
 
 
-def _summarize(proof: Proof) -> dict[str, Any]:
+def _summarize(proof: Proof) -> ReceiptText:
     """Stored receipts are compared with this, so any change needs a new ``FORMAT``."""
     order = read_order(proof.order, cluster_id(proof.root))
     if order.roster != roster_digest(proof.roster):
         raise Refused("the receipt has other sites than the officer has signed for")
     rows = _list_sites(proof)
-    names = {state: [row["site"] for row in rows if row["state"] == state] for state in _SHOWN_STATES.values()}
-    return {
-        "format": FORMAT,
-        "erasure": order_id(proof.order).hex(),
-        "cluster": order.cluster.hex(),
-        "officer": order.officer.hex(),
-        "ordered_at": int(order.at),
-        "dataset": order.terms.dataset,
-        "similar": order.terms.similar or None,
-        "issued_by": read_passport(proof.issuer, proof.root).claims.name,
-        "issued_at": int(proof.at),
-        "is_complete": bool(names[DONE]) and not names[WAITING],
-        "was_found": any(row["was_found"] for row in rows),
-        "done": names[DONE],
-        "waiting": names[WAITING],
-        "not_taking_part": names[NOT_TAKING_PART],
-        "sites": rows,
-    }
+    names = {state: [row.site for row in rows if row.state == state] for state in _SHOWN_STATES.values()}
+    return ReceiptText(
+        format=FORMAT,
+        erasure=order_id(proof.order).hex(),
+        cluster=order.cluster.hex(),
+        officer=order.officer.hex(),
+        ordered_at=int(order.at),
+        dataset=order.terms.dataset,
+        similar=order.terms.similar or None,
+        issued_by=read_passport(proof.issuer, proof.root).claims.name,
+        issued_at=int(proof.at),
+        is_complete=bool(names[DONE]) and not names[WAITING],
+        was_found=any(row.was_found for row in rows),
+        done=names[DONE],
+        waiting=names[WAITING],
+        not_taking_part=names[NOT_TAKING_PART],
+        sites=rows,
+    )
 
 
-def _list_sites(proof: Proof) -> list[dict[str, Any]]:
+def _list_sites(proof: Proof) -> list[SiteOutcome]:
     stated: dict[tuple[str, bytes], list[Statement]] = {site: [] for site in proof.roster.sites}
     found_at = set()
     for signed in proof.statements:
@@ -119,12 +123,16 @@ def _list_sites(proof: Proof) -> list[dict[str, Any]]:
     excused = dict.fromkeys(proof.revoked, "it is revoked; its disk and its backups may remain") | dict(proof.excused)
     rows = []
     for (name, _), statements in sorted(stated.items()):
-        row: dict[str, Any] = {"site": name, "state": WAITING, "at": None, "was_found": name in found_at}
-        row["reason"] = "it has not responded yet"
+        row = SiteOutcome(
+            site=name, state=WAITING, at=None, was_found=name in found_at, reason="it has not responded yet"
+        )
         if statements:
             counted = max(statements, key=rank_statement)
-            row |= {"state": _SHOWN_STATES[counted.state], "at": int(counted.at), "reason": counted.reason}
+            row.state = _SHOWN_STATES[counted.state]
+            row.at = int(counted.at)
+            row.reason = counted.reason
         elif name in excused:
-            row |= {"state": NOT_TAKING_PART, "reason": excused[name]}
+            row.state = NOT_TAKING_PART
+            row.reason = excused[name]
         rows.append(row)
     return rows

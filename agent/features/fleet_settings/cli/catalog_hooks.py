@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from agent.cli.models.catalog_file_commands import warn_of_settings
 from agent.cli.models.catalog_hooks import CatalogHooks
 from agent.cli.shared.client import AdminClient
-from agent.features.fleet_settings.cli.rollout import ROLLOUTS
+from agent.features.fleet_settings.cli.rollout import list_rollouts
 from agent.features.fleet_settings.cli.settings_restarts import list_restart_warnings
 from agent.logic.catalog.settings_documents import continued
 from agent.wire.catalog_documents import ATTEMPT_BITS, Body, FleetSettings, Key
@@ -19,8 +19,8 @@ def _with_attempts(client: AdminClient, wanted: dict[Key, Body], present: dict[K
     """
     found = dict(wanted)
     if settings := {key: body for key, body in wanted.items() if isinstance(body, FleetSettings)}:
-        rows = client.get(ROLLOUTS)["documents"]
-        signed = {row["name"] for row in rows if row["is_signed"]}
+        rows = list_rollouts(client)
+        signed = {row.name for row in rows if row.is_signed}
         for key, body in settings.items():
             former = present.get(key) if key.name in signed else None
             former = former if isinstance(former, FleetSettings) else None
@@ -31,16 +31,16 @@ def _with_attempts(client: AdminClient, wanted: dict[Key, Body], present: dict[K
 def _warn_of_unmatched_sites(client: AdminClient, bodies: Iterable[Body]) -> None:
     """Name the sites, regions and labels of published settings that no site has."""
     if names := {body.name for body in bodies if isinstance(body, FleetSettings)}:
-        for row in client.get(ROLLOUTS, warnings="1")["documents"]:
-            for warning in row["warnings"] if row["name"] in names else ():
-                warn_of_settings(row["name"], warning)
+        for row in list_rollouts(client, warnings="1"):
+            for warning in row.warnings if row.name in names else ():
+                warn_of_settings(row.name, warning)
 
 
 def _is_unproven(client: AdminClient, present: Body) -> bool:
     if not isinstance(present, FleetSettings):
         return False
-    rows = client.get(ROLLOUTS, name=present.name)["documents"]
-    return any(row["is_stopped"] or row.get("is_held") for row in rows)
+    rows = list_rollouts(client, name=present.name)
+    return any(row.is_stopped or row.is_held for row in rows)
 
 
 HOOKS = CatalogHooks(

@@ -5,22 +5,25 @@ import secrets
 from dataclasses import replace
 
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.wave_tables import print_hold_hint, print_progress, print_window_hint
+from agent.features.fleet_settings.logic.answers import SettingsRollout, SettingsRollouts
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.logic.catalog.settings_documents import SETTINGS, with_attempt, with_waiver
-from agent.wire.answers.waves import WaveProgress
 from agent.wire.catalog_documents import ATTEMPT_BITS, FleetSettings
 
-ROLLOUTS = "/1/settings/rollouts"
+
+def list_rollouts(client: AdminClient, **query: str) -> list[SettingsRollout]:
+    """Return the rollouts of all documents, or of that with a ``name``. ``reasons`` and ``warnings`` add those."""
+    return SettingsRollouts.read(client.get("/1/settings/rollouts", **query)).documents
 
 
 def status(args: argparse.Namespace) -> int:
     """Print each document's waves, and what each site reports."""
-    answer = admin_client(args).get(ROLLOUTS, name=args.name or "", reasons="1", warnings="1")
-    rows = answer["documents"]
+    rows = list_rollouts(admin_client(args), name=args.name or "", reasons="1", warnings="1")
     if args.name and not rows:
         raise _unknown(args.name)
     if args.json:
@@ -30,18 +33,17 @@ def status(args: argparse.Namespace) -> int:
         print("The catalog has no settings; see docs/operate/fleet-settings.md.")
     for row in rows:
         states = {
-            "withdrawn": not row["is_active"],
-            "paused": row["is_paused"],
-            "stopped by a failure": row["is_stopped"],
-            "signed by a removed admin, so sites drop it until it is applied again": not row["is_signed"],
+            "withdrawn": not row.is_active,
+            "paused": row.is_paused,
+            "stopped by a failure": row.is_stopped,
+            "signed by a removed admin, so sites drop it until it is applied again": not row.is_signed,
         }
-        print(", ".join([f"settings.{row['name']}", *(text for text, is_so in states.items() if is_so)]))
-        for warning in row["warnings"]:
+        print(", ".join([f"settings.{row.name}", *(text for text, is_so in states.items() if is_so)]))
+        for warning in row.warnings:
             print(f"  WARNING: {clean(warning)}")
-        progress = WaveProgress.read(row)
-        print_progress(progress, ("stage", "why"), lambda site: (site.stage, clean(site.reason)))
-        print_hold_hint(progress, f"atoll settings resume {row['name']}")
-        print_window_hint(progress, f"atoll settings resume {row['name']} --now")
+        print_progress(row, ("stage", "why"), lambda site: (site.stage, clean(site.reason)))
+        print_hold_hint(row, f"atoll settings resume {row.name}")
+        print_window_hint(row, f"atoll settings resume {row.name} --now")
     return 0
 
 
@@ -59,14 +61,14 @@ def _change(args: argparse.Namespace, *, is_paused: bool, is_again: bool) -> int
     client = admin_client(args)
     if (body := find_body(client, FleetSettings, SETTINGS, args.name)) is None:
         raise _unknown(args.name)
-    (row,) = client.get(ROLLOUTS, name=args.name)["documents"]
-    if not row["is_signed"]:
+    (row,) = list_rollouts(client, name=args.name)
+    if not row.is_signed:
         raise UsageError(
             f"settings.{args.name} was signed by an admin who has been removed",
             why="signing it again would bring it into effect",
             mend=f"read it (atoll get settings {args.name}), and apply it if it is right",
         )
-    if row["is_stopped"] and not (is_paused or is_again):
+    if row.is_stopped and not (is_paused or is_again):
         raise UsageError(
             f"the rollout of settings.{args.name} has failed",
             why="`atoll settings status` says where and why",

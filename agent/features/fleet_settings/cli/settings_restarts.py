@@ -14,6 +14,7 @@ from agent.config.settings import SiteSettings
 from agent.foundation.errors import AtollError, Malformed
 from agent.logic.catalog.settings_documents import precedence, values_of
 from agent.logic.catalog.toml_format import dotted_items
+from agent.wire.answers.application_tokens import TokenSites
 from agent.wire.catalog_documents import Body, FleetSettings
 
 ALL_PERCENT = 100.0
@@ -50,7 +51,7 @@ def list_restart_warnings(client: AdminClient, changed: Iterable[Body], present:
 
 def _name_older_sites(client: AdminClient) -> str:
     try:
-        return abridged(client.get("/1/applications/sites")["older"], NAMES_SHOWN_MAX)
+        return abridged(TokenSites.read(client.get("/1/applications/sites")).older, NAMES_SHOWN_MAX)
     except AtollError:  # a viewer may run diff, but may not ask this
         return "if there are any"
 

@@ -1,6 +1,6 @@
 """Shows the operator where each setting comes from, and how far each document has come."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -16,6 +16,14 @@ from agent.daemon.core.findings import Finding
 from agent.daemon.core.site_names import NAMED_MAX
 from agent.daemon.core.wave_report import check_hold, own_progress, report_checks, wave_report
 from agent.features.fleet_settings.daemon.trials import SettingsTrials, stage_word
+from agent.features.fleet_settings.logic.answers import (
+    SettingsContent,
+    SettingsOverview,
+    SettingsRollout,
+    SettingsRollouts,
+    SettingsTerms,
+    ShownSettings,
+)
 from agent.features.fleet_settings.logic.settings_rollout import SiteView, order_of, peers_of
 from agent.foundation.errors import Malformed
 from agent.foundation.secret_redaction import redacted
@@ -31,6 +39,7 @@ from agent.logic.catalog.settings_documents import (
 )
 from agent.logic.identity.admin_names import admin_title
 from agent.logic.upgrades.settings_state import body_of, reported
+from agent.wire.answers.setting_origins import SettingOrigins
 from agent.wire.answers.waves import WaveSite
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, FleetSettings
@@ -91,41 +100,39 @@ class AdminSettings:
         """Answer with ``labels``: the labels in this site's own file."""
         return {"labels": list(self._trials.view().labels)}
 
-    async def origins(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+    async def origins(self, _: Mapping[str, Any], by: str) -> SettingOrigins:  # noqa: ARG002 - the same for all
         """As ``shown``, for an admin at another site."""
         return self.shown(is_for_operator=False)
 
-    def shown(self, *, is_for_operator: bool) -> Json:
-        """Keys: settings [{key, value, origin, overrides}], needs_restart [keys], reasons [str]."""
+    def shown(self, *, is_for_operator: bool) -> SettingOrigins:
+        """Return each setting with its origin."""
         from agent.config.origins import with_origins  # noqa: PLC0415 - loaded on first use
 
-        return {
-            "settings": list(with_origins(self._trials.layers(), is_for_operator=is_for_operator)),
-            "needs_restart": self._core.reloading.needs_restart,
-            "reasons": self.reasons(),
-        }
+        return SettingOrigins(
+            settings=list(with_origins(self._trials.layers(), is_for_operator=is_for_operator)),
+            needs_restart=self._core.reloading.needs_restart,
+            reasons=self.reasons(),
+        )
 
-    async def rollouts(self, name: str, *, has_reasons: bool, has_warnings: bool) -> list[Json]:
-        """The rollout of each document, or of the one with this name.
-
-        Keys: name, is_active, is_signed (its author is still an admin), is_paused, is_stopped, observe_s, healthy_s,
-        waves [[{name, presence, stage, gate, reason}]], late, here {stage, reason, waiting, patience_left_s}. Sites
-        that take no part are at the end of the last wave. If asked for, also warnings [str]: what it selects and no
-        site has.
-        """
+    async def rollouts(self, name: str, *, has_reasons: bool, has_warnings: bool) -> list[SettingsRollout]:
+        """The rollout of each document, or of the one with this name."""
         view = self._trials.view()
         wanted = [(document, body) for document, body in view.documents if name in ("", body.name)]
-        found = [self._rollout(body, view) | {"is_signed": document.author in view.admins} for document, body in wanted]
+        found = []
+        for document, body in wanted:
+            row = self._rollout(body, view)
+            row.is_signed = document.author in view.admins
+            found.append(row)
         if has_warnings:
             told: dict[str, list[str] | None] = {}
             for row, (_, body) in zip(found, wanted, strict=True):
-                row["warnings"] = await self._warnings(body, view, told) if body.is_active else []
+                row.warnings = await self._warnings(body, view, told) if body.is_active else []
         if has_reasons:
             await self._add_reasons(found)
         return found
 
-    async def overview(self, name: str, find: str) -> list[Json]:
-        """The rollouts for the web UI, ``shortened``, with the further keys values, selects, priority and author.
+    async def overview(self, name: str, find: str) -> list[ShownSettings]:
+        """The rollouts for the web UI.
 
         Sites are listed only if a document is named, and only those whose names contain ``find``.
         """
@@ -135,12 +142,13 @@ class AdminSettings:
                 rollout = self._rollout(body, view)
                 listed = [site for site in by_attention(rollout) if find in site][:LISTED_MAX] if name else []
                 author = admin_title(document.author, self._core.site.trust.admin_names())
-                signed = {"author": author, "is_signed": document.author in view.admins}
-                found.append(shortened(rollout, listed) | _content(body) | signed)
+                row = ShownSettings.merge(shortened(rollout, listed), _content(body, author))
+                row.is_signed = document.author in view.admins
+                found.append(row)
         await self._add_reasons(found)
         return found
 
-    def _rollout(self, body: FleetSettings, view: SiteView) -> Json:
+    def _rollout(self, body: FleetSettings, view: SiteView) -> SettingsRollout:
         id_, me, machine = attempt_id(body), self._core.site.me, self._trials.machine
         peers = peers_of(body, view, is_new=False)
         here = own_progress(None)
@@ -151,15 +159,18 @@ class AdminSettings:
             here.stage = stage_word(stage, trial.gate)
             here.waiting = machine.why_waiting(id_) if stage in (Stage.WAITING, Stage.TRYING, Stage.PASSED) else ""
         trials = [peer.trial for peer in peers.values() if peer.trial]
-        return {
-            "name": body.name,
-            "is_active": body.is_active,
-            "is_paused": body.rollout.is_paused,
-            "observe_s": body.rollout.observe_s,
-            "healthy_s": body.healthy_s,
-            "here": here,
-            "checks": report_checks(body.rollout, trials, RESTART_P99_RATIO_MAX),
-        } | wave_report(body.rollout, order_of(body), peers, _add_details, others=_silent(body, view))
+        terms = SettingsTerms(
+            name=body.name,
+            is_active=body.is_active,
+            is_paused=body.rollout.is_paused,
+            observe_s=body.rollout.observe_s,
+            healthy_s=body.healthy_s,
+        )
+        rollout = SettingsRollout.merge(terms)
+        rollout.here = here
+        rollout.checks = report_checks(body.rollout, trials, RESTART_P99_RATIO_MAX)
+        waves = wave_report(body.rollout, order_of(body), peers, _add_details, others=_silent(body, view))
+        return SettingsRollout.merge(rollout, waves)
 
     async def _warnings(self, body: FleetSettings, view: SiteView, told: dict[str, list[str] | None]) -> list[str]:
         """What may be mistyped in the document's lists. That is no error, because such sites may join later.
@@ -204,32 +215,30 @@ class AdminSettings:
         found = await ask_fleet(names, ask, wait_s=LABELS_ASK_S, at_once=LABELS_ASKED_MAX)
         return {name: found.answers.get(name) for name in names}
 
-    async def _add_reasons(self, rollouts: list[Json]) -> None:
+    async def _add_reasons(self, rollouts: Sequence[SettingsRollout]) -> None:
         """Add each site's own reason for its stage to the rows, and ``unanswered`` to each rollout.
 
         Sites that have failed or refuse are asked first, with the sites whose turn is next; then sites that may
         override a key.
         """
-        wanted: list[tuple[int, str, Json]] = []
+        wanted: list[tuple[int, str, WaveSite]] = []
         for rollout_row in rollouts:
-            rows = [row for wave in rollout_row["waves"] for row in wave if row["presence"] == "alive"]
-            wanted += [(_TOLD.index(row["stage"]), rollout_row["name"], row) for row in rows if row["stage"] in _TOLD]
-            wanted += [(0, rollout_row["name"], row) for row in rows if row["stage"] == "waiting"][:1]
-            wanted += [
-                (_TOLD.index("refuses"), rollout_row["name"], row) for row in rows if row.get("waits_for_window")
-            ]
+            rows = [row for wave in rollout_row.waves for row in wave if row.presence == "alive"]
+            wanted += [(_TOLD.index(row.stage), rollout_row.name, row) for row in rows if row.stage in _TOLD]
+            wanted += [(0, rollout_row.name, row) for row in rows if row.stage == "waiting"][:1]
+            wanted += [(_TOLD.index("refuses"), rollout_row.name, row) for row in rows if row.waits_for_window]
         wanted.sort(key=lambda entry: entry[0])
 
         async def ask(name: str) -> dict[str, str]:
             return (await self._core.questions.ask(name, SETTINGS_REASONS, NOTHING))["reasons"]
 
-        found = await ask_fleet([row["name"] for _, _, row in wanted], ask, sites_max=ASKED_MAX)
+        found = await ask_fleet([row.name for _, _, row in wanted], ask, sites_max=ASKED_MAX)
         for _, document, row in wanted:
-            if row["name"] in found.answers:
-                row["reason"] = found.answers[row["name"]].get(document, "")
+            if row.name in found.answers:
+                row.reason = found.answers[row.name].get(document, "")
         for rollout in rollouts:
-            names = [row["name"] for _, document, row in wanted if document == rollout["name"]]
-            rollout["unanswered"] = found.select(names).list_unanswered()
+            names = [row.name for _, document, row in wanted if document == rollout.name]
+            rollout.unanswered = found.select(names).list_unanswered()
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
@@ -242,11 +251,11 @@ class AdminSettings:
             found = await self.rollouts(
                 query.get("name", ""), has_reasons="reasons" in query, has_warnings="warnings" in query
             )
-            return answer({"documents": found})
+            return answer(SettingsRollouts(documents=found))
 
         async def overview(request: web.Request) -> web.Response:
             query = request.query
-            return answer({"documents": await self.overview(query.get("name", ""), query.get("find", ""))})
+            return answer(SettingsOverview(documents=await self.overview(query.get("name", ""), query.get("find", ""))))
 
         return [
             web.get("/1/settings", show),
@@ -255,13 +264,13 @@ class AdminSettings:
         ]
 
 
-def _content(body: FleetSettings) -> Json:
+def _content(body: FleetSettings, author: str) -> SettingsContent:
     values: Json = {}
     with suppress(Malformed):  # the sites refuse such a document, and say why
         values = values_of(body)
     lists = {key: list(getattr(body, key)) for key in ("sites", "regions", "tiers", "jurisdictions", "labels")}
     selects = {key: names[:NAMED_MAX] + ["…"] * (len(names) > NAMED_MAX) for key, names in lists.items() if names}
-    return {"values": values, "selects": selects, "priority": body.priority}
+    return SettingsContent(values_=values, selects=selects, priority=body.priority, author=author)
 
 
 def _add_details(site: WaveSite, told: RolloutProgress) -> None:

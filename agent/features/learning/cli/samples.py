@@ -13,6 +13,7 @@ from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print
 from agent.features.learning.logic.answers import DatasetSites, Forgotten, OwnData
 from agent.features.privacy.cli.privacy_tables import budget_lines
 from agent.foundation.errors import AtollError
+from agent.wire.answers.page_links import PageLink
 from agent.wire.answers.status import Status
 
 CONDITIONS = (
@@ -42,8 +43,9 @@ def label(args: argparse.Namespace) -> int:
     # This fails here, and not in the browser, if it does not collect. It skips all samples, so none counts as viewed.
     client.get(f"/1/samples/{dataset}", skip=str(1 << 62))
     if args.labeller is None:
-        return open_page(args, f"{client.post('/1/page')['url']}/label/{dataset}")
-    url = client.post(f"/1/page/labeller/{dataset}", {"name": args.labeller})["url"] + f"/label/{dataset}"
+        return open_page(args, f"{PageLink.read(client.post('/1/page')).url}/label/{dataset}")
+    link = PageLink.read(client.post(f"/1/page/labeller/{dataset}", {"name": args.labeller}))
+    url = f"{link.url}/label/{dataset}"
     if args.json:
         print_json({"url": url})
     else:

@@ -7,13 +7,16 @@ from contextlib import suppress
 from agent.cli.shared.browser_link import open_page
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.wire.answers.page_links import PageLink, PagePath
 
 
 def ui(args: argparse.Namespace) -> int:
     """Open the web UI at its first view."""
     client = admin_client(args)
     route = "/1/page/read-only" if args.read_only else "/1/page"
-    return _serve_over_login(args, client, route) if client.is_login else open_page(args, client.post(route)["url"])
+    if client.is_login:
+        return _serve_over_login(args, client, route)
+    return open_page(args, PageLink.read(client.post(route)).url)
 
 
 def _serve_over_login(args: argparse.Namespace, client: AdminClient, route: str) -> int:
@@ -24,7 +27,7 @@ def _serve_over_login(args: argparse.Namespace, client: AdminClient, route: str)
     assert isinstance(client, LoginClient)
 
     def make_link() -> str:
-        return str(client.post(route)["path"])
+        return PagePath.read(client.post(route)).path
 
     def show_link(path: str) -> None:
         open_page(args, f"http://127.0.0.1:{tunnel.server_address[1]}{path}")

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import reduce
 
-from agent.daemon.api.json_bodies import Json
 from agent.features.web_ui.drivers.history_file import Period
+from agent.features.web_ui.logic.answers import CurveFigures, RequestSums, SiteSums, SiteTotal
 from agent.wire.history_points import NO_REQUESTS, Curve, Point, Requests, highest
 
 RATE_MS_MIN = 5000
@@ -15,6 +15,7 @@ CLOCK_OFF_S = 60
 REPORTED_S = 25
 """This long after a step has begun, every running site has a point in it. Earlier, a sum would show a dip."""
 
+_WITHHELD = RequestSums(requests=None, failed=None, rejected=None, p50_ms=None, p99_ms=None)
 _Figure = Callable[[Point], float | None]
 
 
@@ -60,7 +61,7 @@ class Curves:
         self._own: dict[int, Requests] = {}
         self._received: dict[int, Requests] = {}
         self._recording: Counter[int] = Counter()
-        self._totals: list[Json] = []
+        self._totals: list[SiteTotal] = []
 
     def add(self, name: str, curve: Curve, now: float, *, is_withheld: bool = False) -> None:
         """Add a site's answer, which arrived at ``now``; ``is_withheld``: it lacks the requests.
@@ -82,37 +83,33 @@ class Curves:
                 self._figures[key][at] = highest(self._figures[key].get(at), figure(point))
         own = reduce(Requests.plus, (sample.own for sample in points.values()), NO_REQUESTS)
         received = sum(sample.received.count for sample in points.values())
-        sums = {"received": received} | _sums(own)
-        self._totals.append({"name": name, "clock_ahead_s": ahead_s} | (dict.fromkeys(sums) if is_withheld else sums))
+        site = SiteSums(name=name, clock_ahead_s=ahead_s, received=None if is_withheld else received)
+        self._totals.append(SiteTotal.merge(site, _WITHHELD if is_withheld else _sums(own)))
 
-    def result(self) -> Json:
-        """The curves, with None where nothing is known.
-
-        Keys: first_at, step_s, curves {name: [a value for each step]}, total (of the applications' requests in the
-        whole period), by_site [the same for each, with name, received and clock_ahead_s].
-        """
+    def result(self) -> CurveFigures:
+        """The curves, with None where nothing is known."""
         figures: dict[str, Mapping[int, float | None]] = {**self._figures, "sites": self._recording}
         for origin, requests in (("own", self._own), ("received", self._received)):
             for key, figure in _OF_REQUESTS.items():
                 figures[f"{origin}_{key}"] = {at: figure(counts) for at, counts in requests.items()}
         shown = self._starts[:-1] if self._is_early and len(self._totals) > 1 else self._starts
-        return {
-            "first_at": self._starts[0],
-            "step_s": self._period.step_s,
-            "curves": {key: [_short(series.get(at)) for at in shown] for key, series in figures.items()},
-            "total": _sums(reduce(Requests.plus, self._own.values(), NO_REQUESTS)),
-            "by_site": sorted(self._totals, key=lambda row: row["name"]),
-        }
+        return CurveFigures(
+            first_at=self._starts[0],
+            step_s=self._period.step_s,
+            curves={key: [_short(series.get(at)) for at in shown] for key, series in figures.items()},
+            total=_sums(reduce(Requests.plus, self._own.values(), NO_REQUESTS)),
+            by_site=sorted(self._totals, key=lambda row: row.name),
+        )
 
 
-def _sums(requests: Requests) -> Json:
-    return {
-        "requests": requests.count,
-        "failed": requests.failed,
-        "rejected": requests.rejected,
-        "p50_ms": _short(requests.percentile_ms(50)),
-        "p99_ms": _short(requests.percentile_ms(99)),
-    }
+def _sums(requests: Requests) -> RequestSums:
+    return RequestSums(
+        requests=requests.count,
+        failed=requests.failed,
+        rejected=requests.rejected,
+        p50_ms=_short(requests.percentile_ms(50)),
+        p99_ms=_short(requests.percentile_ms(99)),
+    )
 
 
 def _short(value: float | None) -> float | None:

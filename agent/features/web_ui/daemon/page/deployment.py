@@ -30,6 +30,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.drivers.system.python_command import code_path, module_command
 from agent.features.web_ui.daemon.page.deployment_order import KEYS, SITES_FILE, UPLOADS, Order, read_order
+from agent.features.web_ui.logic.answers import BegunPush, LatestPush, PushState
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
 from agent.wire.limits import REQUEST_DOCUMENTS_BYTES_MAX
 
@@ -71,21 +72,17 @@ class Deployment:
         self._prepared, self._progress, self._signed = (asyncio.Event() for _ in range(3))
         self.task = asyncio.create_task(self._run(), name="deployment of a model")
 
-    def as_json(self) -> Json:
-        """Describe the deployment.
-
-        Keys: id, name, state (uploading, running, signing, done or failed), lines, bodies (to sign), is_published,
-        failure.
-        """
-        return {
-            "id": self.id,
-            "name": self._order.name,
-            "state": self._state,
-            "lines": [*filter(None, self._lines)],
-            "bodies": self._bodies,
-            "is_published": self._is_published,
-            "failure": self._error,
-        }
+    def as_json(self) -> PushState:
+        """Describe the deployment."""
+        return PushState(
+            id=self.id,
+            name=self._order.name,
+            state=self._state,
+            lines=[*filter(None, self._lines)],
+            bodies=self._bodies,
+            is_published=self._is_published,
+            failure=self._error,
+        )
 
     async def receive(self, request: web.Request) -> None:
         """Store one of the order's files.
@@ -248,9 +245,7 @@ class PageDeployments:
     def begin(self, order: Order) -> Deployment:
         """Raises ``Busy`` while another one runs, or if the disk lacks room for the files."""
         if self._latest is not None and not self._latest.task.done():
-            raise Busy(
-                f"this site is deploying {self._latest.as_json()['name']}", mend="wait for its end, or cancel it"
-            )
+            raise Busy(f"this site is deploying {self._latest.as_json().name}", mend="wait for its end, or cancel it")
         settings = self._settings()
         needed = COPIES * sum(order.files.values()) + settings.storage.blob_reserve_bytes
         if needed > (free := shutil.disk_usage(settings.state_dir).free):
@@ -282,10 +277,10 @@ class PageDeployments:
         """Routes of the web UI."""
 
         async def show(_: web.Request) -> web.Response:
-            return answer({"deployment": self._latest and self._latest.as_json()})
+            return answer(LatestPush(deployment=self._latest.as_json() if self._latest else None))
 
         async def begin(request: web.Request) -> web.Response:
-            return answer({"id": self.begin(read_order(await read_object(request, KEYS))).id})
+            return answer(BegunPush(id=self.begin(read_order(await read_object(request, KEYS))).id))
 
         async def receive(request: web.Request) -> web.Response:
             await self._find(request.query.get("id")).receive(request)

@@ -23,10 +23,11 @@ from agent.daemon.api.json_bodies import answer, read_hex, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.drivers.system import keystore
 from agent.features.web_ui.daemon.page.server import SESSION
+from agent.features.web_ui.logic.answers import UnsignedDocuments
 from agent.foundation.errors import Refused, UsageError
 from agent.foundation.ids import ID_BYTES
 from agent.logic.identity.document_signing import sign_packed
-from agent.wire.answers.catalog import SubmittedDocument
+from agent.wire.answers.catalog import SubmittedDocument, SubmittedDocuments
 from agent.wire.catalog_documents import Document, Stamp, Unsigned
 from agent.wire.documents.kinds import BODIES, kind_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX
@@ -79,7 +80,7 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
         bodies = _listed(given, "bodies", _for_browser)
         author = read_hex(given.get("admin"), ID_BYTES, "admin")
         unsigned = [Unsigned(stamp, author, body) for stamp, body in zip(stamps(len(bodies)), bodies, strict=True)]
-        return answer({"unsigned": [base64.b64encode(pack(draft)).decode() for draft in unsigned]})
+        return answer(UnsignedDocuments(unsigned=[base64.b64encode(pack(draft)).decode() for draft in unsigned]))
 
     async def submit(request: web.Request) -> web.Response:
         return await submitted(_listed(await read_object(request), "documents", _signed))
@@ -97,7 +98,7 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
                     why=row.reason,
                     mend="somebody may have changed it at the same time: check, then try again",
                 )
-        return answer({"results": results})
+        return answer(SubmittedDocuments(results=results))
 
     return [
         web.post("/sign", sign),

@@ -4,9 +4,7 @@
 GET     /data/history   ``?period=hour|day|month&site=S&model=M``; without ``site`` or ``model``: all together
 ======  ==============  =========================================================================================
 
-The answer has the keys of ``Curves.result``, and: site_count (that were meant), asked, missing [{name, why}], sites and
-models (names to choose from), unanswered (see ``FleetAnswers``). While the first answers are still coming, it has only
-asked and answered.
+The answer is a ``FleetHistory``, or a ``HistoryProgress`` while the first answers are still coming.
 """
 
 import asyncio
@@ -18,7 +16,7 @@ import orjson
 from aiohttp import web
 
 from agent.daemon.api.derived import itemized
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.many_sites import answer_within, ask_fleet, sort_for_sample
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
@@ -28,6 +26,7 @@ from agent.features.web_ui.daemon.history.site_history import read_selection
 from agent.features.web_ui.daemon.page.loop_share import PAUSE
 from agent.features.web_ui.daemon.page.shared_answers import FOLLOWED_S
 from agent.features.web_ui.drivers.history_file import Period
+from agent.features.web_ui.logic.answers import FleetHistory, HistoryProgress, HistorySites, MissingSite
 from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, TooOld, Unreachable
 from agent.wire.history_points import Curve
 from agent.wire.messagepack_codec import unpack
@@ -60,7 +59,7 @@ class _Selection:
     """The curves of one period, site and model."""
 
     asking: asyncio.Task[None] | None = None
-    progress: Json = field(default_factory=dict)
+    progress: HistoryProgress = field(default_factory=HistoryProgress)
     body: bytes = b""
     fresh_until: float = 0.0
 
@@ -109,13 +108,13 @@ class PageHistory:
         meant = [site] if site else sort_for_sample(names)
         asked = meant[:LISTED_MAX]
         curves = Curves(period, wall_s())
-        kept.progress = {"asked": len(asked), "answered": 0}
+        kept.progress = HistoryProgress(asked=len(asked), answered=0)
 
         async def add_curve(name: str) -> None:
             try:
                 reply = await answer_within(ANSWER_S, self._ask(name, HISTORY, arguments))
             finally:
-                kept.progress["answered"] += 1
+                kept.progress.answered += 1
             heard_at = wall_s()
             async with self._computing:
                 began_s = thread_cpu_s()
@@ -128,17 +127,15 @@ class PageHistory:
             found = await ask_fleet(meant, add_curve, at_once=ASKED_AT_ONCE)
         finally:
             kept.asking = None
-        kept.body = orjson.dumps(
-            curves.result()
-            | {
-                "site_count": len(meant),
-                "asked": len(asked),
-                "sites": sorted(names),
-                "models": sorted(self._models()),
-                "missing": [{"name": name, "why": _why(error)} for name, error in sorted(found.failures.items())],
-                "unanswered": found.list_unanswered(),
-            }
+        sites = HistorySites(
+            site_count=len(meant),
+            asked=len(asked),
+            sites=sorted(names),
+            models=sorted(self._models()),
+            missing=[MissingSite(name=name, why=_why(error)) for name, error in sorted(found.failures.items())],
+            unanswered=found.list_unanswered(),
         )
+        kept.body = orjson.dumps(FleetHistory.merge(curves.result(), sites))
         fresh_s = min(period.step_s / 6 if site else period.step_s, FRESH_S_MAX)
         kept.fresh_until = monotonic_s() + (fresh_s if found.answers else RETRY_S)
 

@@ -13,7 +13,7 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.config.settings import SiteSettings
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.logins import LOGIN, Login
 from agent.daemon.api.requester import requester_of
 from agent.daemon.api.roles import LoginRoute, PageRoute, Role, View
@@ -25,11 +25,13 @@ from agent.daemon.upgrades.status import AdminUpgrade
 from agent.drivers.database.store import Store
 from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.system.clock import wall_s
+from agent.features.web_ui.logic.answers import AboutPage
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import ConfigError, Malformed, Refused, UsageError
 from agent.foundation.ids import SiteId
 from agent.logic.membership.coordinates import Coordinate
 from agent.logic.site.site import Site
+from agent.wire.answers.page_links import PageLink, PagePath
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.questions import NOTHING, REPORT
 
@@ -212,7 +214,7 @@ class AdminPage:
         from agent.features.web_ui.daemon.page.server import PageServer  # noqa: PLC0415
 
         admin_key = self._settings.identity_dir / "admin.key"
-        about: Json = {"name": self._site.identity.claims.name, "signs": admin_key.exists()}
+        about = AboutPage(name=self._site.identity.claims.name, signs=admin_key.exists())
         view_routes = await asyncio.to_thread(self._view_routes)
         server = await PageServer.start(
             access,
@@ -269,16 +271,16 @@ class AdminPage:
 
         async def link(request: web.Request, *, is_read_only: bool) -> web.Response:
             if login := LOGIN.get():
-                return answer({"path": await self._link_for_login(login, is_read_only=is_read_only)})
+                return answer(PagePath(path=await self._link_for_login(login, is_read_only=is_read_only)))
             link_of = f"the link of {(await requester_of(request)).name}"
-            return answer({"url": await self.link(is_read_only=is_read_only, link_of=link_of)})
+            return answer(PageLink(url=await self.link(is_read_only=is_read_only, link_of=link_of)))
 
         async def labeller_link(request: web.Request) -> web.Response:
             name = (await read_object(request, ("name",))).get("name")
             if not (isinstance(name, str) and name.strip()):
                 raise UsageError("the labeller needs a name", why="the audit log says who has seen the samples")
             link_of = f"labeller {name!r:.80}, invited by {(await requester_of(request)).name}"
-            return answer({"url": await self.link(link_of=link_of, dataset=request.match_info["dataset"])})
+            return answer(PageLink(url=await self.link(link_of=link_of, dataset=request.match_info["dataset"])))
 
         # Separate routes, because an older agent would ignore an argument and give a link for admins.
         return [

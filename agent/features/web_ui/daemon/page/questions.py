@@ -19,6 +19,7 @@ from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.site_questions import SiteQuestionOperations, stream_answers
 from agent.features.privacy.logic.data_statistics.request import signed_text
 from agent.features.web_ui.daemon.page.document_signing import own_key
+from agent.features.web_ui.logic.answers import RequestSignature
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
 from agent.logic.identity.admin_challenges import sign_question
@@ -58,7 +59,7 @@ def routes(operations: SiteQuestionOperations, admin_key: Path) -> list[web.Rout
         if not isinstance(text := (await read_object(request, ("request",))).get("request"), str):
             raise UsageError("request: expected the text of a JSON object")
         signature = key.sign(signed_text(text))
-        return answer({"author": key_id(key.public_key()).hex(), "signature": signature.hex()})
+        return answer(RequestSignature(author=key_id(key.public_key()).hex(), signature=signature.hex()))
 
     return [
         web.post("/ask/{name}/{question}", ask),

@@ -40,7 +40,7 @@ from aiohttp.typedefs import Handler
 from agent.config.sections.people import PagePart
 from agent.daemon.api.derived import itemized
 from agent.daemon.api.error_responses import error_body, failure
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.requester import REQUESTER, Requester
 from agent.daemon.api.roles import PageRoute, Role, View, may_use
 from agent.daemon.core.outlets import for_its_role
@@ -53,6 +53,7 @@ from agent.features.web_ui.daemon.page.connection_owner import browser_address
 from agent.features.web_ui.daemon.page.loop_share import LoopShare
 from agent.features.web_ui.daemon.page.reverse_proxy import ReverseProxy
 from agent.features.web_ui.daemon.page.shared_answers import SharedAnswers
+from agent.features.web_ui.logic.answers import AboutPage, SessionState, SignInChallenge
 from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.gateway.requests.connection_limits import Connection, ConnectionLimits
 from agent.gateway.rest.cross_origin_protection import check_names
@@ -141,7 +142,7 @@ class PageServer:
         self,
         access: PageAuthentication,
         files: Mapping[str, _File],
-        about: Json,
+        about: AboutPage,
         names: Collection[str],
         views: Sequence[View],
         proxy: ReverseProxy,
@@ -149,7 +150,7 @@ class PageServer:
         """Use ``start``."""
         etags = "".join(file.etag for _, file in sorted(files.items()))
         self._access, self._files = access, files
-        self._about = {**about, "page": hashlib.sha256(etags.encode()).hexdigest()[:16]}
+        self._about = AboutPage.merge(about, AboutPage(page=hashlib.sha256(etags.encode()).hexdigest()[:16]))
         self._names = frozenset(name.lower() for name in names) | proxy.names
         self._proxy = proxy
         self._views = sorted(views, key=lambda view: view.position)
@@ -171,7 +172,7 @@ class PageServer:
         port: int,
         routes: Sequence[web.RouteDef],
         *,
-        about: Json,
+        about: AboutPage,
         views: Sequence[View] = (),
         names: Collection[str] = (),
         settings: PagePart | None = None,
@@ -414,19 +415,22 @@ class PageServer:
         try:
             session = self._authenticate(request)
         except Refused as error:
-            return answer({"signed_in": False, "refusal": error_body(error)["error"]})
+            return answer(SessionState(signed_in=False, refusal=error_body(error)["error"]))
         if session is None or (role := self._access.role(session)) is None:
-            return answer({"signed_in": False})
+            return answer(SessionState(signed_in=False))
         views = [view for view in self._views if self._may_use(request, session, role, view.role)]
         if _login(request):
             views = [view for view in views if view.role != "labeller"]
-        about = {**self._about, "person": session.person[0]} if session.person else self._about
+        signed_in = SessionState(signed_in=True, is_local=session.is_local, role=role, views=views)
+        state = SessionState.merge(signed_in, self._about)
+        if session.person:
+            state.person = session.person[0]
         if "key" in request.query:
-            about = {**about, "is_admin_key": self._access.is_admin(_bytes(request.query, "key"))}
-        return answer({"signed_in": True, "is_local": session.is_local, "role": role, "views": views, **about})
+            state.is_admin_key = self._access.is_admin(_bytes(request.query, "key"))
+        return answer(state)
 
     async def _challenge(self, _: web.Request) -> web.Response:
-        return answer({"challenge": self._access.make_challenge(_now())})
+        return answer(SignInChallenge(challenge=self._access.make_challenge(_now())))
 
     async def _sign_in(self, request: web.Request) -> web.Response:
         body, address = await read_object(request), self._holder(request)

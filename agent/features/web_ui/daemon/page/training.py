@@ -21,6 +21,7 @@ from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.error_texts import without_error_texts
 from agent.daemon.jobs.result_routes import Part, ResultOperations
+from agent.features.web_ui.logic.answers import Drafts
 from agent.foundation.errors import NotFound
 from agent.logic.catalog.catalog import Catalog
 from agent.wire.catalog_documents import Job, Key
@@ -51,7 +52,7 @@ def routes(
     async def cancel(request: web.Request) -> web.Response:
         wanted = _job((await read_object(request, ("job",))).get("job"))
         cancelled = replace(wanted, is_cancelled=True)
-        return answer({"bodies": [base64.b64encode(BODIES.pack(cancelled)).decode()]})
+        return answer(Drafts(bodies=[base64.b64encode(BODIES.pack(cancelled)).decode()]))
 
     async def result(request: web.Request) -> web.StreamResponse:
         job, part = _job(request.query.get("job")), request.match_info["part"]

@@ -15,6 +15,7 @@ from dataclasses import replace
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer, read_object
+from agent.features.web_ui.logic.answers import Drafts
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.upgrades.release_rollout import withdrawn
 from agent.wire.catalog_documents import ATTEMPT_BITS, Release
@@ -53,6 +54,6 @@ def routes(newest: Callable[[], Release | None]) -> list[web.RouteDef]:
             raise NotFound("there has been no upgrade", mend="atoll upgrade FILE begins one")
         site = (await read_object(request, ("site",))).get("site")
         wanted = changed(release, request.match_info["change"], site, secrets.randbits(ATTEMPT_BITS))
-        return answer({"bodies": [base64.b64encode(BODIES.pack(wanted)).decode()]})
+        return answer(Drafts(bodies=[base64.b64encode(BODIES.pack(wanted)).decode()]))
 
     return [web.post("/data/upgrade/{change}", draft)]

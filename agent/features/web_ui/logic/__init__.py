@@ -1,0 +1,1 @@
+"""The answers of the web UI's own routes."""

@@ -1,0 +1,19 @@
+"""What sites tell each other about their backups."""
+
+from agent.foundation.json_object import JsonObject
+
+
+class BackupStanding(JsonObject):
+    """A site's last scheduled backup that a destination has confirmed."""
+
+    state: str
+    made_at: float | None
+    held_at: list[str]
+    note: str
+
+
+class LastBackup(BackupStanding):
+    """The same, with the backups that the site holds for others."""
+
+    holds: dict[str, float]
+    """When the newest backup that it holds of each absent site was made."""
