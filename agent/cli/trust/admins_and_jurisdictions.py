@@ -26,6 +26,7 @@ from agent.logic.identity.jurisdiction_parsing import check_labels
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.identity.trust_log_entries import Action, AddAdmin, SetGroup, SetJurisdictions
 from agent.logic.identity.trust_log_signing import sign_entry
+from agent.wire.answers.catalog import Documents
 
 EU = (
     "AT",
@@ -162,11 +163,9 @@ def _losing_members(client: AdminClient, group: str, members: Sequence[str]) -> 
     present = (known.members for known in from_agent(client).log.groups if known.name == group)
     if not (lost := sorted(set(next(present, ())) - set(members))):
         return []
-    rows = client.get("/1/documents")["documents"]
-    bodies = ((row, unpack_body(row["body"])) for row in rows)
-    users = [
-        f"{row['kind']} {row['name']}" for row, body in bodies if group in labels_of(body) and not is_withdrawn(body)
-    ]
+    rows = Documents.read(client.get("/1/documents")).documents
+    bodies = ((row, unpack_body(row.body)) for row in rows)
+    users = [f"{row.kind} {row.name}" for row, body in bodies if group in labels_of(body) and not is_withdrawn(body)]
     text = f"{group} loses {', '.join(lost)}, and is named by {abridged(users, NAMES_SHOWN_MAX)}"
     return [text] if users else []
 

@@ -3,18 +3,19 @@
 import argparse
 import secrets
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.download_progress import progress_by_site
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span, utc
+from agent.cli.shared.site_queries import list_members, read_status
 from agent.cli.shared.text_files import unreadable
 from agent.cli.shared.wave_tables import print_progress, print_window_hint
 from agent.cli.upgrades.debian_package_reader import DebianPackage
@@ -23,7 +24,8 @@ from agent.drivers.system.release_archive import write_archive
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.logic.upgrades.release_rollout import consent_to, is_newer, withdrawn
-from agent.wire.answers.waves import WaveProgress, WaveSite
+from agent.wire.answers.upgrades import ReleaseReport, Upgrade
+from agent.wire.answers.waves import WaveSite
 from agent.wire.catalog_documents import (
     ATTEMPT_BITS,
     RELEASE,
@@ -61,11 +63,11 @@ def publish(args: argparse.Namespace) -> int:
         raise UsageError("--observe and --patience may be 7d at most", mend="give a shorter time")
     signer, client = load_signer(args), admin_client(args)
     check_can_publish(client, signer, RELEASE)
-    here = client.get("/1/status")
-    sites = () if args.all else args.sites or (here["name"],)
+    here = read_status(client)
+    sites = () if args.all else args.sites or (here.name,)
     _require_known(client, args.sites)
     # Sites that are named may have an older version than this one.
-    present = "" if sites and here["name"] not in sites else here["version"]
+    present = "" if sites and here.name not in sites else here.version
     versions = set[str]()
     builds = []
     for name in args.files:
@@ -88,7 +90,7 @@ def publish(args: argparse.Namespace) -> int:
         patience_s=args.patience,
         is_urgent=args.now,
     )
-    source = bytes.fromhex(here["site"])
+    source = bytes.fromhex(here.site)
     release = Release(RELEASE, "atoll", version, tuple(builds), sites, terms, source)
     submit_bodies(client, signer, [release])
     if args.json:
@@ -105,7 +107,7 @@ def _require_known(client: AdminClient, sites: Sequence[str]) -> None:
     """Refuse a mistyped name: the release would reach nobody, and end the one under way."""
     if not sites:
         return
-    known = {row["name"] for row in client.get("/1/members")["members"]}
+    known = {row.name for row in list_members(client)}
     if unknown := [name for name in sites if name not in known]:
         raise NotFound(f"no site is called {unknown[0]!r}", mend="atoll members lists them")
 
@@ -158,32 +160,33 @@ def _shown(one: Build) -> dict[str, object]:
 
 def status(args: argparse.Namespace) -> int:
     """Print the waves, what each site reports, and why this site is where it is."""
-    found = admin_client(args).get("/1/upgrade")
+    found = _read_upgrade(args)
     if args.json:
         print_json(found)
         return 0
-    print(f"this site runs Atoll {clean(found['version'])}")
-    if (release := found["release"]) is None:
+    print(f"this site runs Atoll {clean(found.version)}")
+    if (release := found.release) is None:
         print("There has been no upgrade.")
         return 0
     _print_release(release)
-    if any(site["stage"] == "waiting" for wave in release["waves"] for site in wave):
-        for site, text in [*progress_by_site(admin_client(args), RELEASE, "", release["version"]).items()][:ROWS_MAX]:
+    if any(site.stage == "waiting" for wave in release.waves for site in wave):
+        for site, text in [*progress_by_site(admin_client(args), RELEASE, "", release.version).items()][:ROWS_MAX]:
             print(f"download   {clean(site)}: {text}")
     return 0
 
 
-def _print_release(release: Mapping[str, Any]) -> None:
-    version = clean(release["version"])
-    what = f"back from {version}" if release["is_withdrawn"] else f"upgrade to {version}"
-    states = [word for word in ("paused", "stopped") if release[f"is_{word}"]]
-    print(
-        f"{what}{''.join(f', {word}' for word in states)}; the bake time at each site is {span(release['observe_s'])}"
-    )
-    progress = WaveProgress.read({**release})
-    print_progress(progress, ("stage", "failed condition"), lambda site: (_stage(site), site.gate or "-"))
-    print_window_hint(progress, "atoll upgrade resume --now")
-    if release["is_stopped"]:
+def _read_upgrade(args: argparse.Namespace) -> Upgrade:
+    return Upgrade.read(admin_client(args).get("/1/upgrade"))
+
+
+def _print_release(release: ReleaseReport) -> None:
+    version = clean(release.version)
+    what = f"back from {version}" if release.is_withdrawn else f"upgrade to {version}"
+    states = ", paused" * release.is_paused + ", stopped" * release.is_stopped
+    print(f"{what}{states}; the bake time at each site is {span(release.observe_s)}")
+    print_progress(release, ("stage", "failed condition"), lambda site: (_stage(site), site.gate or "-"))
+    print_window_hint(release, "atoll upgrade resume --now")
+    if release.is_stopped:
         print("next       publish a corrected version, or: atoll upgrade resume --again")
 
 
@@ -208,7 +211,7 @@ def resume(args: argparse.Namespace) -> int:
     terms = replace(release.rollout, is_paused=False, is_urgent=is_urgent)
     if args.again:
         terms = replace(terms, attempt=secrets.randbits(ATTEMPT_BITS))
-    elif (admin_client(args).get("/1/upgrade")["release"] or {}).get("is_stopped"):
+    elif (report := _read_upgrade(args).release) and report.is_stopped:
         raise UsageError(
             f"{_named(release)} has failed", mend="publish a corrected version, or try this one again with --again"
         )

@@ -29,6 +29,7 @@ from agent.cli.doctor.machine import machine_findings
 from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings
 from agent.cli.shared.demo_cluster import DemoFailed
 from agent.cli.shared.service_user import service_user
+from agent.cli.shared.site_queries import read_status
 from agent.cli.shared.text_files import create_private, unwritable
 from agent.config.settings import SiteSettings
 from agent.drivers.hardware.detect import read_machine
@@ -36,6 +37,7 @@ from agent.drivers.system.clock import wall
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import AtollError
 from agent.foundation.secret_redaction import redacted
+from agent.wire.answers.models import ModelLog
 
 LOG_LINES: Final = 300
 """Of each log in the report; llama-server prints about as many while it loads a model."""
@@ -138,10 +140,10 @@ def _why_no_training(own: SiteSettings) -> str:
 def _running_site(args: argparse.Namespace) -> Iterator[Finding]:
     """Count the devices of its models. Only they show what the limits of the systemd unit allow."""
     with suppress(AtollError):
-        models = admin_client(args).get("/1/status")["models"]
-        counts = Counter(model["device"] for model in models if model.get("device"))
+        models = read_status(admin_client(args)).models
+        counts = Counter(model.device for model in models if model.device)
         evidence = ", ".join(f"{count} on {device}" for device, count in sorted(counts.items()))
-        is_fine = not any(model.get("fallback") for model in models)
+        is_fine = not any(model.fallback for model in models)
         finding = fine_if(is_fine, evidence or "none says what computes it", "`atoll status` names the causes")
         yield replace(finding, check="models of the running site")
 
@@ -156,8 +158,8 @@ def _report(findings: list[Finding], gpu: TrialSite) -> dict[str, Any]:
     profile = ""
     with suppress(AtollError):
         status = gpu.status()
-        profile = status["hardware"]["profile"]
-        logs |= {model["name"]: gpu.admin.get(f"/1/models/{model['name']}/log")["log"] for model in status["models"]}
+        profile = status.hardware.profile
+        logs |= {model.name: ModelLog.read(gpu.admin.get(f"/1/models/{model.name}/log")).log for model in status.models}
     facts, _ = read_machine()
     return {
         "atoll": __version__,

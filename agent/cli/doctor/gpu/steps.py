@@ -14,6 +14,8 @@ from agent.cli.doctor.gpu.trial_site import LOAD_S, TrialSite
 from agent.cli.shared.demo_cluster import until
 from agent.foundation.errors import AtollError
 from agent.foundation.memory_shortage import find_shortage
+from agent.wire.answers.models import LocalModel
+from agent.wire.answers.status import Process
 
 GPU_MEMORY_MIB: Final = 256
 """Of each ONNX model: little, so that the models of a running site keep theirs."""
@@ -78,9 +80,9 @@ def images(gpu: TrialSite, cpu: TrialSite) -> Results:
     """Serve a convolutional network from two workers, to several clients at once."""
     for site in (gpu, cpu):
         site.serve("images", "images.onnx")
-    until("both workers load the model", LOAD_S, lambda: all(worker["models"] for worker in _workers(gpu)) or None)
+    until("both workers load the model", LOAD_S, lambda: all(worker.models for worker in _workers(gpu)) or None)
     yield "device", device_finding(model := gpu.model("images"))
-    sandboxes = sorted({worker["sandbox"] for worker in _workers(gpu)})
+    sandboxes = sorted({worker.sandbox for worker in _workers(gpu)})
     is_confined = not any("none" in sandbox for sandbox in sandboxes)
     yield (
         "sandbox",
@@ -96,23 +98,23 @@ def images(gpu: TrialSite, cpu: TrialSite) -> Results:
         f" {counts['execution_count']} runs and {gpu_s:.2f} s, and {cpu_s:.2f} s on the CPU"
     )
     yield "answers", fine_if(difference <= DIFFERENCE_MAX, evidence, SEND)
-    if model["device"] == "gpu":
+    if model.device == "gpu":
         yield "memory limit", memory_limit(gpu)
         # TensorRT keeps its memory, and a GPU that shares the host's reports none.
-        if model["providers"][0] == "CUDAExecutionProvider" and _free_bytes(gpu):
+        if model.providers[0] == "CUDAExecutionProvider" and _free_bytes(gpu):
             yield "memory return", memory_return(gpu)
 
 
 def memory_limit(gpu: TrialSite) -> Finding:
     """Send an image that needs more than ``serving.gpu_memory_bytes``, which must fail without harm."""
-    before, refusal = [worker["pid"] for worker in _workers(gpu)], ""
+    before, refusal = [worker.pid for worker in _workers(gpu)], ""
     try:
         _classify(gpu, [0] * 3 * LARGE_SIZE**2)
     except AtollError as error:
         refusal = str(error)
     _classify(gpu, [0] * 3 * IMAGE_SIZE**2)
     what = f"an image that needs more than {GPU_MEMORY_MIB} MiB"
-    if [worker["pid"] for worker in _workers(gpu)] != before:
+    if [worker.pid for worker in _workers(gpu)] != before:
         return problem(f"{what} ends the worker", SEND)
     if not refusal:
         return fine(f"{what} is served", "do not rely on serving.gpu_memory_bytes with this execution provider")
@@ -178,10 +180,10 @@ def write_job(folder: Path) -> Path:
 def training(gpu: TrialSite, _: TrialSite) -> Results:
     """Train in bfloat16 with a job's own code, and evaluate the result on the CPU."""
     gpu.atoll("job", "submit", str(gpu.config.with_name("job.toml")))
-    (listed,), _s = until("the job begins", LOAD_S, lambda: gpu.status()["jobs"] or None)
+    (listed,), _s = until("the job begins", LOAD_S, lambda: gpu.status().jobs or None)
 
     def ended() -> dict[str, Any] | None:
-        job = gpu.admin.get(f"/1/jobs/{listed['id']}")
+        job = gpu.admin.get(f"/1/jobs/{listed.id}")
         if failed := [
             participant["reason"] for participant in job["participants"] if participant["state"] == "withdrawn"
         ]:
@@ -192,19 +194,19 @@ def training(gpu: TrialSite, _: TrialSite) -> Results:
     if job["state"] != "finished":
         raise AtollError("the job fails", why=job["reason"])
     causes = [warning["text"] for warning in job["warnings"]]
-    causes += [reason for reason in gpu.status()["reasons"] if reason.startswith("jobs train on the CPU")]
+    causes += [reason for reason in gpu.status().reasons if reason.startswith("jobs train on the CPU")]
     is_on_gpu = bool(job["gpu_sites"])
     yield "device", fine_if(is_on_gpu, "gpu" if is_on_gpu else f"cpu fallback: {'; '.join(causes)}", SEND)
     accuracy = job["rounds_done"][-1]["metrics"].get("accuracy", 0.0)
     yield "result", fine_if(accuracy >= ACCURACY_MIN, f"accuracy {accuracy:.2f}, evaluated on the CPU", SEND)
 
 
-def device_finding(model: dict[str, Any]) -> Finding:
+def device_finding(model: LocalModel) -> Finding:
     """Judge a model's row of the status."""
-    if model["device"] == "gpu":
-        return fine(f"gpu ({model['providers'][0]})")
-    cause = model["fallback"] or "no GPU was found, or the hardware profile names none"
-    return problem(f"{model['device']}: {cause}", SEND)
+    if model.device == "gpu":
+        return fine(f"gpu ({model.providers[0]})")
+    cause = model.fallback or "no GPU was found, or the hardware profile names none"
+    return problem(f"{model.device}: {cause}", SEND)
 
 
 def output_difference(found: Sequence[Any], expected: Sequence[float]) -> float:
@@ -256,8 +258,8 @@ def _all(ask: Callable[[Any], Any], given: Sequence[Any]) -> tuple[list[Any], fl
 
 
 def _free_bytes(site: TrialSite) -> int:
-    return sum(gpu["free_bytes"] for gpu in site.status()["gpus"])
+    return sum(gpu.free_bytes for gpu in site.status().gpus)
 
 
-def _workers(site: TrialSite) -> list[dict[str, Any]]:
-    return [process for process in site.status()["processes"] if "worker" in process]
+def _workers(site: TrialSite) -> list[Process]:
+    return [process for process in site.status().processes if process.worker is not None]

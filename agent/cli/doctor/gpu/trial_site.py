@@ -12,7 +12,10 @@ from typing import Any, Final
 
 from agent.cli.shared.client import read_body
 from agent.cli.shared.demo_cluster import DemoSite, DemoSiteProperties, until
+from agent.cli.shared.site_queries import read_status
 from agent.foundation.errors import AtollError, UsageError
+from agent.wire.answers.models import LocalModel
+from agent.wire.answers.status import Status
 
 MODELS: Final = Path(__file__).with_name("models")
 """Written by ``packaging/gpu_check_models.py``."""
@@ -56,11 +59,11 @@ class TrialSite(DemoSite):
         place = "--name", self.name, "--region", "trial", "--tier", "edge", "--jurisdiction", "DE"
         self.atoll("init", *place, "--passphrase-file", str(passphrase))
         self.start()
-        until("the temporary site starts", START_S, lambda: self.status()["state"] == "ready" or None)
+        until("the temporary site starts", START_S, lambda: self.status().state == "ready" or None)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> Status:
         """As ``atoll status --json``."""
-        return self.admin.get("/1/status")
+        return read_status(self.admin)
 
     def serve(self, name: str, file: str, *options: str) -> None:
         """Publish one of ``MODELS``, and wait until it is ready.
@@ -70,16 +73,22 @@ class TrialSite(DemoSite):
         """
         self.atoll("model", "push", str(MODELS / file), "--name", name, "--no-check", "--no-wait", *options)
 
-        def settled() -> dict[str, Any] | None:
-            return found if (found := self.model(name)).get("state") in ("ready", "refused") else None
+        def settled() -> LocalModel | None:
+            found = self._find_model(name)
+            return found if found and found.state in ("ready", "refused") else None
 
         model, _ = until("the model loads", LOAD_S, settled)
-        if model["state"] == "refused":
-            raise UsageError("the model is refused", why=model["reason"])
+        if model.state == "refused":
+            raise UsageError("the model is refused", why=model.reason)
 
-    def model(self, name: str) -> dict[str, Any]:
-        """Return a model's row of the status; empty if there is none yet."""
-        return next((model for model in self.status()["models"] if model["name"] == name), {})
+    def model(self, name: str) -> LocalModel:
+        """Return a served model's row of the status."""
+        found = self._find_model(name)
+        assert found is not None, "it is served"
+        return found
+
+    def _find_model(self, name: str) -> LocalModel | None:
+        return next((model for model in self.status().models if model.name == name), None)
 
     def ask(self, path: str, request: Any = None) -> Any:
         """Send a request as an application does.

@@ -5,6 +5,7 @@ import math
 import pytest
 
 from agent.cli.doctor.gpu.steps import device_finding, logprob_difference, output_difference
+from agent.wire.answers.models import LocalModel
 
 
 def token(text: str, **alternatives: float) -> dict:
@@ -38,4 +39,4 @@ def test_texts_may_part_only_where_two_tokens_are_nearly_tied(found: list, diffe
 
 @pytest.mark.parametrize("device", ["gpu", "gpu and cpu", "cpu fallback", "cpu"])
 def test_only_a_model_that_is_wholly_on_the_gpu_passes(device: str) -> None:
-    assert device_finding({"device": device, "fallback": "", "providers": ["any"]}).ok == (device == "gpu")
+    assert device_finding(LocalModel(device=device, fallback="", providers=["any"])).ok == (device == "gpu")
