@@ -336,17 +336,6 @@ class Packed(TypedDict):
     packed: str
 
 
-class UsageClosed(TypedDict):
-    """How far a site that is being retired has got with its last usage."""
-
-    is_busy: bool
-    """Requests of applications are still under way."""
-    is_handed_over: bool
-    """Other sites have its usage, and the coordinators its counts of quotas."""
-    keeps_answering: bool
-    """Callers without an entry in the catalog have lately used its own models, which they may go on doing."""
-
-
 def has_type(value: object, kind: Any) -> bool:
     """Whether decoded JSON has one of these types. It may have further keys, which a later release has added."""
     if is_declared(kind) or is_typeddict(kind):

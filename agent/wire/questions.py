@@ -20,6 +20,7 @@ from agent.wire.answers.setting_origins import SettingOrigins
 from agent.wire.answers.status import Certificate, Status
 from agent.wire.answers.streams import CountPage, LatestEvents, SiteStreams
 from agent.wire.answers.trust import CreatedToken
+from agent.wire.answers.usage import UsageClosed
 from agent.wire.capability_levels import Capability
 
 Arguments = TypeVar("Arguments", bound=Mapping[str, Any])
@@ -117,9 +118,7 @@ VERDICTS = Question("verdicts", types.Nothing, types.Json, "members", "itemized"
 # Usage; ``agent.wire.usage_records`` has the records.
 USAGE_LEDGERS = Question("usage-ledgers", types.Packed, types.Packed, "members", "itemized", Capability.APPLICATIONS)
 USAGE_SUMS = Question("usage-sums", types.Packed, types.Packed, "members", "itemized", Capability.APPLICATIONS)
-CLOSE_USAGE = Question(
-    "close-usage", types.Nothing, types.UsageClosed, "admins", "open to members", Capability.APPLICATIONS
-)
+CLOSE_USAGE = Question("close-usage", types.Nothing, UsageClosed, "admins", "open to members", Capability.APPLICATIONS)
 
 # Jobs
 CODE_WAITING = Question("code-waiting", types.Nothing, types.WaitingCode, "members", "no data", _SINCE_0_2)

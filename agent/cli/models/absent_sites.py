@@ -8,11 +8,12 @@ from agent.cli.shared.catalog_document_submission import check_can_publish
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note
+from agent.cli.shared.site_queries import list_members
 from agent.logic.catalog.rollout import at_once
 from agent.logic.identity.publisher_scope import place_beyond
 from agent.logic.identity.publishers import may_use_model
 from agent.wire.answers.catalog import NextStamp
-from agent.wire.answers.members import MemberRow, Members
+from agent.wire.answers.members import MemberRow
 from agent.wire.answers.rollouts import RolloutList
 from agent.wire.catalog_documents import Body, Deployment
 
@@ -70,4 +71,4 @@ def list_absent_sites(client: AdminClient, deployment: Deployment) -> list[str]:
 
 
 def _list_absent(client: AdminClient) -> list[MemberRow]:
-    return [member for member in Members.read(client.get("/1/members")).members if member.status not in HEARD]
+    return [member for member in list_members(client) if member.status not in HEARD]

@@ -39,6 +39,7 @@ from agent.cli.shared.confirmation import confirmation_of
 from agent.cli.shared.model_queries import list_all_versions
 from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.reporting import note, reporting_to
+from agent.cli.shared.site_queries import read_status
 from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
 from agent.drivers.system.feature_registry import load_part
@@ -52,7 +53,6 @@ from agent.logic.catalog.rollout_metrics import METRICS
 from agent.logic.catalog.settings_documents import SETTINGS, with_attempt, with_waiver
 from agent.logic.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
 from agent.wire.answers.catalog import DocumentHistory, DocumentRow, Documents, NextStamp
-from agent.wire.answers.status import Status
 from agent.wire.catalog_documents import (
     ATTEMPT_BITS,
     BY_METRIC,
@@ -506,7 +506,7 @@ def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: d
                 )
             else:
                 now_ms = now_ms or NextStamp.read(client.get("/1/stamp")).wall_ms
-                here = here or bytes.fromhex(Status.read(client.get("/1/status")).site)
+                here = here or bytes.fromhex(read_status(client).site)
                 found[key] = replace(body, published_ms=now_ms, origin=here)
     return found
 

@@ -29,12 +29,12 @@ from agent.cli.shared.catalog_document_submission import check_can_publish, find
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size
 from agent.cli.shared.reporting import Reporter, note, reporting_to
+from agent.cli.shared.site_queries import list_members
 from agent.drivers.system.state_files import replace_file
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.catalog.rollout import is_rollout
 from agent.logic.identity.publisher_scope import check_model, check_place, check_upstream
 from agent.wire.answers.catalog import SubmittedDocument
-from agent.wire.answers.members import Members
 from agent.wire.answers.publishing import DeploymentPlan, TrialResult
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import ONNX, UPSTREAM
@@ -372,7 +372,7 @@ def _warn_of_absent_sites(
     residency = ", ".join(version.residency)
     present = set(expected)
     absent = [name for name in deployment.sites if name not in present]
-    rows = Members.read(client.get("/1/members")).members if absent else []
+    rows = list_members(client) if absent else []
     members = {name: row for row in rows for name in (row.name, *row.aliases)}
     absent = [name for name in absent if name not in members or members[name].name not in present]
     if len(absent) > ROWS_MAX:

@@ -13,6 +13,7 @@ from agent.cli.models.rollout import continue_rollouts
 from agent.cli.shared.catalog_document_submission import find_body, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.model_queries import list_versions
+from agent.cli.shared.site_queries import read_status
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest
@@ -21,7 +22,6 @@ from agent.logic.identity.publisher_scope import place_beyond, within_place
 from agent.wire.answers.catalog import NextStamp
 from agent.wire.answers.models import ListedVersion
 from agent.wire.answers.publishing import PresentDeployment
-from agent.wire.answers.status import Status
 from agent.wire.catalog_documents import IDLE_S_MIN, WAIT_S_MAX, Body, Deployment, ModelVersion
 from agent.wire.documents.file_tables import golden_question
 from agent.wire.documents.kinds import key_of
@@ -68,7 +68,7 @@ class PushPlan:
             raise content_differs(options.name, number, [row.version for row in rows])
         self.is_known = known is not None
         """Whether the same bytes are published under this version."""
-        self._here = Status.read(client.get("/1/status"))
+        self._here = read_status(client)
         self._placed = PresentDeployment.read(client.get("/1/publishing", model=options.name))
         self._old_version = find_body(client, ModelVersion, "model", f"{options.name}:{number}")
         self._old_deployment = find_body(client, Deployment, "deployment", options.name)
@@ -173,7 +173,7 @@ def has_other_bytes(client: AdminClient, options: PushOptions, blobs: Sequence[D
 def draft_documents(client: AdminClient, options: PushOptions, kind: ModelKind) -> tuple[ModelVersion, Deployment]:
     """Return documents that select the same sites as those of the push, before its files are known."""
     placed = PresentDeployment.read(client.get("/1/publishing", model=options.name))
-    deployment = wanted_deployment(options, placed, Status.read(client.get("/1/status")).name, kind, "0")
+    deployment = wanted_deployment(options, placed, read_status(client).name, kind, "0")
     residency = tuple(placed.residency) if options.residency is None else options.residency
     return ModelVersion(options.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency), deployment
 

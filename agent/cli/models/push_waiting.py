@@ -14,10 +14,10 @@ from agent.cli.shared.download_progress import PushProgress
 from agent.cli.shared.model_queries import list_versions
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, span
 from agent.cli.shared.reporting import note
+from agent.cli.shared.site_queries import list_members
 from agent.foundation.errors import AtollError, NotFound
 from agent.logic.catalog.deployment_site_matching import LACKS_PACKAGES
 from agent.logic.catalog.immutable_versions import content_differs
-from agent.wire.answers.members import Members
 from agent.wire.answers.models import ListedVersion, ModelAtSite
 from agent.wire.answers.publishing import RefusalReason
 from agent.wire.catalog_documents import Deployment, ModelVersion
@@ -119,7 +119,7 @@ class Served:
 
 def read_site_ids(client: AdminClient) -> dict[str, str]:
     """Return the id of each site, by its name."""
-    return {row.name: row.site for row in Members.read(client.get("/1/members")).members}
+    return {row.name: row.site for row in list_members(client)}
 
 
 def _present_names(client: AdminClient, site_ids: dict[str, str]) -> tuple[str, ...]:
@@ -194,7 +194,7 @@ def _ask_reason(client: AdminClient, place: ModelAtSite, model: str) -> str | No
 
 
 def _without_lost_sites(client: AdminClient, expected: tuple[str, ...]) -> tuple[str, ...]:
-    members = Members.read(client.get("/1/members")).members
+    members = list_members(client)
     lost = {member.name for member in members if member.status in ("dead", "left")}.intersection(expected)
     if not lost or len(lost) == len(expected):
         return expected
@@ -203,7 +203,7 @@ def _without_lost_sites(client: AdminClient, expected: tuple[str, ...]) -> tuple
 
 
 def _warn_if_all_drained(client: AdminClient, named: str, ready: Sequence[str]) -> None:
-    members = Members.read(client.get("/1/members")).members if ready else []
+    members = list_members(client) if ready else []
     if ready and {member.name for member in members if member.status == "draining"}.issuperset(ready):
         names = abridged([*map(clean, ready)], NAMES_SHOWN_MAX)
         note(f"atoll: WARNING: only drained sites have {named} ({names}); other sites use it after `atoll undrain`")

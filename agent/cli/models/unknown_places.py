@@ -6,8 +6,8 @@ from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged
 from agent.cli.shared.reporting import note
+from agent.cli.shared.site_queries import list_members
 from agent.logic.catalog.deployment_site_matching import list_unknown_places
-from agent.wire.answers.members import Members
 from agent.wire.catalog_documents import Body, Deployment
 
 
@@ -16,7 +16,7 @@ def warn_of_unknown_places(client: AdminClient, bodies: Iterable[Body]) -> None:
     placed = [
         body for body in bodies if isinstance(body, Deployment) and body.is_active and (body.sites or body.regions)
     ]
-    members = Members.read(client.get("/1/members")).members if placed else []
+    members = list_members(client) if placed else []
     sites = {name for member in members for name in (member.name, *member.aliases)}
     regions = {member.region for member in members}
     for deployment in placed:

@@ -6,7 +6,6 @@ import os
 import sys
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any
 
 from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
@@ -15,9 +14,11 @@ from agent.cli.shared.context_choice import chosen_context
 from agent.cli.shared.output import abridged, print_json, print_table
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.json_object import JsonObject
 from agent.logic.serving.cluster_wide_application_tokens import require_active
 from agent.logic.serving.token_authentication import EVERY_MODEL, SECRET_BYTES, check_scopes, mint
 from agent.logic.serving.token_store import RESERVED
+from agent.wire.answers.application_tokens import ChangedToken, NewToken, TokenList, TokenSites
 from agent.wire.catalog_documents import Scope
 from agent.wire.documents.application import APPLICATION, TOKEN, ApplicationEntry, EntryToken, token_id
 
@@ -25,6 +26,18 @@ NAMES_SHOWN_MAX = 8
 WRONG_USAGE = 2
 """The exit code for any missing argument."""
 _UNCONFIRMED = "the gateway has not confirmed it yet (check with atoll status)"
+
+
+class FleetToken(JsonObject):
+    """A new token for all sites, as ``--json`` prints it."""
+
+    token: str
+    id: str
+    name: str
+    scopes: list[str]
+    is_fleet: bool
+    expires_at: float | None
+    is_in_force: bool
 
 
 def create(args: argparse.Namespace) -> int:
@@ -46,18 +59,12 @@ def create(args: argparse.Namespace) -> int:
             )
             return WRONG_USAGE
         args.scopes = [EVERY_MODEL]
-    answer = (
-        _create_for_fleet(args)
-        if args.fleet
-        else admin_client(args).post(
-            "/1/applications/tokens", {"name": args.name, "scopes": args.scopes, "life_s": args.expires}
-        )
-    )
+    answer = _create_for_fleet(args) if args.fleet else _create_here(args)
     if args.json:
         print_json(answer)
         return 0
-    print(answer["token"])
-    if not answer["is_in_force"]:
+    print(answer.token)
+    if not answer.is_in_force:
         print(f"note: {_UNCONFIRMED}", file=sys.stderr)
     if sys.stdout.isatty():
         print(
@@ -71,7 +78,7 @@ def create(args: argparse.Namespace) -> int:
 
 def list_tokens(args: argparse.Namespace) -> int:
     """Print every token, without its secret."""
-    answer = admin_client(args).get("/1/applications/tokens")
+    answer = read_tokens(admin_client(args))
     if args.json:
         print_json(answer)
         return 0
@@ -79,16 +86,16 @@ def list_tokens(args: argparse.Namespace) -> int:
         ("application", "valid at", "state", "scopes", "created", "expires", "revoked", "id"),
         [
             (
-                row["name"],
-                "every site" if row["is_fleet"] else "this site",
-                row["state"],
-                row["scopes"],
-                _day(row["created_at"]),
-                _day(row["expires_at"]),
-                _day(row["revoked_at"]),
-                row.get("id"),
+                row.name,
+                "every site" if row.is_fleet else "this site",
+                row.state,
+                row.scopes,
+                _day(row.created_at),
+                _day(row.expires_at),
+                _day(row.revoked_at),
+                row.id,
             )
-            for row in answer["tokens"]
+            for row in answer.tokens
         ],
         nothing="There is no token; `atoll app token create NAME --scope infer:MODEL` creates one.",
     )
@@ -99,11 +106,11 @@ def revoke(args: argparse.Namespace) -> int:
     """Refuse a token from the next request on."""
     if args.fleet or (args.id and args.id not in list_own_ids(admin_client(args), args.name)):
         return _revoke_for_fleet(args)
-    answer = admin_client(args).post("/1/applications/revoke", {"name": args.name})
-    if warning := answer.get("warning"):
+    answer = ChangedToken.read(admin_client(args).post("/1/applications/revoke", {"name": args.name}))
+    if warning := answer.warning:
         print(f"atoll: WARNING: {warning}", file=sys.stderr)
-    rows = admin_client(args).get("/1/applications/tokens")["tokens"]
-    has_others = any(row["name"] == args.name and row["is_fleet"] and row["state"] == "valid" for row in rows)
+    rows = read_tokens(admin_client(args)).tokens
+    has_others = any(row.name == args.name and row.is_fleet and row.state == "valid" for row in rows)
     if has_others:
         print(
             f"atoll: WARNING: {args.name} still has a valid token for the cluster; --fleet revokes that",
@@ -111,7 +118,7 @@ def revoke(args: argparse.Namespace) -> int:
         )
     if args.json:
         print_json(answer)
-    elif answer["is_in_force"]:
+    elif answer.is_in_force:
         which = " with this site's token" if has_others else ""
         print(f"revoked: the next request of {args.name}{which} is refused")
     else:
@@ -119,7 +126,12 @@ def revoke(args: argparse.Namespace) -> int:
     return 0
 
 
-def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
+def _create_here(args: argparse.Namespace) -> NewToken:
+    wanted = {"name": args.name, "scopes": args.scopes, "life_s": args.expires}
+    return NewToken.read(admin_client(args).post("/1/applications/tokens", wanted))
+
+
+def _create_for_fleet(args: argparse.Namespace) -> FleetToken:
     """Make a token for all sites: the catalog gets its hash, and the secret is only printed."""
     signer, client = load_signer(args), admin_client(args)
     present = find_body(client, Scope, "scope", args.name)
@@ -140,20 +152,26 @@ def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
     body: Scope | EntryToken = Scope("scope", args.name, (digest,), scopes, expires_at_s, args.jurisdictions)
     if entry is not None:
         body = EntryToken(TOKEN, token_id(digest), args.name, digest, scopes, expires_at_s, args.jurisdictions)
-        sites = client.get("/1/applications/sites")
-        for kind, what in (("older", "refuse this token"), ("absent", "refuse this token until they are back")):
-            if sites[kind]:
-                print(f"note: {kind} sites {what}: {abridged(sites[kind], NAMES_SHOWN_MAX)}", file=sys.stderr)
+        _note_refusing_sites(client)
     (result,) = submit_bodies(client, signer, [body])
-    return {
-        "token": token,
-        "id": token_id(digest),
-        "name": args.name,
-        "scopes": list(body.scopes),
-        "is_fleet": True,
-        "expires_at": float(expires_at_s) or None,
-        "is_in_force": result.is_in_force,
-    }
+    return FleetToken(
+        token=token,
+        id=token_id(digest),
+        name=args.name,
+        scopes=list(body.scopes),
+        is_fleet=True,
+        expires_at=float(expires_at_s) or None,
+        is_in_force=result.is_in_force,
+    )
+
+
+def _note_refusing_sites(client: AdminClient) -> None:
+    sites = TokenSites.read(client.get("/1/applications/sites"))
+    if sites.older:
+        print(f"note: older sites refuse this token: {abridged(sites.older, NAMES_SHOWN_MAX)}", file=sys.stderr)
+    if sites.absent:
+        names = abridged(sites.absent, NAMES_SHOWN_MAX)
+        print(f"note: absent sites refuse this token until they are back: {names}", file=sys.stderr)
 
 
 def _revoke_for_fleet(args: argparse.Namespace) -> int:
@@ -177,6 +195,11 @@ def _revoke_for_fleet(args: argparse.Namespace) -> int:
     return 0
 
 
+def read_tokens(client: AdminClient) -> TokenList:
+    """Return the site's own tokens, and those for all sites."""
+    return TokenList.read(client.get("/1/applications/tokens"))
+
+
 def find_fleet_tokens(client: AdminClient, name: str) -> list[Scope | EntryToken]:
     """Return the documents with an application's tokens, revoked ones too."""
     found: list[Scope | EntryToken] = [*find_bodies(client, Scope, "scope", name)]
@@ -186,8 +209,8 @@ def find_fleet_tokens(client: AdminClient, name: str) -> list[Scope | EntryToken
 
 def list_own_ids(client: AdminClient, name: str) -> list[str]:
     """Return the ids of an application's tokens that only this site knows."""
-    rows = client.get("/1/applications/tokens")["tokens"]
-    return [row["id"] for row in rows if row["name"] == name and not row["is_fleet"]]
+    rows = read_tokens(client).tokens
+    return [row.id for row in rows if row.name == name and not row.is_fleet]
 
 
 def _list_ids(document: Scope | EntryToken) -> list[str]:

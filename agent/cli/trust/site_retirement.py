@@ -213,13 +213,13 @@ def _wait_for_usage(args: argparse.Namespace, name: str) -> list[str]:
         except AtollError:
             pass
         else:
-            callers = [CALLERS_LEFT] if closed["keeps_answering"] else []
-            if closed["is_busy"]:
+            callers = [CALLERS_LEFT] if closed.keeps_answering else []
+            if closed.is_busy:
                 until = min(monotonic_s(), busy_until) + HAND_OVER_S
                 if not has_told:
                     print(f"waiting for the last requests of applications at {clean(name)}", file=sys.stderr)
                     has_told = True
-            elif closed["is_handed_over"]:
+            elif closed.is_handed_over:
                 return callers
         time.sleep(ASK_AGAIN_S)
     return [USAGE_LEFT, *callers]

@@ -7,12 +7,11 @@ from dataclasses import replace
 from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, print_table
-from agent.cli.trust.application_tokens import find_fleet_tokens, list_own_ids
+from agent.cli.trust.application_tokens import find_fleet_tokens, list_own_ids, read_tokens
 from agent.foundation.errors import NotFound
 from agent.foundation.json_object import JsonObject
 from agent.logic.catalog.document_lifetime import withdrawn
 from agent.logic.catalog.toml_format import table_of
-from agent.wire.answers.application_tokens import TokenList
 from agent.wire.documents.application import APPLICATION, ApplicationEntry
 
 
@@ -29,7 +28,7 @@ def list_applications(args: argparse.Namespace) -> int:
     """Print the applications that have an entry or a token, so that a misspelt name stands out."""
     client = admin_client(args)
     entries = {entry.name: entry for entry in find_bodies(client, ApplicationEntry, APPLICATION)}
-    tokens = TokenList.read(client.get("/1/applications/tokens")).tokens
+    tokens = read_tokens(client).tokens
     counts = Counter(token.name for token in tokens if token.state in ("valid", "elsewhere", "suspended"))
     rows = [
         ApplicationRow(

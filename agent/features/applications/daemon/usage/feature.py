@@ -31,7 +31,8 @@ from agent.foundation.errors import Busy, StoreFault
 from agent.foundation.ids import SiteId
 from agent.logic.site.entries_in_force import list_entries
 from agent.logic.training.origin_policy import OPERATOR
-from agent.wire.question_types import Packed, UsageClosed
+from agent.wire.answers.usage import UsageClosed
+from agent.wire.question_types import Packed
 from agent.wire.questions import CLOSE_USAGE, USAGE_LEDGERS, USAGE_SUMS
 
 VIEWS: Final = [View("usage", "Usage", "usage.js", "viewer", position=22, group="Serve")]
@@ -95,7 +96,7 @@ async def wire_usage(core: Core) -> UsageFeature:
             with suppress(TimeoutError, StoreFault, Busy):
                 async with asyncio.timeout(HAND_OVER_S):
                     is_handed_over = await copies.hand_over() and not counted.has_unreported_quotas
-        return {"is_busy": is_busy, "is_handed_over": is_handed_over, "keeps_answering": gateway.has_other_callers()}
+        return UsageClosed(is_busy=is_busy, is_handed_over=is_handed_over, keeps_answering=gateway.has_other_callers())
 
     async def close() -> None:
         with suppress(TimeoutError, StoreFault, Busy):
