@@ -22,6 +22,7 @@ from types import MappingProxyType
 from typing import Annotated, Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from agent.foundation.errors import ConfigError
+from agent.foundation.frozen_struct import Struct
 from agent.foundation.toml_line_numbers import line_of, positions
 
 T = TypeVar("T")
@@ -71,8 +72,7 @@ class Between:
         return f"is {value}; it must be from {self.low:g} to {self.high:g}"
 
 
-@dataclass(frozen=True, slots=True)
-class LengthLimit:
+class LengthLimit(Struct):
     """A text, a list or a set of named tables that is no longer than ``most``."""
 
     most: int
@@ -86,8 +86,7 @@ class LengthLimit:
         return f"has {len(value)} {parts}; at most {self.most} are allowed"
 
 
-@dataclass(frozen=True, slots=True)
-class Matches:
+class Matches(Struct):
     """Text of the form ``pattern``; ``told`` explains it to a person ("it must be ...")."""
 
     pattern: re.Pattern[str]
@@ -100,8 +99,7 @@ class Matches:
         return f"is {value!r}; {self.told}"
 
 
-@dataclass(frozen=True, slots=True)
-class Each:
+class Each(Struct):
     """Every element of a list keeps ``rule``."""
 
     rule: Rule
@@ -116,15 +114,13 @@ class Each:
         return None
 
 
-@dataclass(frozen=True, slots=True)
-class Keys:
+class Keys(Struct):
     """Every free name of a ``Mapping`` of tables keeps ``rule``."""
 
     rule: Rule
 
 
-@dataclass(frozen=True, slots=True)
-class DeclaredKey:
+class DeclaredKey(Struct):
     """One declared key of a table."""
 
     kind: Any
