@@ -13,6 +13,7 @@ Run: python benchmarks/mesh_site.py CONFIG     (benchmarks/bench_mesh.py does)
 """
 
 import asyncio
+import contextlib
 import os
 import sys
 
@@ -22,6 +23,7 @@ with memory_tuning.importing():
     memory_tuning.import_aiohttp_without_authorities()
     import agent.daemon.run as daemon
     from agent.cli.main import main as atoll
+    from agent.cli.site import lifecycle
     from agent.daemon.core.feature_interface import Core
     from agent.daemon.core.state_machine_driver import Driver
     from agent.daemon.models import feature as models
@@ -104,6 +106,7 @@ def main() -> int:
         inference.listen(core.driver)
         await become_ready(core, inference)
 
+    vars(lifecycle)["_start_children"] = contextlib.nullcontext
     vars(models)["GatewayProcess"] = NoChildren
     vars(daemon)["_become_ready"] = listen_first
     return atoll(["run", "--config", sys.argv[1]])

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import os
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -62,7 +61,6 @@ def main(stored: StoredDocuments, config: Path | None = None) -> int:
     settings = stored.layers.settings
     logging.basicConfig(level=settings.log.level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     harmless_exceptions.ignore_answers_at_shutdown()
-    os.umask(0o077)
     memory_tuning.limit_heap()
     tls.use_small_buffers()
     sys.setswitchinterval(SWITCH_INTERVAL_S)

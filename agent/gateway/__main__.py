@@ -7,6 +7,7 @@ import logging
 import os
 import socket
 import sys
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -14,12 +15,18 @@ from random import Random
 import uvloop
 
 import agent
+from agent.drivers.system import memory_tuning
+
+if __name__ == "__main__":  # see ``memory_tuning``
+    gc.disable()
+    memory_tuning.import_aiohttp_without_authorities()
+
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.network.private_socket import listen_privately
 from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
 from agent.drivers.processes.process_channel import Channel
-from agent.drivers.system import keystore, memory_tuning
+from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.garbage_collection import keep_collecting_garbage
@@ -76,7 +83,7 @@ async def _run(descriptor: int) -> int:
                 settings = _first_message(frame[0])
                 if settings.recent_log:
                     ending.callback(keep_recent(Path(settings.recent_log), "gateway"))
-                await serve(channel, settings)
+                await serve(channel, settings, frame[1])
         except (AtollError, OSError) as error:
             _log.error("%s", error)
             return 1
@@ -90,13 +97,17 @@ def _first_message(data: bytes) -> GatewaySettings:
     return message
 
 
-async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C901, PLR0915 - connects all parts in one place
+async def serve(channel: Channel, settings: GatewaySettings, kept: Sequence[int]) -> None:  # noqa: C901, PLR0915 - connects all parts in one place
     """Serve until the control process ends, or until it stops the site and every request is answered.
+
+    ``kept``: the listening sockets that the settings name, that of HTTP first.
 
     Raises:
         ConfigError: the identity folder is damaged.
         OSError: an address cannot be bound.
     """
+    sockets = (socket.socket(fileno=descriptor) for descriptor in kept)
+    kept_http, kept_grpc = (None if named is None else next(sockets) for named in (settings.http_fd, settings.grpc_fd))
     keys = keystore.load(Path(settings.identity_dir))
     state = _new_state(settings, keys.identity.claims.name)
     authorizer = Authorizer(state)
@@ -163,7 +174,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         context=None if certificate is None else certificate.context,
         shutdown=state.shutdown,
     )
-    http = await listen(settings.http_port, routes[Ports.APPLICATIONS], listening=_inherited(settings.http_fd))
+    http = await listen(settings.http_port, routes[Ports.APPLICATIONS], listening=kept_http)
     state.shutdown.leave_connections.append(http.leave_connections)
     metrics = grpc = None
     if settings.metrics_port is not None:
@@ -181,9 +192,8 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     control.on_adopt, control.on_relay = data.adopt, relaying.start
     if settings.grpc_port is not None:
         grpc = GrpcServer(state, authorizer, inference, server_metadata, repository)
-        kept = _inherited(settings.grpc_fd)
-        await grpc.open(settings.http_host, settings.grpc_port, certificate, kept)
-        if kept is not None:
+        await grpc.open(settings.http_host, settings.grpc_port, certificate, kept_grpc)
+        if kept_grpc is not None:
             state.shutdown.leave_connections.append(grpc.leave_connections)
     calls = listen_privately(Path(settings.calls_socket)) if settings.calls_socket else None
     await control.say_ready(http.port, data.port, *(0 if server is None else server.port for server in (grpc, metrics)))
@@ -246,10 +256,6 @@ async def _start_when_settled(state: SiteState, within_s: float, listener: Liste
     await listener.start()
 
 
-def _inherited(descriptor: int | None) -> socket.socket | None:
-    return None if descriptor is None else socket.socket(fileno=descriptor)
-
-
 def _new_state(settings: GatewaySettings, site: str) -> SiteState:
     state = SiteState(settings.limits)
     if settings.rejoins:
@@ -271,7 +277,10 @@ def main() -> int:
     exit_with_parent()
     raise_open_files()
     memory_tuning.keep_free(KEPT_FREE_BYTES)
+    gc.collect()  # the garbage of the imports
+    gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
+    gc.enable()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     logging.basicConfig(level=logging.INFO, format="gateway: %(levelname)s: %(message)s")
     harmless_exceptions.ignore_answers_at_shutdown()

@@ -39,12 +39,12 @@ class GatewaySettings(Struct):
     http_certificate: str = ""
     http_key: str = ""
     http_fd: int | None = None
-    """The inherited socket at ``http_port``, which is open already."""
+    """The control process's socket at ``http_port``, if that is open already. It comes with the first message."""
     grpc_port: int | None = None
     grpc_fd: int | None = None
-    """The inherited socket at ``grpc_port``."""
+    """The same for ``grpc_port``."""
     waits_for_models: bool = True
-    """Whether clients at the inherited sockets, who may be there since a restart, wait until the models are loaded."""
+    """Whether clients at these sockets, who may be there since a restart, wait until the models are loaded."""
     rejoins: bool = False
     """Whether the site has restarted, so that requests without a server should wait a little for the other sites."""
     metrics_port: int | None = None

@@ -1,7 +1,9 @@
 """Commands that control the agent: run, renew, drain, leave and stop."""
 
 import argparse
+import os
 import sys
+from contextlib import AbstractContextManager
 
 from agent import __version__
 from agent.cli.shared.config_lookup import admin_client, config_path, own_config
@@ -30,10 +32,11 @@ def run(args: argparse.Namespace) -> int:
     listen = stored.layers.settings.listen
     privileged_ports.keep_from_children(listen.data_port, listen.http_port, listen.grpc_port, listen.metrics_port)
     try:
-        with memory_tuning.importing():
-            memory_tuning.import_aiohttp_without_authorities()
-            from agent.daemon.run import main as run_agent  # noqa: PLC0415 - the whole agent
-        code = run_agent(stored, own_config(args))
+        with _start_children():
+            with memory_tuning.importing():
+                memory_tuning.import_aiohttp_without_authorities()
+                from agent.daemon.run import main as run_agent  # noqa: PLC0415 - the whole agent
+            code = run_agent(stored, own_config(args))
     except Exception as error:
         keep_failure(found, explained(error))
         raise
@@ -42,6 +45,16 @@ def run(args: argparse.Namespace) -> int:
     if code == 0:
         forget_failure(found)
     return code
+
+
+def _start_children() -> AbstractContextManager[None]:
+    """Start the processes that every site has, so that they import their code while this one does."""
+    from agent.drivers.processes.child_process import bare_environment  # noqa: PLC0415 - only for ``run``
+    from agent.drivers.processes.early_start import started_early  # noqa: PLC0415 - the same
+    from agent.wire.model_kinds import ONNX  # noqa: PLC0415 - the same
+
+    os.umask(0o077)  # they inherit it
+    return started_early(("agent.gateway", ONNX.worker), bare_environment())
 
 
 def renew(args: argparse.Namespace) -> int:

@@ -9,17 +9,19 @@ import contextlib
 import logging
 import os
 import signal
+import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from types import MappingProxyType
 
 from agent.drivers.processes.blocking_channel import pair
+from agent.drivers.processes.early_start import EarlyProcess, describe_child, take_over
 from agent.drivers.processes.hang_detection import hang_of
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
-from agent.drivers.system.python_command import code_path, module_command
+from agent.drivers.system.python_command import code_path
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import AtollError
 from agent.foundation.frozen_struct import Struct
@@ -50,6 +52,8 @@ KEPT_VARIABLES = (
 """Variables that a child inherits; no secrets and no settings of other programs."""
 
 _log = logging.getLogger("atoll.processes")
+
+_Started = asyncio.subprocess.Process | EarlyProcess
 
 
 def bare_environment() -> dict[str, str]:
@@ -92,7 +96,7 @@ class ChildProcess:
 
         ``settings``: the first message to each process. Nothing else is sent until ``callbacks.started``.
         ``log``: the file to which its output is appended; None: this process's own output.
-        ``descriptors``: open files that it inherits, under the same numbers.
+        ``descriptors``: open files that each process gets with that message.
         """
         self._descriptors = tuple(descriptors)
         self._log = log
@@ -101,7 +105,7 @@ class ChildProcess:
         self.state = "starting"
         self._module, self._settings, self._callbacks = module, settings, callbacks
         self._environment = dict(environment)
-        self._process: asyncio.subprocess.Process | None = None
+        self._process: _Started | None = None
         self._channel: Channel | None = None
         self._is_stopping = self._skips_backoff = self._is_pinged = False
         self._liveness, self._hang = Liveness(), ""
@@ -165,31 +169,29 @@ class ChildProcess:
     def _is_ended(self) -> bool:
         return self._is_stopping  # ``stop`` may have been called during an await
 
-    async def _run_once(self) -> str:
+    async def _start(self) -> tuple[_Started, socket.socket]:
+        """Return a new process, and this end of its channel."""
+        environment = bare_environment() | self._environment
+        if self._log is None and (early := take_over(self._module, environment)) is not None:
+            return early, early.channel
         ours, theirs = pair()
         try:
-            with nullcontext() if self._log is None else self._log.open("ab") as output:
-                process = await asyncio.create_subprocess_exec(
-                    *module_command(self._module, "--channel-fd", str(theirs.fileno())),
-                    pass_fds=(theirs.fileno(), *self._descriptors),
-                    cwd="/",
-                    env=bare_environment() | self._environment,
-                    stdin=asyncio.subprocess.DEVNULL,
-                    stdout=output,
-                    stderr=output,
-                    process_group=0,
-                )
-        except OSError as error:
-            ours.close()
-            return f"cannot be started: {error}"
+            with theirs, nullcontext() if self._log is None else self._log.open("ab") as output:
+                options = describe_child(self._module, theirs, environment)
+                command = options.pop("args")
+                return await asyncio.create_subprocess_exec(*command, stdout=output, stderr=output, **options), ours
         except BaseException:
             ours.close()
             raise
-        finally:
-            theirs.close()
+
+    async def _run_once(self) -> str:
+        try:
+            process, connection = await self._start()
+        except OSError as error:
+            return f"cannot be started: {error}"
         self._process = process
-        self._channel = channel = Channel(ours)
-        self.post(self._settings)
+        self._channel = channel = Channel(connection)
+        self.post(self._settings, self._descriptors)
         if self._is_ended():
             await self._end(process)
         self.state, self._hang = "running", ""
@@ -220,7 +222,7 @@ class ChildProcess:
             code = await process.wait()
         return f"it hung: {self._hang}" if self._hang else _exit_reason(code)
 
-    async def _watch(self, process: asyncio.subprocess.Process) -> None:
+    async def _watch(self, process: _Started) -> None:
         """Kill the process if it hangs."""
         if not self._callbacks.ping:
             return
@@ -284,7 +286,7 @@ class ChildProcess:
         if process is not None and process.returncode is None:
             await self._end(process)
 
-    async def _end(self, process: asyncio.subprocess.Process) -> None:
+    async def _end(self, process: _Started) -> None:
         with contextlib.suppress(ProcessLookupError):
             process.send_signal(signal.SIGTERM)
         try:

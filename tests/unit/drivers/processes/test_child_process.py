@@ -12,6 +12,7 @@ import pytest
 
 from agent.drivers.processes import child_process as child_module
 from agent.drivers.processes.child_process import Callbacks, ChildProcess, bare_environment
+from agent.drivers.processes.early_start import started_early
 from agent.foundation.backoff import Backoff
 from agent.foundation.hang_criteria import STOPPED
 
@@ -191,3 +192,28 @@ def test_a_child_inherits_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_children_number_gpus_as_nvidia_smi_does(monkeypatch):
     monkeypatch.delenv("CUDA_DEVICE_ORDER", raising=False)
     assert bare_environment()["CUDA_DEVICE_ORDER"] == "PCI_BUS_ID"
+
+
+@pytest.mark.parametrize("more", [{}, {"CUDA_VISIBLE_DEVICES": "1"}])
+async def test_an_early_process_is_taken_over_only_if_it_has_the_right_environment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, more: dict[str, str]
+) -> None:
+    (tmp_path / "a_child.py").write_text(ECHO)
+    environment = {**bare_environment(), "PYTHONPATH": f"{tmp_path}:{Path.cwd()}", **more}
+    before = set(psutil.Process().children())
+    with started_early(["a_child"], environment):
+        (early,) = set(psutil.Process().children()) - before
+        kept = Kept(tmp_path, ECHO, monkeypatch)
+        assert (await kept.up() == early.pid) == early.is_running() == (not more)
+        kept.child.kill()
+        assert await kept.gone.get() == "killed by SIGKILL"
+        await kept.up()
+        await kept.child.stop()
+        await kept.task
+
+
+def test_an_early_process_that_nobody_takes_over_is_ended() -> None:
+    before = set(psutil.Process().children())
+    with started_early(["agent.gateway"], bare_environment()):
+        (early,) = set(psutil.Process().children()) - before
+    assert not early.is_running()
