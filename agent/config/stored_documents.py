@@ -46,7 +46,12 @@ def read_layers(path: Path) -> Layers:
     Raises:
         ConfigError: as ``agent.config.read.load``.
     """
-    own, state = read_own(path), SettingsState()
+    return add_stored_documents(read_own(path))
+
+
+def add_stored_documents(own: OwnFile) -> Layers:
+    """Return the settings of a file with the stored documents, as far as this user can read those."""
+    state = SettingsState()
     with suppress(Corruption):  # the agent and ``atoll doctor`` report it
         state = read_state(own.settings)
     return protected(own, state.in_effect(), state)

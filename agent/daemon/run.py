@@ -3,15 +3,15 @@
 import asyncio
 import logging
 import sys
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from agent.config.stored_documents import StoredDocuments
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.audit.feature import wire_audit
 from agent.daemon.core.addresses import Addresses
+from agent.daemon.core.dormant_feature import keep_looking
 from agent.daemon.core.feature import wire_core
-from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.lifecycle import REQUESTS_S_MAX, Lifecycle
 from agent.daemon.core.restart import start_after_failure, start_again
 from agent.daemon.core.stored_settings import wire_stored_settings
@@ -26,6 +26,7 @@ from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.moves.feature import wire_moves
+from agent.daemon.optional_features import add_optional_features
 from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
 from agent.daemon.trust.feature import wire_trust
@@ -33,7 +34,6 @@ from agent.daemon.upgrades.feature import wire_upgrades
 from agent.daemon.witnesses.feature import wait_for_witnesses, wire_witnesses
 from agent.drivers.network import harmless_exceptions, tls
 from agent.drivers.system import memory_tuning
-from agent.drivers.system.feature_registry import load_all
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.logic.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.logic.upgrades.settings_state import packed_progress
@@ -44,12 +44,6 @@ SWITCH_INTERVAL_S = 0.0005
 """Longest time that a thread keeps the interpreter when another needs it (Python's default: 5 ms).
 The store's thread needs it for microseconds around each fsync, and a forwarded request waits for
 that."""
-
-Wire = Callable[[Core], Awaitable[Feature]]
-# Imported with this module, so that ``atoll doctor`` notices a feature that does not load.
-_EARLY_WIRINGS: list[Wire] = load_all(lambda manifest: manifest.early_daemon)
-_WIRINGS: list[Wire] = load_all(lambda manifest: manifest.daemon)
-_LATE_WIRINGS: list[Wire] = load_all(lambda manifest: manifest.late_daemon)
 
 
 def main(stored: StoredDocuments, config: Path | None = None) -> int:
@@ -119,12 +113,10 @@ async def _start(
     placer = models.inference.workers.placer
     hardware.sensors.judge_gpus_apart(core.hardware.gpus, placer.ledger.training, placer.take_heat)
     core.add(wire_storage(core, audit.log))
-    for wire in _EARLY_WIRINGS:
-        core.add(await wire(core))
+    await add_optional_features(core, lambda manifest: manifest.early_daemon)
     core.add(wire_moves(core, trust, audit.log))
     core.add(wire_stored_settings(core, stored))
-    for wire in _WIRINGS:
-        core.add(await wire(core))
+    await add_optional_features(core, lambda manifest: manifest.daemon)
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.
     core.driver.start()
@@ -135,13 +127,13 @@ async def _start(
     # These features show all others to the operator.
     core.add(wire_health(core, audit.log, models))
     core.add(wire_log_origins(core, models.inference))
-    for wire in _LATE_WIRINGS:
-        core.add(await wire(core))
+    await add_optional_features(core, lambda manifest: manifest.late_daemon)
     core.add(await wire_logins(core, trust, audit.log, models))
 
     admin_api = await AdminServer.start(settings.admin_socket, core.routes())
     lifecycle.close_later(admin_api.close)
     await core.start_tasks()
+    core.driver.spawn(keep_looking(core))
     core.driver.spawn(_become_ready(core, models.inference))
     return core, models.inference
 

@@ -51,7 +51,6 @@ from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import SiteEvent
 from agent.wire.mesh_calls import Introduction
 
-# Imported with this module, so that ``atoll doctor`` notices a feature that does not load.
 _MACHINES: list[type] = load_all(lambda manifest: manifest.machines)
 _SWIM_SETTINGS = {
     "auto": SwimSettings.auto,

@@ -114,6 +114,15 @@ class Training(NamedTuple):
     launchers: tuple[Launcher, ...] = ()
 
 
+class OnDemand(NamedTuple):
+    """A part of the control process that is imported and wired only when the site needs it."""
+
+    wire: Reference
+    """Takes the ``Core`` and returns a ``Feature``. It is not ``async``; see ``Feature.resume``."""
+    dormant: Reference
+    """A ``Dormant``, which says what wakes it (``agent.daemon.core.dormant_feature``)."""
+
+
 class Manifest(NamedTuple):
     """What a feature adds to the core."""
 
@@ -147,10 +156,10 @@ class Manifest(NamedTuple):
     set may collect."""
     request_counters: tuple[Reference, ...] = ()
     """Each makes a ``RequestCounter`` in the gateway."""
-    early_daemon: tuple[Reference, ...] = ()
+    early_daemon: tuple[Reference | OnDemand, ...] = ()
     """As ``daemon``, for what keeps data that a move of the site or a backup must know of. It runs before those."""
-    daemon: tuple[Reference, ...] = ()
+    daemon: tuple[Reference | OnDemand, ...] = ()
     """Each is an ``async`` function that takes the ``Core`` and returns a ``Feature``. It runs before the site starts
     its timers and child processes, and before it looks for other sites."""
-    late_daemon: tuple[Reference, ...] = ()
+    late_daemon: tuple[Reference | OnDemand, ...] = ()
     """The same for what shows other features to the operator. It runs after that, before the admin socket opens."""

@@ -257,10 +257,12 @@ def load(*, has_children: bool) -> None:
         import agent.cli.main  # noqa: PLC0415
         import agent.daemon.run  # noqa: PLC0415
         import tests.cpu_time  # noqa: F401, PLC0415
+        from agent.daemon.upgrades.import_check import import_features  # noqa: PLC0415
         from agent.drivers.hardware import profile_files  # noqa: PLC0415
         from agent.drivers.system import age_encryption, keystore  # noqa: PLC0415
         from agent.drivers.system.feature_registry import list_features  # noqa: PLC0415
 
+        import_features()
         modules = [*pkgutil.walk_packages(agent.cli.__path__, "agent.cli.")]
         for feature in list_features():
             modules += pkgutil.walk_packages([str(feature.folder / "cli")], feature.qualify("cli."))

@@ -27,6 +27,8 @@ PR_SET_THP_DISABLE = 41  # huge pages would round the figure up on some machines
 ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0)
 before = set(sys.modules)
 import agent.daemon.run
+from agent.daemon.upgrades.import_check import import_features
+import_features()
 modules = [name for name, module in sys.modules.items() if name not in before and vars(module).get("__file__")]
 import psutil
 memory = psutil.Process().memory_info()

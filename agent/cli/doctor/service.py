@@ -159,6 +159,12 @@ def _programs() -> Finding:
             importlib.import_module(name)
         except ImportError as error:
             return problem(f"{name} does not load: {error}", INSTALL_AGAIN)
+    from agent.daemon.upgrades.import_check import import_features  # noqa: PLC0415 - a part of what is checked
+
+    try:
+        import_features()
+    except ImportError as error:
+        return problem(f"{PROGRAMS[0]} does not load: {error}", INSTALL_AGAIN)
     return fine("all of them load")
 
 

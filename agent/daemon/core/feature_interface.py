@@ -38,7 +38,7 @@ from agent.daemon.core.outlets import (
 )
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.reloading import Reconfigure, Reloading
-from agent.daemon.core.sealed_notes import SealedNotes
+from agent.daemon.core.sealed_notes import NotePart, SealedNotes
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.blobs.blob_store import BlobStore
@@ -99,6 +99,11 @@ class Feature:
     """What the feature needs or holds at a site. Push, apply, drain, move, retire and backup ask before they act."""
     login_servers: Mapping[Purpose, Serve] = field(default_factory=dict)
     """What serves the connections of logins that come for another purpose than the admin API."""
+    note_parts: Sequence[NotePart] = ()
+    """Its shares of the sealed note that other sites keep for this one."""
+    resume: Callable[[], Awaitable[None]] | None = None
+    """Of a feature that is wired on demand: reads what the last run has stored. Awaited right after the wiring if the
+    site starts with the feature. One that wakes later has nothing to go on with."""
     prepare: Callable[[], Awaitable[None]] | None = None
     """Awaited once the admin socket is open, before any of the ``tasks`` runs."""
     tasks: Sequence[Task] = ()
@@ -113,6 +118,13 @@ class Feature:
         for outlet in (*self.questions, *self.checks, *self.slow_checks, *self.metrics, self.status):
             if outlet is not None:
                 declared(outlet)
+
+    def wake_if_used(self) -> None:
+        """Do nothing; only a ``DormantFeature`` can be asleep."""
+
+    def get_wired(self, _kind: type["Feature"], /) -> "Feature":
+        """For ``Core.get_feature``. Only a ``DormantFeature`` returns another than itself."""
+        return self
 
 
 F = TypeVar("F", bound=Feature)
@@ -174,13 +186,16 @@ class Core:
             self.questions.register(answerer.question, guarded(answerer))
         self.holdings.register(feature.holdings)
         self.effect_runner.on_documents += feature.documents.items()
+        for part in feature.note_parts:
+            self.notes.add(part)
         for wrap in feature.calls:
             self._handle = wrap(self._handle)
         return feature
 
     def get_feature(self, kind: type[F]) -> F:
         """Return the feature of this class, which must have been added before."""
-        (feature,) = (feature for feature in self.features if isinstance(feature, kind))
+        wired = (feature.get_wired(kind) for feature in self.features)
+        (feature,) = (feature for feature in wired if isinstance(feature, kind))
         return feature
 
     def _reconfigure(self, settings: SiteSettings) -> None:
@@ -213,8 +228,12 @@ class Core:
     def findings(self, reader: Reader) -> list[Finding]:
         """What the checks of all features find now for this reader, as far as the present recipient may get it."""
         recipient = ALERT_RECEIVER if reader is Reader.ALERTS else RECIPIENT.get()
+        is_thorough = Reader.STATUS not in reader
+        if is_thorough:
+            for feature in self.features:
+                feature.wake_if_used()
         checks = [check for feature in self.features for check in feature.checks]
-        if Reader.STATUS not in reader:
+        if is_thorough:
             checks += [check for feature in self.features for check in feature.slow_checks]
         found = [finding for check in checks for finding in told_findings(check, recipient)]
         if reader is Reader.DOCTOR:

@@ -8,7 +8,8 @@ but systemd is not told, because the process goes on (``restart``).
 import asyncio
 import logging
 import signal
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from typing import Any, Self
 
 from agent.drivers.system import memory_tuning
@@ -32,6 +33,24 @@ START_S_MAX = 120.0
 _log = logging.getLogger("atoll")
 
 
+class Closers:
+    """What is closed at the end, in reverse order of opening."""
+
+    def __init__(self) -> None:
+        self.functions: list[Callable[[], Awaitable[object]]] = []
+        self.is_closed = False
+        """True from when the first is called."""
+
+    async def close(self) -> None:
+        """Call all, and go on if one fails."""
+        self.is_closed = True
+        for closer in reversed(self.functions):
+            try:
+                await closer()
+            except Exception:  # noqa: BLE001 - the others must be closed all the same
+                _log.exception("while stopping")
+
+
 class Lifecycle:
     """One run of the site, as a context manager."""
 
@@ -46,7 +65,7 @@ class Lifecycle:
         self._stopping = asyncio.Event()
         self._is_urgent = asyncio.Event()
         """Stop without waiting for requests in progress."""
-        self._closers: list[Callable[[], Awaitable[object]]] = []
+        self._closers = Closers()
 
     async def __aenter__(self) -> Self:
         """Take over signals and unexpected exceptions."""
@@ -61,11 +80,7 @@ class Lifecycle:
         self._report("stopping")
         try:
             async with asyncio.timeout(STOP_TIMEOUT_S):
-                for closer in reversed(self._closers):
-                    try:
-                        await closer()
-                    except Exception:  # noqa: BLE001 - the others must be closed all the same
-                        _log.exception("while stopping")
+                await self._closers.close()
         except TimeoutError:
             _log.warning("not everything stopped in %.0f s", STOP_TIMEOUT_S)
         if self.is_restarting:
@@ -74,7 +89,22 @@ class Lifecycle:
 
     def close_later(self, closer: Callable[[], Awaitable[object]]) -> None:
         """Call ``closer`` at the end, before the closers that were registered earlier."""
-        self._closers.append(closer)
+        self._closers.functions.append(closer)
+
+    def reserve_closers(self) -> Closers:
+        """Keep the present place in the order of closing for something that opens later."""
+        reserved = Closers()
+        self.close_later(reserved.close)
+        return reserved
+
+    @contextmanager
+    def collect_closers(self, reserved: Closers) -> Iterator[None]:
+        """Have ``close_later`` add to a reserved place. The block must not await."""
+        before, self._closers = self._closers, reserved
+        try:
+            yield
+        finally:
+            self._closers = before
 
     def ready(self, text: str) -> None:
         """Tell systemd and the log that the site is ready, unless it is stopping already."""

@@ -158,8 +158,12 @@ class SealedNotes:
 
     # --- for features ----------------------------------------------------------------------------
     def add(self, part: NotePart) -> None:
-        """Call it while the features are wired."""
-        self._parts.append(part)
+        """Call it while the features are wired. A feature that wakes later replaces the part of the same name."""
+        names = [known.name for known in self._parts]
+        if part.name in names:
+            self._parts[names.index(part.name)] = part
+        else:
+            self._parts.append(part)
 
     @property
     def is_waiting(self) -> bool:

@@ -73,6 +73,10 @@ class StateStore:
         """Say what remains here of a person whom a data set forgets."""
         return ()
 
+    def list_excepted_datasets(self, _settings: SiteSettings, /) -> Iterable[str]:
+        """Return the data sets that the erasures in this store leave out."""
+        return ()
+
 
 class BackedUpStore(StateStore, ABC):
     """One file that every backup has. The format of backups must know its name, or no backup can be written."""

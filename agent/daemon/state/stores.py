@@ -6,6 +6,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
+from agent.config.settings import SiteSettings
 from agent.daemon.state.store_interface import BackedUpStore, StateStore
 from agent.drivers.system.feature_registry import load_all
 from agent.foundation.errors import Refused
@@ -27,6 +28,11 @@ def list_stores() -> tuple[StateStore, ...]:
 def list_backed_up_stores() -> list[BackedUpStore]:
     """Return the stores that every backup has, by position."""
     return [store for store in list_stores() if isinstance(store, BackedUpStore)]
+
+
+def list_excepted_datasets(settings: SiteSettings) -> tuple[str, ...]:
+    """Return the data sets that the fleet's erasures leave out."""
+    return tuple(name for store in list_stores() for name in store.list_excepted_datasets(settings))
 
 
 def find_unreadable(folder: Path, entries: Iterable[str]) -> list[Path]:

@@ -4,8 +4,10 @@ from agent.daemon.api.derived import no_data
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
-from agent.daemon.upgrades.installer_link import InstallerLink
+from agent.daemon.upgrades.import_check import require_features
+from agent.daemon.upgrades.installer_link import InstallerLink, installed_journal
 from agent.daemon.upgrades.status import AdminUpgrade
+from agent.wire.installer_messages import Phase
 
 VIEWS = [View("upgrades", "Upgrades", "upgrades.js", "viewer", position=80)]
 
@@ -14,9 +16,11 @@ def wire_upgrades(core: Core) -> Feature:
     """Pass orders to the installer, and its journal to the site."""
     installer = InstallerLink(core.settings.runtime_dir, core.blobs, core.site.trust)
     remedy = "atoll upgrade status; atoll upgrade resume --again tries once more"
+    is_on_trial = installed_journal().phase in (Phase.SWITCHING, Phase.TRYING)
+    checks_of_version = [require_features] if is_on_trial else []
     return Feature(
         views=VIEWS,
         routes=AdminUpgrade(core.site).routes(),
         checks=[no_data(lambda: for_each("upgrade", "advice", core.site.upgrade.reasons(), remedy))],
-        tasks=[lambda: installer.run(core.effect_runner, core.driver.feed)],
+        tasks=[lambda: installer.run(core.effect_runner, core.driver.feed), *checks_of_version],
     )

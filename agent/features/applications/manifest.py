@@ -1,6 +1,6 @@
 """What the limits and the usage of applications add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, Part, Verb
+from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Part, Verb
 
 MANIFEST = Manifest(
     commands=Commands(
@@ -17,5 +17,8 @@ MANIFEST = Manifest(
         Part("EntryReview", "cli.application_checks:ApplicationReview"),
     ),
     gateway_routes=("gateway.own_usage:usage_routes", "gateway.own_limits:limit_routes"),
-    daemon=("daemon.usage.feature:wire_usage", "daemon.limits.feature:wire_limits"),
+    daemon=(
+        "daemon.usage.feature:wire_usage",
+        OnDemand("daemon.limits.feature:wire_limits", "daemon.limits.dormant:DORMANT"),
+    ),
 )

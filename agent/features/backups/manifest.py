@@ -1,6 +1,6 @@
 """What backups and recovery add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, Section, Verb
+from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Section, Verb
 
 MANIFEST = Manifest(
     requires=("learning", "erasure"),
@@ -30,6 +30,6 @@ MANIFEST = Manifest(
         ),
     ),
     state=("daemon.stores:STORES",),
-    capabilities=("daemon.feature:announce_backups",),
-    daemon=("daemon.feature:wire_backups",),
+    capabilities=("daemon.dormant:announce_backups",),
+    daemon=(OnDemand("daemon.feature:wire_backups", "daemon.dormant:DORMANT"),),
 )

@@ -1,6 +1,6 @@
 """What autoscaling adds to the core."""
 
-from agent.foundation.feature_manifest import Manifest, Part
+from agent.foundation.feature_manifest import Manifest, OnDemand, Part
 
 MANIFEST = Manifest(
     machines=("logic.demand_placement:SitePlacement",),
@@ -8,5 +8,5 @@ MANIFEST = Manifest(
         Part("DemandObserver", "gateway.demand_counts:DemandCounts"),
         Part("ScalingReports", "cli.placement:PlacementReports"),
     ),
-    daemon=("daemon.feature:wire_placement",),
+    daemon=(OnDemand("daemon.feature:wire_placement", "daemon.dormant:DORMANT"),),
 )

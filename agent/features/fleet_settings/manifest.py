@@ -1,6 +1,6 @@
 """What the fleet settings add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, Verb
+from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Verb
 
 MANIFEST = Manifest(
     commands=Commands(
@@ -8,5 +8,5 @@ MANIFEST = Manifest(
         verbs=(Verb("settings", "Configure the cluster", meanings="config configure configuration"),),
     ),
     catalog_hooks=("cli.catalog_hooks:HOOKS",),
-    daemon=("daemon.feature:wire_fleet_settings",),
+    daemon=(OnDemand("daemon.feature:wire_fleet_settings", "daemon.dormant:DORMANT"),),
 )

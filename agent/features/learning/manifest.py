@@ -1,6 +1,6 @@
 """What the learning loop adds to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, Verb
+from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Verb
 
 MANIFEST = Manifest(
     requires=("streams",),
@@ -9,5 +9,5 @@ MANIFEST = Manifest(
     state=("daemon.erasure_stores:STORES", "daemon.sample_stores:STORES"),
     gateway_routes=("gateway.feedback:feedback_routes",),
     tap="gateway.tap:make_tap",
-    early_daemon=("daemon.feature:wire_learning",),
+    early_daemon=(OnDemand("daemon.feature:wire_learning", "daemon.dormant:DORMANT"),),
 )

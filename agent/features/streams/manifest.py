@@ -1,6 +1,6 @@
 """What streams add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, Section, Verb
+from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Section, Verb
 
 MANIFEST = Manifest(
     commands=Commands(
@@ -24,5 +24,5 @@ MANIFEST = Manifest(
     state=("daemon.stream_stores:STORES",),
     source_origins=("settings.origins:list_origins",),
     gateway_routes=("gateway.stream_events:stream_routes",),
-    early_daemon=("daemon.feature:wire_streams",),
+    early_daemon=(OnDemand("daemon.feature:wire_streams", "daemon.dormant:DORMANT"),),
 )

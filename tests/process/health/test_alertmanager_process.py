@@ -79,7 +79,7 @@ async def test_alerts_fire_are_repeated_and_are_resolved(tmp_path: Path, monkeyp
         await asyncio.to_thread(wait_for, lambda: set(firing(address)) == summaries, 60)
 
     store = await Store.open(tmp_path / "atoll.db")
-    site = await alerting.Alerting.open(settings, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
+    site = alerting.Alerting(settings, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     password.write_text("secret\n")
     with alertmanager(tmp_path, address):
         running = asyncio.create_task(site.run())

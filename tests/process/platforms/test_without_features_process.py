@@ -28,6 +28,9 @@ from agent.drivers.system.feature_registry import list_features
 pytestmark = pytest.mark.process
 
 FEATURES = {feature.name: feature.manifest for feature in list_features()}
+UPGRADE_CHECK = (
+    "import asyncio; from agent.daemon.upgrades.import_check import require_features; asyncio.run(require_features())"
+)
 
 
 def with_dependents(name):
@@ -130,3 +133,17 @@ def test_a_site_that_cannot_enforce_limits_refuses_only_the_applications_that_ha
             assert "cannot enforce the limits of application limited" in refused.text
             assert "cannot enforce limits" in shop.cli("doctor", ok=False).stdout
             assert ask(hub, "limited").is_success
+
+
+def test_the_doctor_and_an_upgrade_notice_a_dormant_feature_that_does_not_import():
+    with scratch() as folder:
+        site = ReducedSite(folder, "shop")
+        site.program = copy_without(folder / "program", ())
+        check = [*site.program[:-2], "-c", UPGRADE_CHECK]
+        subprocess.run(check, check=True, timeout=120)
+
+        (folder / "program/agent/features/streams/daemon/supervisor.py").write_text("import lost_library")
+        assert "does not load: No module named 'lost_library'" in site.cli("doctor", ok=False).stdout
+        failed = subprocess.run(check, check=False, timeout=120, capture_output=True, text=True)
+        assert "a feature of this version does not load" in failed.stderr
+        assert "lost_library" in failed.stderr

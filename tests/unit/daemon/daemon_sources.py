@@ -9,4 +9,5 @@ FOLDERS = (Path(daemon.__file__).parent, *(feature.folder / "daemon" for feature
 
 
 def read_daemon_source():
-    return "".join(path.read_text() for folder in FOLDERS for path in folder.rglob("*.py"))
+    """Leave out the declarations of dormant features, which only repeat what those have."""
+    return "".join(path.read_text() for folder in FOLDERS for path in folder.rglob("*.py") if path.stem != "dormant")

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from random import SystemRandom
-from typing import Annotated, Any, Final, Self
+from typing import Annotated, Any, Final
 
 from aiohttp import web
 
@@ -28,6 +28,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.alerts.daemon.delivery import as_event, as_json, channels, failed, receiver, send
+from agent.features.alerts.daemon.dormant import STORED_KEY
 from agent.features.alerts.logic.alerts import ALERTS_MAX, NEXT_SITES, SHARED, Alert, Alerts, Cause, gone, senders
 from agent.features.alerts.logic.answers import ChannelResult, ChannelResults
 from agent.features.alerts.logic.lasting import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
@@ -53,8 +54,6 @@ RELAYED_MAX, RELAYED_WITHIN_S = 30, 3600.0
 """Messages that are taken from one site: even a stolen one cannot flood the operator."""
 MEMBERS: Final = "members"
 """Key of the cause that no other site is heard."""
-KEY: Final = "alerts"
-"""Row of the table ``meta``."""
 
 _log = logging.getLogger("atoll.alerts")
 
@@ -80,21 +79,17 @@ class Alerting:
         store: Store,
         questions: SiteQuestions,
         causes: Callable[[], Awaitable[Sequence[Cause]]],
-        stored: bytes,
-        proxy: Proxy | None,
+        proxy: Proxy | None = None,
+        started_at: float | None = None,
     ) -> None:
-        """Use ``open``."""
+        """``causes`` returns all that is wrong now. ``started_at``: when the site has started; None: now."""
+        self._started_at = monotonic_s() if started_at is None else started_at
         self._settings, self._site, self._store = settings, site, store
         self._questions, self._causes, self._proxy = questions, causes, proxy
-        try:
-            kept = unpack(_Stored, stored, STORED_BYTES_MAX) if stored else _Stored()
-        except Malformed as error:
-            _log.warning("the alerts that were sent before cannot be read: %s", error)
-            kept = _Stored()
         self._relayed: dict[str, deque[float]] = {}
         self._latest: Sequence[Cause] = ()
-        self._alerts = Alerts(kept.alerts, settings.after_s, monotonic_s())
-        self._outbox = AlertOutbox(kept.messages, self._channels)
+        self._alerts = Alerts((), settings.after_s, self._started_at)
+        self._outbox = AlertOutbox((), self._channels)
         self._has_messages = {name: asyncio.Event() for name in self._channels}
         self._is_reconfigured = asyncio.Event()
         self._is_first = False
@@ -122,19 +117,18 @@ class Alerting:
             self._repeat_at, self._repeat_problems = {}, {}
             self._is_reconfigured.set()
 
-    @classmethod
-    async def open(
-        cls,
-        settings: AlertsPart,
-        site: Site,
-        store: Store,
-        questions: SiteQuestions,
-        causes: Callable[[], Awaitable[Sequence[Cause]]],
-        proxy: Proxy | None = None,
-    ) -> Self:
-        """Go on where the last run has ended; ``causes`` returns all that is wrong now."""
-        stored = await read_meta(store, KEY) or b""
-        return cls(settings, site, store, questions, causes, stored, proxy)
+    async def resume(self) -> None:
+        """Go on where the last run has ended."""
+        stored = await read_meta(self._store, STORED_KEY)
+        if not stored:
+            return
+        try:
+            kept = unpack(_Stored, stored, STORED_BYTES_MAX)
+        except Malformed as error:
+            _log.warning("the alerts that were sent before cannot be read: %s", error)
+            return
+        self._alerts = Alerts(kept.alerts, self._settings.after_s, self._started_at)
+        self._outbox = AlertOutbox(kept.messages, self._channels)
 
     def questions(self) -> list[Answerer]:
         """What members may ask this site; it declines unless it sends alerts."""
@@ -240,7 +234,7 @@ class Alerting:
     async def _save(self) -> None:
         stored = pack(_Stored(self._alerts.told, self._outbox.waiting))
         try:
-            await self._store.commit((Put("meta", {"key": KEY, "value": stored}),))
+            await self._store.commit((Put("meta", {"key": STORED_KEY, "value": stored}),))
         except AtollError as error:  # a full disk is told all the same
             _log.warning("the state of the alerts cannot be stored: %s", error)
 

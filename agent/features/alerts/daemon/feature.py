@@ -1,9 +1,6 @@
 """Wires the alerts."""
 
-from dataclasses import replace
-
 from agent.config.proxy_settings import proxy_of
-from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.hardware.feature import HardwareFeature
@@ -11,26 +8,21 @@ from agent.features.alerts.daemon.alerting import Alerting
 from agent.features.alerts.daemon.causes import Causes
 from agent.features.alerts.settings import AlertsPart
 from agent.logic.site.entries_in_force import list_entries
-from agent.logic.site.restored_state import SiteCapabilities
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import is_within
 
 
-def announce_alerts(capabilities: SiteCapabilities, settings: SiteSettings) -> SiteCapabilities:
-    """Tell other sites whether this one sends alerts, so that only one reports what all find."""
-    return replace(capabilities, sends_alerts=settings.get_section(AlertsPart).is_on)
-
-
-async def wire_alerts(core: Core) -> Feature:
+def wire_alerts(core: Core) -> Feature:
     """The findings of all features are causes of alerts."""
     causes = Causes(core, core.get_feature(HardwareFeature).sensors)
     proxy = proxy_of(core.settings.network)
     part = core.settings.get_section(AlertsPart)
-    alerting = await Alerting.open(part, core.site, core.store, core.questions, causes.find, proxy)
+    alerting = Alerting(part, core.site, core.store, core.questions, causes.find, proxy, core.lifecycle.started_at)
     return Feature(
         routes=alerting.routes(),
         questions=alerting.questions(),
         slow_checks=[no_data(lambda: [alerting.check(), *alerting.check_reach(_list_origins(core))])],
+        resume=alerting.resume,
         tasks=[alerting.run],
         reconfigure=[lambda settings: alerting.reconfigure(settings.get_section(AlertsPart))],
     )

@@ -2,9 +2,8 @@
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -12,13 +11,14 @@ from agent.config.settings import SiteSettings
 from agent.daemon.api.derived import answer_with, open_to_members
 from agent.daemon.api.json_bodies import read_hex, read_object
 from agent.daemon.api.response_keepalive import answer_slowly
-from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import SiteKeys
+from agent.features.backups.daemon.dormant import VIEWS
 from agent.features.backups.daemon.fleet_report import list_last_backups, tell_last_backup
 from agent.features.backups.daemon.holding import HeldBackups
 from agent.features.backups.daemon.memory import BackupMemory, load_memory
@@ -27,29 +27,20 @@ from agent.features.backups.logic.answers import BackupList, FetchedBackup, Made
 from agent.features.backups.settings import BackupsPart
 from agent.foundation.errors import NotFound, Refused
 from agent.foundation.ids import ID_BYTES
-from agent.logic.site.restored_state import SiteCapabilities
 from agent.wire.messagepack_codec import pack
 from agent.wire.questions import LAST_BACKUP
 
 if TYPE_CHECKING:
     from agent.features.backups.daemon.schedule import BackupSchedule
 
-VIEWS: Final = [View("backups", "Backups", "backups.js", "viewer", position=82)]
 
-
-def announce_backups(capabilities: SiteCapabilities, settings: SiteSettings) -> SiteCapabilities:
-    """Privacy budgets and the statements about erasures depend on what the backups have."""
-    part = settings.get_section(BackupsPart)
-    return replace(capabilities, makes_backups=bool(part.recipients), backs_up_samples=part.samples)
-
-
-async def wire_backups(core: Core) -> Feature:
+def wire_backups(core: Core) -> Feature:
     """Every site holds the backups of others, also one that makes none."""
     audit = core.get_feature(AuditFeature).log
     renewing = core.get_feature(TrustFeature).renewing
     held = HeldBackups(core)
     core.lifecycle.close_later(held.close)
-    own = AdminBackups(core, audit, lambda: renewing.keys, await load_memory(core.store))
+    own = AdminBackups(core, audit, lambda: renewing.keys)
     own.reconfigure(core.settings)
     return Feature(
         routes=own.routes(),
@@ -57,6 +48,7 @@ async def wire_backups(core: Core) -> Feature:
         questions=[answer_with(LAST_BACKUP, partial(tell_last_backup, own.standing, held))],
         calls=[held.wrap],
         slow_checks=[open_to_members(lambda: [own.standing().finding()])],
+        resume=own.resume,
         tasks=[own.keep_running, held.keep_expiring],
         reconfigure=[own.reconfigure],
     )
@@ -65,14 +57,20 @@ async def wire_backups(core: Core) -> Feature:
 class AdminBackups:
     """This site's own backups, for its operator."""
 
-    def __init__(self, core: Core, audit: AuditLog, keys: Callable[[], SiteKeys], memory: BackupMemory) -> None:
+    def __init__(self, core: Core, audit: AuditLog, keys: Callable[[], SiteKeys]) -> None:
         self._core = core
         self._audit = audit
         self._keys = keys
-        self._memory = memory
+        self._memory = BackupMemory()
         self._schedule: BackupSchedule | None = None
         self._has_schedule = asyncio.Event()
         self._fetching = asyncio.Lock()
+
+    async def resume(self) -> None:
+        """Go on with the history of the last run. The schedule has not begun yet."""
+        self._memory = await load_memory(self._core.store)
+        self._schedule = None
+        self.reconfigure(self._core.settings)
 
     def reconfigure(self, settings: SiteSettings) -> None:
         """Load the schedule when it is first wanted, because its modules take memory."""

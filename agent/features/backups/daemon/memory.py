@@ -2,16 +2,14 @@
 
 import logging
 from dataclasses import dataclass, replace
-from typing import Final
 
 from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.store import Store
+from agent.features.backups.daemon.dormant import MEMORY_KEY
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Malformed
 from agent.wire.membership_records import Site
 from agent.wire.messagepack_codec import pack, unpack
-
-KEY: Final = "backups"
 
 _log = logging.getLogger("atoll.backups")
 
@@ -30,7 +28,7 @@ class BackupMemory:
 
 async def load_memory(store: Store) -> BackupMemory:
     """Call it at every start: a database that was damaged begins another history, even if this row was rescued."""
-    packed = await read_meta(store, KEY)
+    packed = await read_meta(store, MEMORY_KEY)
     if packed is None:
         return BackupMemory()
     try:
@@ -46,4 +44,4 @@ async def load_memory(store: Store) -> BackupMemory:
 
 async def save_memory(store: Store, memory: BackupMemory) -> None:
     """Return when it is on disk."""
-    await store.commit([Put("meta", {"key": KEY, "value": pack(memory)})])
+    await store.commit([Put("meta", {"key": MEMORY_KEY, "value": pack(memory)})])

@@ -6,6 +6,7 @@ from typing import Final, Literal
 
 from agent.daemon.core.findings import Finding, Reader, Severity
 from agent.features.backups.daemon.destinations import Destination
+from agent.features.backups.daemon.dormant import NO_BACKUPS
 from agent.features.backups.logic.backup_signing import Backup
 
 State = Literal["off", "waiting", "good", "at risk", "overdue", "none"]
@@ -17,7 +18,6 @@ MEETING_S: Final = 120.0
 FIRST_ROUND_S_MAX: Final = 6 * 3600.0
 """More than writing a backup may take."""
 _SEVERITIES: Final[dict[State, Severity]] = {
-    "off": "not_measured",
     "waiting": "not_measured",
     "good": "ok",
     "at risk": "advice",
@@ -59,16 +59,17 @@ class Standing:
 
     def finding(self) -> Finding:
         """Say it for the doctor and for alerts."""
-        evidence = "no good backup is known" if self.state != "off" else "this site makes no scheduled backups"
+        if self.state == "off":
+            return NO_BACKUPS
+        evidence = "no good backup is known"
         if self.made_at is not None:
             made = datetime.fromtimestamp(self.made_at, UTC)
             evidence = f"the last good backup is from {made:%Y-%m-%d %H:%M} UTC, held at {', '.join(self.held_at)}"
-        remedy = "set backups.recipients" if self.state == "off" else "`atoll backups now` tries immediately"
         return Finding(
             "backups",
             _SEVERITIES[self.state],
             "; ".join(filter(None, (evidence, self.note))),
-            f"{remedy} (docs/operate/backup.md)",
+            "`atoll backups now` tries immediately (docs/operate/backup.md)",
             readers=Reader.DOCTOR | Reader.ALERTS,
         )
 

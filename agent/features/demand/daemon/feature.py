@@ -23,7 +23,7 @@ from agent.wire.origin import Origin
 from agent.wire.questions import PLACEMENT
 
 
-async def wire_placement(core: Core) -> Feature:
+def wire_placement(core: Core) -> Feature:
     """Sites are asked only while somebody looks."""
     fleet = FleetPlacement(core.site, core.questions, partial(find_unknown_places, core))
 

@@ -8,6 +8,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.state.store_interface import Check, StateStore
 from agent.drivers.database.store_checks import check_store, find_quarantined
 from agent.features.erasure.drivers.erasure_order_store import order_store_path
+from agent.features.erasure.settings import ErasurePart
 from agent.foundation.state_entries import StateFolder
 
 
@@ -22,6 +23,9 @@ class Orders(StateStore):
 
     def list_quarantined(self, settings: SiteSettings) -> list[Path]:
         return find_quarantined(order_store_path(settings.state_dir))
+
+    def list_excepted_datasets(self, settings: SiteSettings) -> tuple[str, ...]:
+        return settings.get_section(ErasurePart).except_datasets
 
 
 STORES: Final = (Orders(),)

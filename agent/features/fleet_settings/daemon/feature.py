@@ -1,27 +1,25 @@
 """Wires the settings from the catalog."""
 
 from agent.daemon.api.derived import answer_with, no_data, open_to_members
-from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
 from agent.daemon.core.stored_settings import StoredSettingsFeature
 from agent.daemon.models.feature import ModelsFeature
+from agent.features.fleet_settings.daemon.dormant import VIEWS
 from agent.features.fleet_settings.daemon.health import SiteHealth
 from agent.features.fleet_settings.daemon.status import AdminSettings
 from agent.features.fleet_settings.daemon.trials import SettingsTrials
 from agent.wire.catalog_documents import FleetSettings
 from agent.wire.questions import SETTINGS_LABELS, SETTINGS_ORIGINS, SETTINGS_REASONS
 
-VIEWS = [View("settings", "Settings", "fleet_settings.js", position=75)]
 
-
-async def wire_fleet_settings(core: Core) -> Feature:
+def wire_fleet_settings(core: Core) -> Feature:
     """From now on, a reload takes the file together with the documents in effect."""
-    stored = core.get_feature(StoredSettingsFeature).stored
+    settings = core.get_feature(StoredSettingsFeature)
     inference = core.get_feature(ModelsFeature).inference
-    trials = SettingsTrials(core, stored, SiteHealth(core, inference))
+    trials = SettingsTrials(core, settings.stored, settings.file, SiteHealth(core, inference))
     admin = AdminSettings(core, trials)
-    core.reloading.read = trials.read
+    settings.file.add_documents = trials.add_documents
     core.effect_runner.on_trust.append(trials.wake)
     core.lifecycle.close_later(trials.stop)
     trials.protect()

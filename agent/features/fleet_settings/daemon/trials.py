@@ -13,6 +13,7 @@ from agent.config.settings import SiteSettings
 from agent.config.stored_documents import StoredDocuments
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.restart import require_startable
+from agent.daemon.core.stored_settings import SettingsFile
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.fleet_settings.daemon.health import SiteHealth
 from agent.features.fleet_settings.logic.settings_rollout import SettingsRollouts, SiteView, Verdict
@@ -54,12 +55,11 @@ def stage_word(stage: Stage, gate: Gate) -> str:
 class SettingsTrials:
     """Keeps this site's settings as its machine wants them."""
 
-    def __init__(self, core: Core, stored: StoredDocuments, health: SiteHealth) -> None:
+    def __init__(self, core: Core, stored: StoredDocuments, file: SettingsFile, health: SiteHealth) -> None:
         self._core, self._stored, self._health = core, stored, health
-        self._own = stored.own
-        """The file as it was when it was last applied."""
-        self._read = (stored.own, stored.layers.settings)
-        """The file as it was last read, with the settings that were made of it."""
+        self._settings_file = file
+        self._own = file.get_applied()
+        """The file with which the machine has judged the documents."""
         self.machine = SettingsRollouts(core.site.me, stored.state, lambda *change: judge(self._file(), *change))
         self._applied = stored.state.in_effect()
         self._told = SettingsProgressed(packed_progress(stored.state), needs_counts=False)
@@ -89,22 +89,17 @@ class SettingsTrials:
         self._protecting = state
         reloading.apply(self.layers().settings)
 
-    def read(self) -> SiteSettings:
-        """See ``Reloading.read``."""
-        own = read_own(self._core.config or DEFAULT_PATH)
-        self._read = (own, self._layers_of(own).settings)
-        return self._read[1]
-
     def layers(self) -> Layers:
         """Return the settings that were applied last, with their origins."""
-        return self._layers_of(self._file())
+        return self.add_documents(self._file())
 
-    def _layers_of(self, own: OwnFile) -> Layers:
+    def add_documents(self, own: OwnFile) -> Layers:
+        """Return the settings of a file with the documents in effect."""
         return protected(own, self._applied, self._protecting)
 
     def _file(self) -> OwnFile:
-        own, settings = self._read
-        if own is not self._own and settings is self._core.reloading.wanted:
+        own = self._settings_file.get_applied()
+        if own is not self._own:
             self._own = own
             self.machine.file_changed()
         return self._own
@@ -224,7 +219,7 @@ class SettingsTrials:
 
     def _at_start(self) -> SiteSettings:
         """The settings that a start would use now."""
-        return self._layers_of(read_own(self._core.config or DEFAULT_PATH)).settings
+        return self.add_documents(read_own(self._core.config or DEFAULT_PATH)).settings
 
     def _why_no_restart(self) -> str:
         """Return why the site must not restart for a document now; empty if it may.

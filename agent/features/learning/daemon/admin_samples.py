@@ -19,7 +19,7 @@ from agent.config.sections.people import is_listed
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.requester import Requester, requester_of
-from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
 from agent.features.learning.daemon.comparisons import sample_origins
@@ -39,7 +39,6 @@ from agent.logic.bundles.column_kinds import column_name
 from agent.wire.origin import Origin
 from agent.wire.questions import SAMPLES
 
-LABEL_VIEW = View("label", "Label", "label.js", "labeller", position=45, group="Train")
 SENT_BYTES_MAX = 16 << 10
 """Of a list for another site, beyond its first sample: a minute's work, so that little leaves that nobody looks at."""
 

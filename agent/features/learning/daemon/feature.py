@@ -1,6 +1,5 @@
 """Wires the data sets that collect."""
 
-import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -11,12 +10,13 @@ from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
 from agent.features.learning.daemon.admin_reviews import AdminReviews
-from agent.features.learning.daemon.admin_samples import LABEL_VIEW, AdminSamples
+from agent.features.learning.daemon.admin_samples import AdminSamples
 from agent.features.learning.daemon.comparisons import is_verdict_public
 from agent.features.learning.daemon.dataset_sites import dataset_sites_route, list_person_datasets
+from agent.features.learning.daemon.dormant import DORMANT
 from agent.features.learning.daemon.holdings import learning_holdings
 from agent.features.learning.daemon.journal_keeping import JournalKeeper
-from agent.features.learning.daemon.overview import VIEW, LearningOverview
+from agent.features.learning.daemon.overview import LearningOverview
 from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.features.learning.daemon.taught_alarms import find_alarms
 from agent.wire.questions import LEARNING, PERSON_DATASETS, SAMPLES, VERDICTS
@@ -29,10 +29,9 @@ class Learning(Feature):
     supervisor: LearningSupervisor
 
 
-async def wire_learning(core: Core) -> Learning:
+def wire_learning(core: Core) -> Learning:
     """Start nothing at a site where no data set collects."""
-    journal = await asyncio.to_thread(JournalKeeper, core)
-    core.notes.add(journal.note_part())
+    journal = JournalKeeper(core)
     supervisor = LearningSupervisor(core, journal)
     core.lifecycle.close_later(supervisor.close)
     overview = LearningOverview(core, supervisor)
@@ -46,7 +45,8 @@ async def wire_learning(core: Core) -> Learning:
         supervisor=supervisor,
         routes=[*samples.routes(), *reviews.routes(), *overview.routes(), dataset_sites_route(core)],
         holdings=learning_holdings(core, supervisor),
-        views=[VIEW, LABEL_VIEW],
+        views=DORMANT.views,
+        note_parts=[journal.note_part()],
         questions=[
             answer_with(LEARNING, overview.answer),
             answer_with(VERDICTS, overview.verdicts),

@@ -32,7 +32,7 @@ class JournalKeeper:
         self.journal = stored or Journal(eras=(os.urandom(8).hex(),))
 
     def note_part(self) -> NotePart:
-        """Return what ``core.notes`` needs."""
+        """Return the journal's share of the sealed note."""
         return NotePart("erasures", read=self._read, merge=self._merge, conclude=self._conclude)
 
     async def begin(self) -> None:

@@ -13,14 +13,14 @@ from aiohttp import web
 from agent.daemon.api.derived import Derived, derived, itemized
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
-from agent.daemon.api.roles import LoginRoute, PageRoute, View
+from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.core.site_names import living_names
 from agent.daemon.models.rollout_status import OUTSIDE_WAVES
-from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.features.learning.daemon.comparisons import compared_here, sample_origins, serving
+from agent.features.learning.daemon.dormant import render_metrics
 from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.features.learning.logic.answers import FleetLearning, OfSite, SiteLearning, WorkerQuality
 from agent.features.learning.logic.learning_messages import QUARTERS
@@ -40,7 +40,6 @@ from agent.wire.membership_records import Comparison
 from agent.wire.origin import Origin
 from agent.wire.questions import LEARNING
 
-VIEW = View("learning", "Learning", "learning.js", "viewer", position=52, group="Train")
 WAIT_S = 5.0
 """An operator is waiting; a site that answers later is shown the next time."""
 _VERDICTS = {Comparison.RUNNING: "comparing", Comparison.BETTER: "better", Comparison.NOT_BETTER: "not better"}
@@ -115,8 +114,7 @@ class LearningOverview:
                     [alert["kind"] for alert in status["quality"]["alerts"]],
                 )
                 alerts |= {f'{labels},kind="{kind}"': kinds.count(kind) for kind in ("metric", "recall", "share")}
-        drift = metric_family("atoll_drift_level", "gauge", "Drift of confidence; 1 raises the alert", levels)
-        return drift + metric_family("atoll_quality_alerts", "gauge", "Metrics that have fallen or moved", alerts)
+        return render_metrics(levels, alerts)
 
     def _origins_of(self, name: str) -> tuple[Origin, ...]:
         return sample_origins(self._core, self._worker.status, name)

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import math
-from collections.abc import Callable
 from contextlib import suppress
 
 import orjson
@@ -12,6 +11,7 @@ from agent.config.data_origins import source_origins
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
+from agent.daemon.state.stores import list_excepted_datasets
 from agent.drivers.processes.child_process import Callbacks
 from agent.drivers.processes.worker_client import WorkerClient
 from agent.drivers.system.clock import monotonic_s
@@ -46,8 +46,6 @@ class LearningSupervisor(WorkerClient):
         super().__init__(core.settings.learning_socket, "learning worker")
         self._core = core
         self.journal = journal
-        self.list_excepted: Callable[[], tuple[str, ...]] = tuple
-        """The data sets that the fleet's erasures leave out; set by the feature ``erasure``."""
         self._calls = 0
         self._needed_until = -math.inf
         self._reconfigured = asyncio.Event()
@@ -88,7 +86,7 @@ class LearningSupervisor(WorkerClient):
 
     async def repeat_erasures(self) -> Json:
         """Apply the journal to the locked data sets. Returns ``erased``, ``is_covered`` and ``oldest_at`` of each."""
-        body = {"journal": pack(self.journal.journal).hex(), "excepted": self.list_excepted()}
+        body = {"journal": pack(self.journal.journal).hex(), "excepted": list_excepted_datasets(self._core.settings)}
         return dict(await self.call("POST", REPEAT_PATH, body))
 
     def reconfigure(self, _: object) -> None:

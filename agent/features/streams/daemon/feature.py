@@ -11,8 +11,9 @@ from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.features.streams.daemon.dormant import VIEWS
 from agent.features.streams.daemon.holdings import SnapshotExpiry, stream_holdings
-from agent.features.streams.daemon.page import VIEWS, PageStreams
+from agent.features.streams.daemon.page import PageStreams
 from agent.features.streams.daemon.site_counts import SiteCounts
 from agent.features.streams.daemon.status import StreamStatus
 from agent.features.streams.daemon.supervisor import StreamSupervisor
@@ -23,7 +24,7 @@ from agent.wire.documents.stream import Stream
 from agent.wire.questions import COUNTS, STREAMS
 
 
-async def wire_streams(core: Core) -> Feature:
+def wire_streams(core: Core) -> Feature:
     """The audit log records the events that go to public sinks, and who sees pictures."""
     audit = core.get_feature(AuditFeature).log
     status = StreamStatus()

@@ -30,7 +30,7 @@ from agent.daemon.api.derived import Answerer, answer_with, itemized
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.many_sites import answer_within, ask_fleet
 from agent.daemon.api.requester import requester_of
-from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.core.feature_interface import Core
@@ -47,10 +47,6 @@ from agent.wire.questions import COUNTS, LATEST_EVENTS, SOURCE, STREAMS, Answer,
 if TYPE_CHECKING:
     from agent.features.streams.daemon.source_access import SourceAccess
 
-VIEWS: Final = (
-    View("streams", "Streams", "streams.js", "viewer", position=25, group="Serve"),
-    View("counts", "Counts", "counts.js", "viewer", position=26, group="Serve"),
-)
 ASKED_AT_ONCE: Final = 8
 ANSWER_S: Final = 8.0
 """A site that takes longer is named as missing, so that it does not hold up the others."""

@@ -3,10 +3,11 @@
 from aiohttp import web
 
 from agent.daemon.api.derived import itemized, open_to_members
-from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.models.feature import ModelsFeature
 from agent.features.applications.daemon.limits.directory import Directory
+from agent.features.applications.daemon.limits.dormant import DORMANT
 from agent.features.applications.daemon.limits.exchange import Exchange
 from agent.features.applications.daemon.limits.overview import Overview
 from agent.features.applications.daemon.limits.recount import Recount
@@ -15,7 +16,7 @@ from agent.features.applications.logic.limits.coordinator import Coordinator
 from agent.wire.documents.application import ApplicationEntry
 
 
-async def wire_limits(core: Core) -> Feature:
+def wire_limits(core: Core) -> Feature:
     """Connect the gateway to the coordinators, and be one. Nothing runs while no application has limits."""
     inference = core.get_feature(ModelsFeature).inference
     coordinator = Coordinator()
@@ -25,18 +26,23 @@ async def wire_limits(core: Core) -> Feature:
     exchange.is_recounted = recount.is_complete
     overview = Overview(core, coordinator, directory, exchange, recount)
 
-    await exchange.last.load()
+    async def resume() -> None:
+        await exchange.last.load()
+        exchange.follow_catalog()
+
     exchange.follow_catalog()
+    exchange.resume_gateway()  # in case it runs already
     inference.on_limit_reports = exchange.receive
     inference.on_gateway_start.append(exchange.resume_gateway)
     core.effect_runner.on_trust.append(exchange.follow_catalog)
     core.lifecycle.close_later(exchange.close)
     return Feature(
         routes=[PageRoute("viewer", web.get("/1/limits", itemized(overview.show)))],
-        views=[View("limits", "Limits", "limits.js", "viewer", position=45, group="Serve")],
+        views=DORMANT.views,
         calls=[exchange.wrap, overview.wrap],
         checks=[open_to_members(overview.check_contact)],
         slow_checks=[itemized(overview.check_quotas)],
         documents={ApplicationEntry: exchange.follow_catalog},
+        resume=resume,
         tasks=[exchange.follow_members, exchange.last.keep_saving, recount.run],
     )

@@ -14,7 +14,7 @@ from agent.drivers.database.store_opening import FINDING
 from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system.clock import wall
 from agent.features.backups.cli.recovery.sources import Source, choose_secret
-from agent.features.backups.daemon.memory import KEY as BACKUPS_KEY
+from agent.features.backups.daemon.dormant import MEMORY_KEY as BACKUPS_KEY
 from agent.features.privacy.daemon.privacy_ledgers import ACCOUNT_KEY
 from agent.features.privacy.logic.budget.ledger import CORRECTION, RECOVERED
 from agent.features.privacy.logic.rounds.sum_contribution import SUM_KEY

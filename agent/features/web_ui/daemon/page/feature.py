@@ -16,8 +16,8 @@ from agent.logic.identity.certificates import key_id
 from agent.wire.catalog_documents import Reviewer
 
 
-async def wire_page(core: Core) -> Feature:
-    """The web UI has the routes and views of the features that were added before it."""
+def wire_page(core: Core) -> Feature:
+    """The web UI has the routes and views of all other features, also of those that are dormant."""
     audit = core.get_feature(AuditFeature)
     jobs = core.get_feature(JobsFeature)
     models = core.get_feature(ModelsFeature)

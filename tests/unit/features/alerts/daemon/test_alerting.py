@@ -81,6 +81,12 @@ async def store(tmp_path):
     await opened.close()
 
 
+async def open_alerting(*arguments) -> Alerting:
+    site = Alerting(*arguments)
+    await site.resume()
+    return site
+
+
 def waiting(site: Alerting) -> list[str]:
     return [message.title for message in site._outbox.waiting]
 
@@ -92,7 +98,7 @@ async def test_what_was_told_and_what_waits_survives_a_restart(store):
         return wrong
 
     async def started():
-        return await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
+        return await open_alerting(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
 
     site = await started()
     await site.look()
@@ -111,7 +117,7 @@ async def test_one_site_tells_that_another_is_gone_and_the_next_takes_over(tmp_p
 
     for name in ("berlin", "oslo"):
         stores.append(await Store.open(tmp_path / f"{name}.db"))
-        sites[name] = await Alerting.open(SETTINGS, mesh.site(name), stores[-1], mesh.questions(name), causes)
+        sites[name] = await open_alerting(SETTINGS, mesh.site(name), stores[-1], mesh.questions(name), causes)
         mesh.add(name, sites[name])
     mesh.away = {"paris"}
     for site in (sites["oslo"], sites["berlin"], sites["oslo"]):
@@ -135,7 +141,7 @@ async def test_a_site_that_is_cut_off_says_so_and_not_that_all_others_are_gone(s
     async def causes():
         return [gone(IDS["oslo"], "oslo"), Cause("members", "none is heard", "")]
 
-    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
+    site = await open_alerting(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     await site.look()
     assert waiting(site) == ["berlin: none is heard"]
 
@@ -153,7 +159,7 @@ async def test_messages_are_sent_until_the_server_takes_them(store, monkeypatch)
     async def causes():
         return [DISK]
 
-    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
+    site = await open_alerting(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     assert (site.check().severity, site.check().evidence) == (
         "ok",
         "sent to the webhook at chat.example.com, ops@example.com",
@@ -182,13 +188,13 @@ async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path,
 
     monkeypatch.setattr(module, "send", send)
     stores = [await Store.open(tmp_path / name) for name in ("paris.db", "berlin.db")]
-    paris = await Alerting.open(AlertsPart(after_s=0.0), mesh.site("paris"), stores[0], mesh.questions("paris"), causes)
+    paris = await open_alerting(AlertsPart(after_s=0.0), mesh.site("paris"), stores[0], mesh.questions("paris"), causes)
     await paris.look()
     assert waiting(paris) == [], "there is nobody to tell"
     assert paris.check().evidence == "sent to nobody"
     with pytest.raises(Refused, match=r"has no \[alerts\]"):
         await paris.test()
-    berlin = await Alerting.open(SETTINGS, mesh.site("berlin"), stores[1], mesh.questions("berlin"), nothing)
+    berlin = await open_alerting(SETTINGS, mesh.site("berlin"), stores[1], mesh.questions("berlin"), nothing)
     mesh.add("berlin", berlin)
     with pytest.raises(Refused, match="sends no alerts"):
         await paris._relay({}, "berlin")
@@ -205,7 +211,7 @@ async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path,
 
 async def test_one_site_cannot_flood_the_operator(store):
     mesh = Mesh("berlin")
-    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), None)
+    site = await open_alerting(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), None)
     message = compose([Alert(DISK, is_open=True, at_s=9e9)], "berlin", [])[0]
     given = {"message": pack(message).hex()}
     for _ in range(module.RELAYED_MAX):
@@ -222,7 +228,7 @@ async def test_one_site_cannot_flood_the_operator(store):
 
 async def test_the_message_of_a_site_whose_clock_is_days_behind_is_not_dropped_as_old(store):
     mesh = Mesh("berlin")
-    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), list)
+    site = await open_alerting(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), list)
     (message,) = compose([Alert(DISK, is_open=True, at_s=1e9)], "paris", ["site"])
     await site._relay({"message": pack(message).hex()}, short(IDS["paris"]))
     assert site._outbox.next("webhook", 0.0, module.wall_s()) is not None
@@ -237,7 +243,7 @@ async def test_a_defect_does_not_stop_the_site(store, monkeypatch):
 
     monkeypatch.setattr(module, "send", send)
     mesh = Mesh("berlin")
-    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
+    site = await open_alerting(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     running = module.asyncio.create_task(site.run())
     await until(lambda: site.check().severity != "ok")
     assert not running.done()
@@ -258,7 +264,7 @@ async def test_a_message_that_waits_goes_to_the_receiver_of_new_settings(store, 
 
     monkeypatch.setattr(module, "send", send)
     mesh, before = Mesh("berlin"), AlertsPart(webhook="https://chat.example.com", after_s=0.0)
-    site = await Alerting.open(before, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
+    site = await open_alerting(before, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     running = module.asyncio.create_task(site.run())
     await until(lambda: site.check().severity == "problem")
     site.reconfigure(AlertsPart(receivers={"chat": ReceiverPart("slack")}))
@@ -284,7 +290,7 @@ async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took
     for name in IDS:
         stores.append(await Store.open(tmp_path / f"{name}.db"))
         settings = AlertsPart(after_s=0.0) if name == "paris" else to_alertmanager
-        sites[name] = await Alerting.open(settings, mesh.site(name), stores[-1], mesh.questions(name), causes)
+        sites[name] = await open_alerting(settings, mesh.site(name), stores[-1], mesh.questions(name), causes)
         mesh.add(name, sites[name])
     paris, oslo = sites["paris"], sites["oslo"]
     await paris.look()
@@ -314,7 +320,7 @@ async def test_a_site_cannot_resolve_an_alert_about_another(store, monkeypatch):
 
     monkeypatch.setattr(module, "send", send)
     mesh = Mesh("berlin")
-    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), list)
+    site = await open_alerting(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), list)
     (over,) = compose([Alert(gone(IDS["oslo"], "oslo"), is_open=False, at_s=1.0)], "berlin", ["site"])
     await site._relay({"message": pack(over).hex()}, short(IDS["paris"]))
     for message in (over, *site._outbox.waiting):
@@ -333,7 +339,7 @@ def test_a_webhooks_address_is_a_secret():
 async def test_an_alert_about_data_passes_only_through_a_site_that_may_get_it(store, origin, deliverers):
     mesh, questions = Mesh("berlin", "oslo"), SimpleNamespace(ask=AsyncMock(return_value={}))
     causes = AsyncMock(return_value=[Cause("drift", "it drifts", "", origins=(origin,))])
-    paris = await Alerting.open(SETTINGS, mesh.site("paris"), store, questions, causes)
+    paris = await open_alerting(SETTINGS, mesh.site("paris"), store, questions, causes)
     await paris.look()
     paris.reconfigure(AlertsPart())  # the message waits already
     await paris._hand_over(*paris._outbox.waiting)

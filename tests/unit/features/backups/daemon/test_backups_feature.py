@@ -3,7 +3,7 @@
 import pytest
 
 from agent.config.settings import SiteSettings
-from agent.features.backups.daemon.feature import announce_backups
+from agent.features.backups.daemon.dormant import announce_backups
 from agent.features.backups.settings import BackupsPart
 from agent.logic.site.restored_state import SiteCapabilities
 

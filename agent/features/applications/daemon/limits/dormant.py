@@ -1,0 +1,26 @@
+"""What wakes the limits of applications."""
+
+from typing import Final
+
+from aiohttp import web
+
+from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.core.dormant_feature import WAKE, Dormant
+from agent.daemon.core.feature_interface import Core
+from agent.logic.site.entries_in_force import list_entries
+from agent.wire.documents.application import ApplicationEntry
+from agent.wire.limit_messages import BalancesWanted, LimitReports, ReportsWanted
+
+
+def _is_used(core: Core) -> bool:
+    """The entries of a removed key may be in force without being in the catalog."""
+    return bool(list_entries(core.site))
+
+
+DORMANT: Final = Dormant(
+    is_used=_is_used,
+    routes=[PageRoute("viewer", web.get("/1/limits", WAKE))],
+    views=[View("limits", "Limits", "limits.js", "viewer", position=45, group="Serve")],
+    calls=[LimitReports, ReportsWanted, BalancesWanted],
+    documents=[ApplicationEntry],
+)

@@ -1,0 +1,56 @@
+"""``reporting_agent.py run ...``: the agent, with routes that tell what it has loaded, and that wake its features."""
+
+import sys
+from typing import get_args
+
+from aiohttp import web
+
+from agent.cli.main import main
+from agent.daemon.core.dormant_feature import DormantFeature
+from agent.daemon.core.feature_interface import Core
+from agent.foundation.errors import AtollError
+from agent.wire.mesh_calls import CALL_DERIVES_FROM
+
+
+async def list_taken_calls(feature):
+    """Return the kinds of calls that the feature does not pass on. It fails on those, because they are empty."""
+    passed = set()
+
+    async def handle(_sender, message):
+        passed.add(type(message))
+
+    for wrap in feature.calls:
+        handle = wrap(handle)
+    for kind in CALL_DERIVES_FROM:
+        try:
+            await handle(bytes(32), kind.__new__(kind))
+        except (AttributeError, AtollError):
+            continue
+    return sorted(kind.__name__ for kind in CALL_DERIVES_FROM.keys() - passed)
+
+
+def make_routes(core):
+    def list_dormant():
+        return [feature for feature in core.features if isinstance(feature, DormantFeature)]
+
+    async def show(_):
+        awake = [feature.name.partition(":")[2] for feature in list_dormant() if feature.wired]
+        prefix = "agent.features."
+        modules = [name for name, module in sys.modules.items() if not hasattr(module, "__path__")]
+        of_features = [name.removeprefix(prefix) for name in modules if name.startswith(prefix)]
+        return web.json_response({"awake": awake, "modules": of_features})
+
+    async def wake_all(_):
+        calls = {}
+        for feature in list_dormant():
+            declared = [kind.__name__ for union in feature.dormant.calls for kind in get_args(union) or [union]]
+            calls[feature.name] = {"declared": sorted(declared), "taken": await list_taken_calls(feature.wake())}
+        return web.json_response(calls)
+
+    return [web.get("/test/loaded", show), web.post("/test/wake", wake_all)]
+
+
+if __name__ == "__main__":
+    list_routes = Core.routes
+    Core.routes = lambda core: [*list_routes(core), *make_routes(core)]
+    sys.exit(main(sys.argv[1:]))
