@@ -42,6 +42,7 @@ _TYPES = {"int": int, **vars(argument_types)}
 # ``@name`` stands for the arguments below that name, at the top of the same table or in that of ``shared``.
 # A feature may also use those of a feature that it requires, and replace a command of that feature by repeating it.
 # Only ``@format-options`` stands for those of all tables: a feature adds the flags of its model formats to it.
+# They come last, or before the flag that the second column names.
 TABLE = "commands.txt"
 """The name of each folder's table of commands. The tables are text, so that no command imports another's packages."""
 _FORMAT_OPTIONS = "@format-options"
@@ -218,15 +219,26 @@ def _read_blocks() -> Iterator[tuple[str, list[str]]]:
                 yield head if head.startswith("@") else _qualify_function(head, feature), lines
 
 
+def _join_format_options(blocks: Sequence[tuple[str, list[str]]]) -> list[str]:
+    joined: list[str] = []
+    for head, lines in blocks:
+        name, _, following = head.partition("  ")
+        if name == _FORMAT_OPTIONS:
+            flags = [line.partition(" ")[0] for line in joined]
+            place = flags.index(following) if following else len(joined)
+            joined[place:place] = lines
+    return joined
+
+
 def _commands() -> list[tuple[str, list[str]]]:
     """The line of each command with the lines of its arguments, in the order of the help."""
     blocks = list(_read_blocks())
-    shared = {_FORMAT_OPTIONS: [line for head, lines in blocks if head == _FORMAT_OPTIONS for line in lines]}
+    shared = {_FORMAT_OPTIONS: _join_format_options(blocks)}
     commands = []
     for head, lines in blocks:
         if not head.startswith("@"):
             commands.append((head, [argument for line in lines for argument in shared.get(line, [line])]))
-        elif head != _FORMAT_OPTIONS:
+        elif not head.startswith(_FORMAT_OPTIONS):
             shared[head] = lines
     by_path = {head.partition("  ")[0]: (head, lines) for head, lines in commands}
     for head, _ in commands:

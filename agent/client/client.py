@@ -21,7 +21,6 @@ from agent.client.nearest.trusted_hosts import TrustedHosts
 from agent.client.progress import Progress, warn
 from agent.client.values import is_a
 from agent.drivers.system.extras import require
-from agent.features.language.cli.encoder_requests import RERANK_PATH, embed_in_batches, vectors_in
 from agent.features.streams.cli.counts import count_rows
 from agent.features.streams.cli.watch import newest_id, read_events
 from agent.foundation.errors import Unreachable, UsageError
@@ -144,6 +143,8 @@ class Client:
         given = _list_texts(texts)
         if not given:
             return []
+        from agent.features.language.cli.encoder_requests import embed_in_batches, vectors_in  # noqa: PLC0415 - an optional feature
+
         calls = ModelCalls(self._site, model, residency, self._failover)
         vectors = vectors_in(embed_in_batches(model, given, parameters, calls.send_json))
         return vectors[0] if isinstance(texts, str) else vectors
@@ -164,6 +165,8 @@ class Client:
         given = _list_texts(documents)
         if not given:
             return []
+        from agent.features.language.cli.encoder_requests import RERANK_PATH  # noqa: PLC0415 - an optional feature
+
         calls = ModelCalls(self._site, model, residency, self._failover)
         fields = {**parameters, "model": model, "query": query, "documents": given}
         return [*calls.send_json(RERANK_PATH, fields)["results"]]

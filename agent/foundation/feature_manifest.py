@@ -103,6 +103,15 @@ class Launcher(NamedTuple):
     """Takes the ``SiteSettings``, and returns a ``Finding`` for ``atoll doctor``."""
 
 
+class Publisher(NamedTuple):
+    """Publishes a job's model of transformers as a push would."""
+
+    kind: str
+    """As in ``Job.publish_as``."""
+    subclass: Reference
+    """Of ``FineTunedPublisher``, for the trainer."""
+
+
 class Training(NamedTuple):
     """A feature's part of training.
 
@@ -112,6 +121,7 @@ class Training(NamedTuple):
 
     recipes: tuple[Recipe, ...] = ()
     launchers: tuple[Launcher, ...] = ()
+    publishers: tuple[Publisher, ...] = ()
 
 
 class OnDemand(NamedTuple):
@@ -135,7 +145,8 @@ class Manifest(NamedTuple):
     """For ``atoll doctor``. Each takes a data set's name, its settings and the folder of samples, and returns the
     ``Finding`` of a problem, or None."""
     model_formats: tuple[Reference, ...] = ()
-    """Each is a ``ModelFormat`` for ``atoll model push``. They are asked before the core's formats of files."""
+    """Each is a ``ModelFormat`` for ``atoll model push``. They are asked before those of the features that come
+    earlier in the list, and before the core's formats of files."""
     model_workers: tuple[ModelWorker, ...] = ()
     settings: tuple[Section, ...] = ()
     source_origins: tuple[Reference, ...] = ()

@@ -3,7 +3,6 @@
 from typing import Final
 
 from agent.drivers.system.feature_registry import load_all
-from agent.features.language.gateway.openai.api import openai_routes
 from agent.gateway.rest.blob_serving import blob_routes
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_routes import open_inference_routes
@@ -13,7 +12,6 @@ from agent.gateway.rest.stopped_requests import stopped_request_routes
 
 CORE_ROUTES: Final = (
     open_inference_routes,  # first, because aiohttp tries routes with a common prefix in order
-    openai_routes,
     blob_routes,
 )
 SITE_ROUTES: Final = (site_choice_routes, stopped_request_routes, multiplexing_routes)

@@ -101,7 +101,6 @@ CODE: Final = ModelKind(
 )
 LANGUAGE: Final = ModelKind(
     name="language",
-    worker="agent.features.language.workers.language_worker",
     settings="language",
     is_concurrent=True,
     tries_gpu=True,
@@ -111,7 +110,6 @@ LANGUAGE: Final = ModelKind(
 )
 UPSTREAM: Final = ModelKind(
     name="upstream",
-    worker="agent.features.model_servers.workers.model_server_proxy",
     settings="upstream",
     is_concurrent=True,
     keeps_trying=True,
@@ -124,7 +122,6 @@ UPSTREAM: Final = ModelKind(
 GGUF: Final = ModelKind(
     name="gguf",
     mark="@gguf",
-    worker="agent.features.model_servers.workers.llama_server_worker",
     settings="llama_server",
     is_concurrent=True,
     tries_gpu=True,
@@ -139,7 +136,6 @@ GGUF: Final = ModelKind(
 PIPELINE: Final = ModelKind(
     name="pipeline",
     mark="@pipeline",
-    worker="agent.features.pipelines.workers.pipeline_worker",
     settings="pipeline",
     is_concurrent=True,
     tries_gpu=True,
@@ -148,11 +144,7 @@ PIPELINE: Final = ModelKind(
     hears_long=True,
 )
 TRANSFORMERS: Final = replace(
-    PIPELINE,
-    name="transformers",
-    mark="@transformers",
-    worker="agent.features.pipelines.workers.torch_pipelines.torch_worker",
-    packages=("torch", "transformers", "pillow"),
+    PIPELINE, name="transformers", mark="@transformers", packages=("torch", "transformers", "pillow")
 )
 MODEL_PACKAGES: Final = (*TRANSFORMERS.packages, "av", "pandas", "timm", "torchvision")
 """All that a version can ask for."""

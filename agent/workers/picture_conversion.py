@@ -1,6 +1,6 @@
-"""Decodes the pictures of a chat completion for llama-server.
+"""Decodes the pictures of a chat completion for a model server.
 
-The server's own decoder ignores EXIF, and reads neither WebP nor TIFF.
+llama-server's own decoder ignores EXIF, and reads neither WebP nor TIFF.
 
 The worker has no sandbox, so it starts ``python -m agent.workers.picture_conversion``, which has one. That
 reads a file in base64 from each line, and writes a line with a ``data:`` URL for it.

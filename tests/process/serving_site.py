@@ -24,6 +24,7 @@ from daemon_cluster import Daemon, patient
 from onnx import TensorProto, helper
 from preloaded import Process, preloaded
 
+from agent.daemon.models.worker_plan import find_worker
 from agent.drivers.network.tcp_connect import set_link_options
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
@@ -359,7 +360,7 @@ class ServingSite:
     def serve_language(self, name: str, model: bytes, requests: int = 2) -> ModelLoaded:
         """Generate text for so many requests at once."""
         key, size = model_key(name, "1"), 1 << 20
-        peer = Peer(LANGUAGE.worker, LanguageSettings(32 << 20, threads=1, requests=requests))
+        peer = Peer(find_worker(LANGUAGE), LanguageSettings(32 << 20, threads=1, requests=requests))
         memories = [SharedSlots.create(1, size) for _ in range(2 * requests)]
         self.code.append((peer, memories))
         with tempfile.TemporaryFile() as file:

@@ -73,6 +73,8 @@ def follow_moved_modules(tree: Path) -> None:
         text = file.read_text()
         for former, present in moves:
             text = re.sub(rf"\b{re.escape(former)}\b", present, text)
+        if (tree / "agent/features/language").exists():  # its manifest names the worker
+            text = text.replace("LANGUAGE.worker", '"agent.features.language.workers.language_worker"')
         file.write_text(text)
 
 

@@ -48,3 +48,11 @@ def test_commands_import_only_the_declarations_of_features(code, allowed):
     command = [sys.executable, "-c", f"{code}; import sys; print(*sys.modules)"]
     modules = subprocess.check_output(command, cwd=ROOT, text=True, timeout=60)
     assert set(re.findall(r"agent\.features\.\w+\.(\w+)", modules)) == allowed
+
+
+def test_the_routes_of_the_gateway_import_no_code_for_language_models():
+    code = "import agent.gateway.__main__, tests.gateway_routes, sys; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, text=True, timeout=60)
+    imported = set(re.findall(r"agent\.features\.(?:language|model_servers|pipelines)\.(\S+)", modules))
+    table = {"gateway", "gateway.routes", "gateway.openai", "gateway.openai.document", "logic", "logic.api_limits"}
+    assert imported == {"manifest", *table}

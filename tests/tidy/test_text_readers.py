@@ -169,9 +169,10 @@ MACHINES = {
     "cli/jobs/base_folder_packing.py": {"_parts", "_pieces", "with_settings"},
     "cli/jobs/fine_tuned_folder.py": {"unpack_folder"},
     "workers/training/hugging_face/fine_tuned.py": {"FineTuned.labels", "FineTuned.write_archive"},
-    "workers/training/hugging_face/publishing.py": {"_generator", "_json", "_pipeline"},
+    "features/language/workers/fine_tuned/conversion.py": {"convert_generator", "_json"},
+    "features/pipelines/workers/fine_tuned/publisher.py": {"PipelinePublisher.convert"},
     "features/pipelines/workers/detector.py": {"Frames.__init__"},
-    "features/pipelines/cli/detector_recipe.py": {"detector_bundle"},
+    "features/pipelines/cli/detector_recipe.py": {"TransformersDetector.make_bundle"},
     "cli/jobs/submit.py": {"_upload"},
     # wheels, and what pip writes
     "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},

@@ -14,14 +14,15 @@ from agent.cli.doctor.addresses import address_finding, ports_finding, proxy_fin
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.doctor.state_files import find_damage
+from agent.cli.doctor.upstream_check import UpstreamCheck
 from agent.cli.shared.output import size
 from agent.config.settings import SiteSettings
 from agent.drivers.network.gateway_certificate import SERVED_DAYS_MIN, ServedCertificate
 from agent.drivers.system.clock import wall
 from agent.drivers.system.extras import site_advice
+from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.training_extensions import load_launcher
-from agent.features.model_servers.cli.upstream_checks import upstream_finding
 from agent.foundation.disk_space import FREE_BYTES_MIN, fills_up
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.text_file_encoding import plain_pem
@@ -68,7 +69,7 @@ def site_findings(settings: SiteSettings, *, is_running: bool, config: Path | No
     if settings.tracing.collector is not None:
         yield guarded("tracing", partial(_tracing, settings))
     for name, part in settings.upstreams.items():
-        yield guarded(f"upstream {name}", partial(upstream_finding, name, part))
+        yield guarded(f"upstream {name}", partial(load_part(UpstreamCheck)().check, name, part))
 
 
 def _state_folder(settings: SiteSettings) -> Finding:

@@ -6,10 +6,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from agent.cli.jobs.base_folder_packing import pack_weights, with_settings
+from agent.cli.jobs.detector_jobs import DetectorRecipe
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
 from agent.cli.shared.text_files import unreadable, unwritable
-from agent.features.pipelines.cli.detector_recipe import detector_base
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.base_folder import WEIGHTS
 from agent.logic.bundles.code_bundle import CodeBundle
@@ -50,7 +51,7 @@ def prepared_base(
             if is_download:
                 path = stack.enter_context(downloaded(spec.base, SizeCheck(is_base=True))).path
             if code.is_detector:
-                path = stack.enter_context(detector_base(spec, path))
+                path = stack.enter_context(load_part(DetectorRecipe)().prepare_base(spec, path))
             code = with_settings(code, path)
             try:
                 with packed.open("wb") as out:

@@ -9,8 +9,9 @@ from pathlib import Path
 
 from agent.cli.bundles.predict_detection import has_predict
 from agent.cli.bundles.source_files import Advice, compile_sources, main_file, pack_sources, read_sources
+from agent.cli.jobs.detector_jobs import DetectorRecipe
 from agent.cli.shared.reporting import note
-from agent.features.pipelines.cli.detector_recipe import detector_bundle
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile, parse_bundle, words
 from agent.logic.federation.job_spec import JobSpec
@@ -37,7 +38,7 @@ def make_bundle(spec: JobSpec, job_file: Path) -> CodeBundle:
         UsageError: the code is missing, too large, not Python, or has files that do not belong there.
     """
     if spec.code == DETECTOR_CODE:
-        return detector_bundle(spec)
+        return load_part(DetectorRecipe)().make_bundle(spec)
     path = job_file.parent / spec.code
     files = read_sources(path, ADVICE, besides=job_file)
     bundle = spec.bundle(main_file(path, files, ("main.py",), "Model, train and evaluate"), files)

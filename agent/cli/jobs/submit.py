@@ -14,6 +14,7 @@ from agent.cli.bundles.wheel_targets import sites
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.detector_jobs import lost_classes
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import Start, check_start_fits, prepared_start
@@ -26,7 +27,6 @@ from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.cli.trust.submitters import is_submitter
 from agent.drivers.system.training_extensions import load_recipe_keys
-from agent.features.pipelines.cli.detector_recipe import lost_classes
 from agent.features.privacy.cli.noise_cost import WHOLE_SITES
 from agent.features.privacy.cli.statistics_for_code import note_job, with_statistics_of_sites
 from agent.foundation.errors import UsageError

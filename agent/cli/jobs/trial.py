@@ -17,6 +17,7 @@ from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.detector_jobs import lost_classes
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
@@ -33,7 +34,6 @@ from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.system.training_extensions import load_recipe_keys
-from agent.features.pipelines.cli.detector_recipe import lost_classes
 from agent.features.privacy.cli.noise_cost import WHOLE_SITES, NoiseCost
 from agent.features.privacy.cli.statistics_for_code import with_statistics_of_sample
 from agent.foundation.errors import AtollError, UsageError

@@ -4,17 +4,17 @@ from contextlib import ExitStack
 from dataclasses import fields, replace
 from functools import partial
 
-from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push, check_no_wheels
+from agent.cli.models.formats.model_format import ModelFormat, NotConverted, PreparedModel, Push, check_no_wheels
 from agent.cli.models.formats.registry import list_formats
+from agent.cli.models.formats.task_options import TaskOptions
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
+from agent.cli.models.hugging_face.model_downloads import GgufDownload
 from agent.cli.models.push_options import PushOptions
 from agent.cli.models.repeated_options import check_options_repeated, list_lasting_options
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.reporting import note
-from agent.features.language.cli.language_conversion import NotConverted
-from agent.features.model_servers.cli.gguf_format import GgufOptions, would_convert
-from agent.features.pipelines.cli.task_choice import TaskOptions, check_task_option
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import UsageError
 
 
@@ -32,17 +32,19 @@ def fetch_model(client: AdminClient, options: PushOptions, stack: ExitStack) -> 
     if options.upstream is not None or not is_on_hub(options.file):
         return options
     check_no_wheels(options)
-    gguf, chosen = options.get(GgufOptions), options.get(TaskOptions)
-    wants_projector = not (gguf.projector or gguf.convert or options.golden or options.precision)
+    gguf, chosen = load_part(GgufDownload)(), options.get(TaskOptions)
+    wants_projector = gguf.wants_projector(options)
     use = SizeCheck(
         needs_folder=bool(chosen.task or chosen.defaults),
         precision=options.precision,
-        converts_gguf=partial(would_convert, client, options),
+        converts_gguf=partial(gguf.would_convert, client, options),
     )
     found = stack.enter_context(downloaded(options.file.as_posix(), use, wants_projector=wants_projector))
     fetched = replace(options, file=found.path, source=found.source)
-    fetched = fetched.change(GgufOptions, projector=gguf.projector or found.projector)
-    check_task_option(fetched)
+    if found.projector is not None:
+        fetched = gguf.add_projector(fetched, found.projector)
+    for model_format in list_formats():
+        model_format.check_after_download(fetched)
     return fetched
 
 

@@ -6,13 +6,12 @@ import mmap
 import os
 import stat
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 from agent import __version__
-from agent.features.model_servers.cli.gguf_files import is_gguf, open_gguf
+from agent.cli.models.formats.registry import list_formats
 from agent.foundation.errors import AtollError, Malformed
 from agent.logic.serving.onnx.external_data import weights_file
 
@@ -44,9 +43,9 @@ def _with_companions(path: Path) -> list[Path]:
     """A model that is named by one file may have others beside it."""
     if not path.is_file():
         return [path]
-    if is_gguf(path):
-        with ExitStack() as stack:
-            return [Path(part.name) for part in open_gguf(path, None, stack)]
+    for model_format in list_formats():
+        if files := model_format.list_files(path):
+            return [*files]
     with path.open("rb") as file:
         try:
             # Not closed here, because the traceback of an error may still refer to it.

@@ -118,7 +118,7 @@ def _of_transformers(path: Path) -> WrongFileType:
         architecture = str(json.loads((path / "config.json").read_bytes())["architectures"][0])
     except (OSError, ValueError, LookupError, TypeError):
         architecture = ""
-    if architecture.endswith(GENERATORS):
+    if architecture.endswith(GENERATORS) and not any(path.glob("*.safetensors")):
         return WrongFileType(
             "the directory of a language model without .safetensors files",
             "download them too; if it has none, in Python:"

@@ -1,6 +1,6 @@
 """What language models add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, Verb
+from agent.foundation.feature_manifest import Commands, Manifest, ModelWorker, Part, Publisher, Training, Verb
 
 MANIFEST = Manifest(
     commands=Commands(
@@ -10,5 +10,15 @@ MANIFEST = Manifest(
             Verb("embed", "Serve models", before="rollout"),
             Verb("rerank", "Serve models", before="rollout"),
         ),
-    )
+    ),
+    model_formats=("cli.encoder_format:FORMAT", "cli.language_format:FORMAT"),
+    model_workers=(ModelWorker("language", "workers.language_worker"),),
+    training=Training(publishers=(Publisher("language", "workers.fine_tuned.publisher:GeneratorPublisher"),)),
+    parts=(
+        Part("FolderDownload", "cli.folder_download:ConvertedFolderDownload"),
+        Part("TextRouting", "gateway.prefix_aware_routing:PrefixAwareRouting"),
+        Part("TextAnswers", "gateway.unreported_answers:UnreportedAnswers"),
+        Part("LanguageCall", "workers.language_calls:OpenAiCall"),
+    ),
+    gateway_routes=("gateway.routes:openai_routes",),
 )

@@ -14,7 +14,6 @@ from aiohttp.hdrs import RETRY_AFTER
 from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.network.connection_pool import PooledConnection
 from agent.drivers.system.clock import monotonic_s
-from agent.features.language.gateway.unreported_answers import UnreportedAnswers
 from agent.foundation.errors import AtollError, NotFound, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s
@@ -47,6 +46,7 @@ from agent.gateway.core.peer_calls import (
 from agent.gateway.core.request_outcomes import Declined, RequestOutcome
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.forwarding.text_requests import TextAnswers, load_text_answers
 from agent.logic.routing.decisions.attempt_log import Attempt, Forward, Reason
 from agent.logic.routing.policy_residency_labels import forwarded_label
 from agent.logic.routing.site_eligibility import Eligibility
@@ -117,7 +117,7 @@ class _Pieces:
     """Passes on the answers of one site that come before its last."""
 
     remote: RemoteSite
-    unreported: UnreportedAnswers | None
+    unreported: TextAnswers | None
     outcome: RequestOutcome
     on_piece: OnPiece
     has_come: bool = False
@@ -173,7 +173,7 @@ class Forwarding:
         if target.others and on_piece is None and len(log) == 1:
             self._start_trial(request, target.site)
         label = forwarded_label(request.routing.residency, request.routing.bounds, self._state.view.groups)
-        unreported = UnreportedAnswers(request) if model.kind.takes_text else None
+        unreported = load_text_answers()(request) if model.kind.takes_text else None
         record = ForwardRecord(self._observers, request, remote.site, label, attempt, whole)
         try:
             with record as outcome:

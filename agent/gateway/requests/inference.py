@@ -7,7 +7,6 @@ The stages before it are authorization, the application's limits and the choice 
 from collections.abc import Awaitable
 
 from agent.drivers.system.feature_registry import load_part
-from agent.features.language.gateway.prefix_aware_routing import PrefixAwareRouting
 from agent.foundation.errors import UsageError
 from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.control_channel import ControlChannel
@@ -18,6 +17,7 @@ from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.stopped_work_observer import StoppedWorkObserver
 from agent.gateway.forwarding.forwarding import Forwarding
+from agent.gateway.forwarding.text_requests import TextRouting
 from agent.gateway.requests.health_trials import HealthTrials
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.gateway.requests.local_runs import LocalRuns
@@ -43,7 +43,8 @@ class InferenceHandler:
         self._state = state
         state.under_way = peers.under_way
         self._idempotency = IdempotencyCache(control)
-        self._texts = PrefixAwareRouting(state)
+        self._texts: TextRouting | None = None
+        """Loaded by the first request to a language model."""
         self.late_usage = load_part(StoppedWorkObserver)(state, peers)
         self.recorder = RequestRecorder(state, control, lambda copy: self.runs.run_copy(copy), self.late_usage)  # noqa: PLW0108 - made next
         self.runs: LocalRuns = LocalRuns(state, self.recorder, self.tap)
@@ -113,7 +114,9 @@ class InferenceHandler:
         outcome.text_until = request.text_until
         text = None
         if request.model.kind.takes_text:
+            self._texts = self._texts or load_part(TextRouting)(self._state)
             text = self._texts.read(request)
+        if text is not None:
             request = copy_with(request, routing=copy_with(request.routing, text=text.length))
         if self._has_one_answer(request):
             return await self.answer(copy_with(request, is_stream=False, wants_last_only=False), outcome)
@@ -129,7 +132,7 @@ class InferenceHandler:
         last = await attempts.stream()
         if guard is not None and not (attempts.winner and attempts.winner.piece_at and on_piece):
             await guard.check(request, last)
-        if text is not None and last.status == OK:
+        if text is not None and self._texts is not None and last.status == OK:
             self._texts.answered(text, last.served_by)
         if self._state.health.detection.troubled:
             self._trials.offer(request, attempts.log, last)

@@ -22,9 +22,6 @@ from aiohttp.typedefs import Handler
 from multidict import MultiMapping
 
 from agent.drivers.system.clock import monotonic_s
-from agent.features.language.logic.transcription_request import is_transcriber
-from agent.features.pipelines.logic.hugging_face.tasks import translate
-from agent.features.pipelines.logic.hugging_face.translation import Translation
 from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.foundation.read_only_dataclass import copy_with
@@ -71,6 +68,7 @@ from agent.gateway.requests.model_repository import PUSH, Repository, read_param
 from agent.gateway.requests.named_columns import NamedColumns
 from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.rest.answer_streams import EVENTS, FRAMES, REPORTING_FRAMES, AnswerStream, Encoding, events
+from agent.gateway.rest.hugging_face_forms import Translation, load_forms
 from agent.gateway.rest.model_openapi import model_document
 from agent.logic.routing.site_eligibility import RoutingRequest, TakesNoForwards
 from agent.logic.serving.error_responses import (
@@ -86,6 +84,7 @@ from agent.logic.serving.error_responses import (
     error_body,
     status_of,
 )
+from agent.logic.serving.hugging_face_requests import may_be_translated
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.column_tensors import TAKES_COLUMNS
 from agent.logic.serving.named.model_names import NOTE, PERSON_FIELDS
@@ -96,6 +95,7 @@ from agent.logic.serving.plain_output_conversion import JSON, plain_response
 from agent.logic.serving.python_function_signature import kinds_of
 from agent.logic.serving.request import HEADER_NAME
 from agent.logic.serving.token_authentication import LOCAL
+from agent.logic.serving.transcribers import is_transcriber
 
 CALLER: web.RequestKey[SiteId] = web.RequestKey("caller", SiteId)
 """The site that sent the request; not set for applications."""
@@ -450,7 +450,9 @@ class Endpoints:
         asked = copy_with(asked, priority=priority_of(headers, None, b""))
         content_type = headers.get(CONTENT_TYPE, "")
         ignored = self._inference.tap.person_fields
-        translation = translate(body, content_type, headers.get(USER_AGENT, ""), signature, ignored)
+        user_agent = headers.get(USER_AGENT, "")
+        is_foreign = may_be_translated(body, user_agent)
+        translation = load_forms().translate(body, content_type, user_agent, signature, ignored) if is_foreign else None
         if translation:
             body = translation.body
             content_type = translation.content_type

@@ -6,7 +6,7 @@ The tokenizer is with the model, perhaps at another site, so lengths are estimat
 import re
 from collections.abc import Mapping
 from dataclasses import field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import orjson
 
@@ -70,7 +70,7 @@ def outline(body: bytes, header_bytes: int | None) -> TextOutline:
     """Read the request in an inference request; one that is not valid has no limit, and the worker says what is wrong.
 
     Args:
-        body: with one tensor, a JSON text (``agent.features.language.workers.language_worker``).
+        body: with one tensor, a JSON text, as the workers of language models take it.
         header_bytes: length of the JSON part; None if it is all JSON.
     """
     try:
@@ -108,3 +108,10 @@ def _count_answers(content: dict[str, Any]) -> int:
 
 def _is_number(value: Any) -> bool:
     return type(value) in (int, float) and 1 <= value < NUMBER_MAX  # llama-server takes 4.0 for 4
+
+
+class Beginning(NamedTuple):
+    """The first bytes of a prompt."""
+
+    size: int
+    digest: bytes

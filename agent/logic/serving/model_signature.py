@@ -14,7 +14,7 @@ PLATFORM = "onnx_onnxv1"
 PYTHON = "python"
 """Platform of models that are Python code (``agent.logic.serving.python_function_signature``)."""
 LANGUAGE = "language"
-"""Platform of language models (``agent.features.language.workers.language_worker``)."""
+"""Platform of language models."""
 TABLE_LIBRARY = "library"
 """Platform of models of tables that are not converted. They have the tensors and notes of converted ones."""
 FREE = -1

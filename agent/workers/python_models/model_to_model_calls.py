@@ -20,7 +20,6 @@ import numpy as np
 import orjson
 
 from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
-from agent.features.language.workers.language_calls import LanguageCall
 from agent.foundation.errors import Malformed
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.error_responses import error_message
@@ -30,6 +29,7 @@ from agent.logic.serving.python_function_signature import Kinds, kinds_of
 from agent.logic.serving.request import InputTensor
 from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 from agent.workers.python_models.cancellation import CHECK_EVERY_S
+from agent.workers.python_models.language_call import LanguageCall, load_language_call
 from agent.workers.runtime.code_values import NotAsDeclared, numbers_of_bfloat16, read_value, write_tensor, write_value
 from agent.workers.runtime.tensors import Array, array_of, binary_form, elements_of
 
@@ -140,7 +140,7 @@ class ModelCallClient:
     def _run(self, name: str, called: _CalledModel, inputs: Mapping[str, Any]) -> Any:
         if called.signature.platform == LANGUAGE:
             try:
-                return self._run_language(name, called, LanguageCall(name, inputs))
+                return self._run_language(name, called, load_language_call()(name, inputs))
             except ModelCallFailed as error:
                 error.is_prompt_refused = error.status in _PROMPT_REFUSALS
                 raise

@@ -21,11 +21,12 @@ from agent.workers.data.samples import first_inputs
 from agent.workers.training.answers.comparison import quietly
 from agent.workers.training.answers.predict_export import describe_predict, export_with_predict
 from agent.workers.training.answers.verdict import CLASSIFIER_NOTE
+from agent.workers.training.classifier_names import ClassifierUse, classifier_use
 from agent.workers.training.constant_outputs import find_reaction
 from agent.workers.training.default_loop import scaled
 from agent.workers.training.export import Inputs, call, export_checked, named_inputs
-from agent.workers.training.hugging_face.classifier_names import ClassifierUse, classifier_use
 from agent.workers.training.hugging_face.fine_tuned import UNNAMED, FineTuned
+from agent.workers.training.hugging_face.publishing import write_published
 from agent.workers.training.job_code import JobCode, as_served
 from agent.workers.training.naming.name_search import DIFFERS, find_names
 from agent.workers.training.naming.preprocessing import Preprocessing
@@ -104,8 +105,6 @@ class Exporter:
         if not kind:
             model.write_archive(file)
             return Written()
-        from agent.workers.training.hugging_face.publishing import write_published  # noqa: PLC0415 - it loads ONNX
-
         if kind != "pipeline" or model.is_detector:
             write_published(model, kind, file)
             return Written()

@@ -125,6 +125,7 @@ from agent.workers.training.exporter import Exporter
 from agent.workers.training.fedprox import proximal_term
 from agent.workers.training.hugging_face.base_files import link_weights, write_vocabularies
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained, published_kind, transformers_model
+from agent.workers.training.hugging_face.publishing import check_publishable, check_published
 from agent.workers.training.job_code import JobCode, site_arguments, takes_table
 from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
@@ -439,7 +440,7 @@ class Trainer:
         has_folder = bool(bundle and bundle.has_base_folder) and transformers_model(model) is not None
         kind = published_kind(model) if has_folder and not self._has_predict else ""
         if job.publish and (job.publish_as or kind):
-            self._fine_tuned(model).check_publishable(job.publish_as or kind)
+            check_publishable(self._fine_tuned(model), job.publish_as or kind)
         return LoadReply(has_folder, kind)
 
     def _try_input(self, model: nn.Module) -> None:
@@ -746,8 +747,6 @@ class Trainer:
     def _check(self, parameters: Parameters, exported: int) -> CheckReply:
         """Evaluate the exported file; unless it gives the outputs of this site's model, compare their metrics."""
         if kind := self._prepared_job().publish_as:
-            from agent.workers.training.hugging_face.published_check import check_published  # noqa: PLC0415 - it needs transformers
-
             return check_published(self._fine_tuned(self._model(parameters)), kind, exported, self._evaluate)
         check = ExportCheck(bytes(mapped(exported)), model := self._model(parameters))
         with check.answering():

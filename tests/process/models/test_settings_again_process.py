@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from serving_site import Peer, found, open_site, times_model
 
+from agent.daemon.models.worker_plan import find_worker
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.wire.gateway_control_messages import TO_GATEWAY
 from agent.wire.model_kinds import ONNX, UPSTREAM
@@ -51,7 +52,7 @@ def test_the_worker_of_an_upstream_follows_it_to_another_address(tmp_path: Path)
     (file := tmp_path / "model").write_bytes(b"big/llama")
     load = LoadModel(bytes(8), "llama", "1", "berlin", hashlib.sha256(b"big/llama").digest(), ())
     with SmallModelServer("qwen") as old, SmallModelServer("llama") as new, file.open() as model:
-        worker = Peer(UPSTREAM.worker, UpstreamSettings(old.url))
+        worker = Peer(find_worker(UPSTREAM), UpstreamSettings(old.url))
         try:
             worker.channel.send(TO_WORKER.pack(load), [model.fileno()])
             assert "it has qwen" in worker.next(ModelRefused).reason

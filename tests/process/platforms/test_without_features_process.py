@@ -147,3 +147,33 @@ def test_the_doctor_and_an_upgrade_notice_a_dormant_feature_that_does_not_import
         failed = subprocess.run(check, check=False, timeout=120, capture_output=True, text=True)
         assert "a feature of this version does not load" in failed.stderr
         assert "lost_library" in failed.stderr
+
+
+def test_a_site_without_language_models_refuses_what_needs_them_and_stores_their_models():
+    with scratch() as folder:
+        hub, shop = found(folder, "hub"), ReducedSite(folder, "shop")
+        shop.program = copy_without(folder / "program", with_dependents("language"))
+        shop.configure(f'[upstreams.ollama]\nurl = "http://{hub.http}/v1"')
+        with running(hub, shop):
+            join(hub.start().wait_ready(), shop)
+            shop.start().wait_ready()
+            wait_for(lambda: "shop" in hub.alive() and "hub" in shop.alive(), what="they meet", of=[hub, shop])
+            admin_key = ("--admin-key", str(hub.identity_dir / "admin.key"))
+
+            def push(*arguments):
+                return shop.cli("model", "push", *arguments, "--name", "llama", *admin_key, ok=False)
+
+            (folder / "llama").mkdir()
+            (folder / "llama/config.json").write_text('{"architectures": ["LlamaForCausalLM"]}')
+            (folder / "llama/model.safetensors").write_bytes(b"weights")
+            (folder / "llama.gguf").write_bytes(b"GGUF" + bytes(100))
+            assert "is not converted here" in push(str(folder / "llama")).stderr
+            assert "it is a GGUF file" in push(str(folder / "llama.gguf")).stderr
+            assert "unrecognized arguments: --as-is" in push(str(folder / "llama.gguf"), "--as-is").stderr
+            assert "no worker for models of the kind upstream" in push("llama3", "--upstream", "ollama").stderr
+            assert "lacks the feature that passes requests on" in shop.cli("doctor", ok=False).stdout
+            assert httpx.get(f"http://{shop.http}/v1/models").status_code == 404
+
+            assert push("llama3", "--upstream", "ollama", "--no-check", "--no-deploy").returncode == 0
+            wait_for(lambda: "llama" in hub.cli("model", "list").stdout, of=[hub, shop])
+            assert "Traceback" not in shop.log()

@@ -39,4 +39,4 @@ def test_every_kind_is_recognized_once_it_is_stored_and_has_a_worker(kind: Model
 
 def test_a_version_that_claims_several_kinds_does_not_run_as_code() -> None:
     for other in ({"is_language": True}, {"upstream": "big/llama"}, {"upstream": "@code"}):
-        assert replace(VERSION, is_code=True, **other).kind.worker != KINDS["code"].worker
+        assert find_worker(replace(VERSION, is_code=True, **other).kind) != KINDS["code"].worker

@@ -1,8 +1,9 @@
 """What a format of models tells the push, and what it gets from it."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from agent.cli.models.model_files import ModelFile
@@ -12,6 +13,10 @@ from agent.cli.shared.reporting import current_reporter
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.model_kinds import ModelKind
+
+
+class NotConverted(UsageError):
+    """A converter cannot handle this model, which transformers itself may still run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +68,16 @@ class ModelFormat:
     """Finds the model in a container, before anything else, and adds the options that the container states."""
     takes_over: Callable[[PushOptions], bool] = lambda _: False
     """Whether it prepares the model if the format that has recognized it raises ``NotConverted``."""
+    list_files: Callable[[Path], Sequence[Path]] = lambda _: ()
+    """Returns all files of a model that is named by one of them; nothing for the models of other formats."""
 
     # --- common options that only some formats have a use for ---
     takes_precision: Callable[[PushOptions], bool] = lambda _: False
     """Whether it is this format that judges ``--precision`` for the model."""
     takes_wheels: bool = False
     """Otherwise ``--wheels`` is refused after ``prepare``; before long work, call ``check_no_wheels`` yourself."""
+    tasks: Collection[str] = ()
+    """The values of ``--task`` that it serves."""
 
     # --- its own options ---
     options: type | None = None
@@ -77,6 +86,8 @@ class ModelFormat:
     """If set, its options are refused for the models of other formats, for this reason."""
     check_before_download: Callable[[PushOptions], PushOptions] = lambda options: options
     """Checks what it can at once, since a download and a conversion can take an hour. It may complete its options."""
+    check_after_download: Callable[[PushOptions], None] = lambda _: None
+    """Checks what had to wait for a download."""
     check_options: Callable[[PushOptions], None] = lambda _: None
     """Checks that its options fit the model, once the files are here."""
     list_lasting_options: Callable[[PushOptions], Sequence[str]] = lambda _: ()

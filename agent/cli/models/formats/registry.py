@@ -9,19 +9,9 @@ from typing import Any, Final
 from agent.cli.models.formats import onnx, python_code, upstream
 from agent.cli.models.formats.model_format import ModelFormat
 from agent.cli.models.push_options import PushOptions
-from agent.drivers.system.feature_registry import load_all
-from agent.features.language.cli import encoder_format as encoder
-from agent.features.language.cli import language_format as language
-from agent.features.model_servers.cli import gguf_format as gguf
-from agent.features.pipelines.cli import pipeline_format as pipeline
-from agent.features.pipelines.cli import transformers_format as transformers
+from agent.drivers.system.feature_registry import list_features, load
 
 FILE_FORMATS: Final = (
-    gguf.FORMAT,
-    transformers.FORMAT,
-    pipeline.FORMAT,
-    encoder.FORMAT,
-    language.FORMAT,
     python_code.FORMAT,
     onnx.FORMAT,  # last, because it takes any file, and explains one that is no model
 )
@@ -31,7 +21,12 @@ FILE_FORMATS: Final = (
 @cache
 def list_formats() -> tuple[ModelFormat, ...]:
     """Return all formats in the order of recognition. With ``--upstream`` there is no file, so that comes first."""
-    return upstream.FORMAT, *load_all(lambda manifest: manifest.model_formats), *FILE_FORMATS
+    of_features = (
+        load(feature.qualify(reference))
+        for feature in reversed(list_features())  # a feature's formats refine those of the features that it requires
+        for reference in feature.manifest.model_formats
+    )
+    return upstream.FORMAT, *of_features, *FILE_FORMATS
 
 
 def read_push_options(args: argparse.Namespace) -> PushOptions:

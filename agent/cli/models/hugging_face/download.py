@@ -16,8 +16,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
-from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, projector_for
+from agent.cli.models.hugging_face.model_downloads import GgufDownload
+from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed
 from agent.cli.shared.output import clean
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import AtollError, NotFound, UsageError
 
 FORM: Final = "hf:OWNER/NAME[@REVISION][/FILE]"
@@ -101,6 +103,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
             made = stack.enter_context(tempfile.TemporaryDirectory(prefix=".atoll-", dir=cache))
         folder = Path(made, repository.partition("/")[2])
         folder.mkdir()
+        projector_for = load_part(GgufDownload)().find_projector
 
         def fetch(files: Iterable[str]) -> None:
             missing = sorted({name for name in files if not (folder / name).exists()})

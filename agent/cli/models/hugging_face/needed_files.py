@@ -1,26 +1,42 @@
 """Chooses the files of a repository that a push needs: many hold the same weights in several formats."""
 
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection
 from fnmatch import fnmatch
-from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from agent.cli.models.folder_files import architecture_of, config_if_any, read_json
+from agent.cli.models.folder_files import read_json
+from agent.cli.models.hugging_face.model_downloads import Fetch, FolderDownload
 from agent.cli.shared.output import abridged, clean
-from agent.features.language.cli.encoder_conversion import OWN_GRAPH, encoder_task
-from agent.features.language.cli.encoder_settings import read_modules
-from agent.features.language.cli.language_conversion import is_generator
-from agent.features.pipelines.cli.pipeline_conversion import pipeline_task
-from agent.features.pipelines.cli.torch_files import SETTINGS, torch_task
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import UsageError
 
+SETTINGS: Final = (
+    "config.json",
+    "*_config.json",
+    "config_*.json",
+    "modules.json",
+    "model.safetensors.index.json",
+    "tokenizer.json",
+    "vocab.*",
+    "merges.txt",
+    "bpe.codes",
+    "added_tokens.json",
+    "special_tokens_map.json",
+    "normalizer.json",
+    "chat_template.json",
+    "decision.json",
+    "*.model",
+    "*.spm",
+    "*.jinja",
+)
+"""The small files that transformers and sentence-transformers read. Python code is never among them."""
 NAMES_SHOWN_MAX: Final = 30
 _PART: Final = re.compile(r"-\d{5}-of-(\d{5}\.gguf)$")
 
 
-def fetch_needed(names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path) -> Path:
+def fetch_needed(names: Collection[str], wanted: str, fetch: Fetch, folder: Path) -> Path:
     """Fetch what is needed, and return the file or folder to push.
 
     Args:
@@ -47,11 +63,12 @@ def fetch_needed(names: Collection[str], wanted: str, fetch: Callable[[Iterable[
     inside = [name for name in names if PurePosixPath(name).is_relative_to(wanted)]
     if not inside:
         raise UsageError(f"there is no {folder / wanted}", why=_offered(names))
-    if _fetch_folder(names, wanted, fetch, folder):
+    download = load_part(FolderDownload)()
+    if download.fetch_converted(names, wanted, fetch, folder):
         return folder / wanted
     if len(single := _single_files(inside)) == 1:
         return fetch_needed(names, single[0], fetch, folder)
-    if torch_task(folder / wanted) and (weights := _weights(names, folder, folder / wanted)):
+    if download.runs_unconverted(folder / wanted) and (weights := find_weights(names, folder, folder / wanted)):
         fetch(weights)
         return folder / wanted
     if single:
@@ -60,55 +77,31 @@ def fetch_needed(names: Collection[str], wanted: str, fetch: Callable[[Iterable[
             why=_offered(inside),
             mend=f"name one, such as {folder / single[0]}",
         )
-    architecture = architecture_of(config_if_any(folder / wanted))
     why = "it has no ONNX or GGUF file, and no model.safetensors"
     if any(name.endswith(".safetensors") for name in inside):
-        why = (
-            f"its architecture {clean(architecture)} fits no pipeline of transformers"
-            if architecture
-            else "its config.json names no architecture"
-        )
+        why = download.explain_refusal(folder / wanted)
     raise UsageError(
         f"{folder / wanted} has no model that can be pushed", why=why, mend="docs/publish/formats.md lists what can"
     )
 
 
-def _fetch_folder(names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path) -> bool:
-    """Fetch the settings; if they are those of a folder that can be pushed, fetch its weights and return True."""
-    within = partial(_within, names, folder)
-    root = folder / wanted
-    fetch(within(root, *SETTINGS) + within(root / "additional_chat_templates", "*.jinja"))
-    if (root / "genai_config.json").is_file():
-        fetch(within(root, "model.onnx", "model.onnx.data"))
-        return True
-    places = [root, *(module.folder for module in read_modules(root))]
-    fetch(name for place in places for name in within(place, *SETTINGS))
-    weights = [name for place in places for name in _weights(names, folder, place)]
-    if encoder_task(root):
-        for place in places[:2]:
-            weights += within(place / OWN_GRAPH.parent, OWN_GRAPH.name, f"{OWN_GRAPH.name}?data")
-    elif not pipeline_task(root) and not is_generator(config_if_any(root)):
-        return False
-    fetch(weights)
-    return bool(weights)
-
-
-def fetch_base(names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path) -> Path:
+def fetch_base(names: Collection[str], wanted: str, fetch: Fetch, folder: Path) -> Path:
     """As ``fetch_needed``, for a job that trains the model or a push that names its task: any architecture will do.
 
     Raises:
         UsageError: it is not in the format of transformers.
     """
     root = folder / wanted
-    templates = _within(names, folder, root / "additional_chat_templates", "*.jinja")
-    fetch(_within(names, folder, root, *SETTINGS) + templates)
-    if not (root / "config.json").is_file() or not (weights := _weights(names, folder, root)):
+    templates = files_within(names, folder, root / "additional_chat_templates", "*.jinja")
+    fetch(files_within(names, folder, root, *SETTINGS) + templates)
+    if not (root / "config.json").is_file() or not (weights := find_weights(names, folder, root)):
         raise UsageError(f"{root} has no config.json with model.safetensors", why=_offered(names))
     fetch(weights)
     return root
 
 
-def _within(names: Collection[str], folder: Path, place: Path, *patterns: str) -> list[str]:
+def files_within(names: Collection[str], folder: Path, place: Path, *patterns: str) -> list[str]:
+    """Return the ``names`` that would be downloaded directly into ``place``, and match a pattern."""
     paths = ((name, folder / name) for name in names)
     return [
         name
@@ -117,25 +110,12 @@ def _within(names: Collection[str], folder: Path, place: Path, *patterns: str) -
     ]
 
 
-def _weights(names: Collection[str], folder: Path, place: Path) -> list[str]:
+def find_weights(names: Collection[str], folder: Path, place: Path) -> list[str]:
+    """Return the names of the safetensors files of the model in ``place``, whose settings are there already."""
     shards = read_json(place / "model.safetensors.index.json").get("weight_map") or {}
-    return _within(names, folder, place, "model.safetensors") or _within(
+    return files_within(names, folder, place, "model.safetensors") or files_within(
         names, folder, place, *{*map(str, shards.values())}
     )
-
-
-def projector_for(name: str, names: Collection[str]) -> str:
-    """Return the projector with which a GGUF model reads pictures.
-
-    The file is looked for beside the model and in the folders above; float16 is preferred.
-    """
-    places = PurePosixPath(name).parents
-    found = [
-        (places.index(path.parent), not re.search(r"(?<!b)f16", path.name.lower()), str(path))
-        for path in map(PurePosixPath, names)
-        if fnmatch(path.name.lower(), "*mmproj*.gguf") and path.parent in places
-    ]
-    return min(found)[2] if found and name.endswith(".gguf") else ""
 
 
 def _with_companions(name: str, names: Collection[str]) -> list[str]:

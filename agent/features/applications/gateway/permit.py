@@ -7,9 +7,9 @@ from agent.drivers.system.clock import monotonic_s
 from agent.features.applications.logic.limits.allowance import Allowance
 from agent.features.applications.logic.limits.responses import write_headers
 from agent.features.applications.logic.limits.slots import Waiter
-from agent.features.language.logic.text_request import CHOICES_MAX
 from agent.logic.routing.text_length import TOKEN_BYTES, TextOutline
 from agent.logic.serving.error_responses import OverLimit
+from agent.logic.serving.language.token_cost import CHOICES_MAX
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.limit_messages import Limit
 

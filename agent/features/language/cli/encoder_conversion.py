@@ -20,9 +20,11 @@ from agent.cli.shared.reporting import note, show_activity
 from agent.drivers.model_files.safetensors_files import weight_files
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
+from agent.drivers.system.feature_registry import load_part
 from agent.features.language.cli.conversion_check import compare, not_compared
 from agent.features.language.cli.encoder_settings import Module, encoder_settings, named_prompts, read_modules
 from agent.features.language.cli.language_conversion import require_converter
+from agent.features.language.cli.pipeline_support import PipelineSupport
 from agent.features.language.cli.tokenizer_files import read_tokenizer
 from agent.features.language.logic.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE
 from agent.foundation.errors import UsageError
@@ -31,7 +33,6 @@ from agent.logic.serving.onnx.editable_model import EditableModel
 from agent.logic.serving.onnx.metadata_props import encoded_notes
 
 EXPORTER = "agent.features.language.workers.convert.encoder_export"
-ROUNDER = "agent.features.pipelines.workers.export.rounded_embeddings"
 PACKAGES = ("onnxscript", "torch", "transformers")
 OWN_GRAPH = Path("onnx", "model.onnx")
 _OF_TOKENS: Final = ("last_hidden_state", "token_embeddings")
@@ -162,11 +163,15 @@ def _rounded(
     path: Path, graph: Path, target: Path, notes: dict[str, str], report: Callable[[str], None] | None
 ) -> Path:
     """Write the model with weights of 8 bits into a new folder, and return its graph."""
+    rounder = load_part(PipelineSupport).embedding_rounder
+    if not rounder:
+        why = "this program lacks the feature that rounds such models"
+        raise UsageError(f"{path} cannot be served with int8", why=why, mend="leave out --precision")
     show_activity("atoll: rounding the model to int8, which takes up to a minute")
     target.mkdir()
     order = json.dumps(notes if report else {}).encode()
     # The graph's path is not resolved, because its data file lies beside the link in Hugging Face's cache.
-    done = run_converter(ROUNDER, path, str(graph.absolute()), folder=target, stdin=order)
+    done = run_converter(rounder, path, str(graph.absolute()), folder=target, stdin=order)
     if done.failure:
         raise UsageError(f"{path} cannot be served with int8", why=clean(done.reason), mend="leave out --precision")
     if report is not None:

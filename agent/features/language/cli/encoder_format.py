@@ -4,9 +4,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push, check_no_wheels
+from agent.cli.models.formats.task_options import TaskOptions
 from agent.cli.models.push_options import PushOptions
 from agent.features.language.cli.encoder_conversion import converted_encoder, encoder_task, golden_of
-from agent.features.pipelines.cli.task_choice import TaskOptions, choose_task
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language.tasks import EMBED
 from agent.wire.model_kinds import LANGUAGE
@@ -36,10 +36,14 @@ def _prepare(push: Push) -> PreparedModel:
     return PreparedModel(LANGUAGE, push.stack.enter_context(conversion), golden_of(task))
 
 
-def _check_prefixes(options: PushOptions) -> None:
+def _makes_embeddings(options: PushOptions) -> bool:
     chosen = options.get(TaskOptions)
+    return not (chosen.task or chosen.defaults) and encoder_task(options.file) == EMBED
+
+
+def _check_prefixes(options: PushOptions) -> None:
     for role in options.get(EncoderOptions).prefixes:
-        if options.upstream is not None or chosen.task or chosen.defaults or encoder_task(options.file) != EMBED:
+        if options.upstream is not None or not _makes_embeddings(options):
             raise UsageError(
                 f"--{role}-prefix does nothing for {options.file}",
                 why="it is for Hugging Face models that are converted for embeddings",
@@ -54,5 +58,5 @@ FORMAT: Final = ModelFormat(
     options=EncoderOptions,
     check_options=_check_prefixes,
     list_lasting_options=lambda options: [f"{role}-prefix" for role in options.get(EncoderOptions).prefixes],
-    must_repeat=lambda option, options, _: option in PREFIX_OPTIONS and choose_task(options) == EMBED,
+    must_repeat=lambda option, options, _: option in PREFIX_OPTIONS and _makes_embeddings(options),
 )

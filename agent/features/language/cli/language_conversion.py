@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any, read_json
+from agent.cli.models.formats.model_format import NotConverted
 from agent.cli.models.model_files import GRAPH_BYTES_MAX, ModelFile
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note, show_activity
@@ -68,10 +69,6 @@ _MAY_GENERATE = ("ForConditionalGeneration", "ChatGLMModel")
 """Name endings of further architectures that the model builder lists; most of these models also take pictures."""
 _LAYER = re.compile(r"Reading layer (\d+)(?: of (\d+))?")
 _SHARE = re.compile(r"Progress: \[.*\] +(\d+)")
-
-
-class NotConverted(UsageError):
-    """A converter cannot handle this model, which transformers itself may still run."""
 
 
 def failure_of(done: Outcome) -> type[UsageError]:

@@ -1,32 +1,24 @@
 """Finds out how long a request to a language model is, and which sites have read its prompt before."""
 
 import os
-from typing import NamedTuple
 
-from agent.features.language.logic.prefix_affinity import Beginning, PrefixAffinity
-from agent.features.language.logic.text_request import CHOICES_MAX
+from agent.features.language.logic.prefix_affinity import PrefixAffinity
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.forwarding.text_requests import Text, TextRouting
 from agent.logic.routing.text_length import TOKEN_BYTES, TextLength, outline
-from agent.logic.serving.language.token_cost import ANSWER_TOKENS
+from agent.logic.serving.language.token_cost import ANSWER_TOKENS, CHOICES_MAX
 from agent.logic.serving.request import header_length
 from agent.wire.gateway_control_messages import KNOWN_MAX, TextAsked
 
 SECRET_BYTES = 16
 
 
-class Text(NamedTuple):
-    """The length of a request to a language model, and the beginnings of its prompt."""
-
-    length: TextLength
-    beginnings: list[Beginning]
-
-
-class PrefixAwareRouting:
+class PrefixAwareRouting(TextRouting):
     """The conversations that came to this site."""
 
     def __init__(self, state: SiteState) -> None:
-        self._state = state
+        super().__init__(state)
         self._affinity = PrefixAffinity(os.urandom(SECRET_BYTES))
 
     def read(self, request: InferenceRequest) -> Text:

@@ -12,6 +12,7 @@ from agent.features.language.logic.answer_reading import AnswerReading
 from agent.features.language.logic.several_choices import SeveralChoices, may_have_several
 from agent.features.language.logic.token_estimates import estimate_prompt
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.forwarding.text_requests import TextAnswers
 from agent.logic.routing.text_length import ELEMENT_BYTES
 from agent.logic.serving.error_responses import OK
 from agent.logic.serving.request import header_length
@@ -19,7 +20,7 @@ from agent.logic.serving.request_endings import BAD_GATEWAY
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
 
 
-class UnreportedAnswers:
+class UnreportedAnswers(TextAnswers):
     """The answers of one site to one request to a language model."""
 
     def __init__(self, request: InferenceRequest) -> None:

@@ -10,10 +10,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
+from agent.features.language.logic.api_limits import TEXTS_MAX
 from agent.foundation.errors import UsageError
 
-TEXTS_MAX: Final = 2048
-"""Most texts in a request, as in OpenAI's API."""
 TOKEN_MAX: Final = (1 << 31) - 1
 PROMPT_SYNONYMS: Final = (("query", "search_query"), ("document", "passage", "corpus", "search_document"))
 """What models and APIs call the prefixes of the two sides of a search."""

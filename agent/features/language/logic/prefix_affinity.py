@@ -11,9 +11,10 @@ is found. Only the same application finds its conversations again, as in the sit
 
 from collections.abc import Iterator, Sequence
 from hashlib import blake2b
-from typing import Final, NamedTuple
+from typing import Final
 
 from agent.foundation.ids import SiteId
+from agent.logic.routing.text_length import Beginning
 
 FIRST_BYTES: Final = 128
 """Shorter beginnings are read faster than a packet reaches another site."""
@@ -23,13 +24,6 @@ BEGINNINGS_MAX: Final = 1 << 15
 """Some thousand conversations, more than a site keeps; 6 MB."""
 SITES_MAX: Final = 4
 """Sites remembered for each beginning: many conversations may have the same instructions."""
-
-
-class Beginning(NamedTuple):
-    """The first bytes of a prompt."""
-
-    size: int
-    digest: bytes
 
 
 def _sizes() -> Iterator[int]:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import orjson
 
+from agent.features.language.logic.api_limits import LOGPROBS_MAX
 from agent.features.language.logic.encoder_request import Text, is_token, read_text
 from agent.features.language.logic.requested_tools import (
     Tools,
@@ -25,18 +26,15 @@ from agent.features.language.logic.requested_tools import (
 )
 from agent.foundation.errors import UsageError
 from agent.logic.serving.json_size_limits import check_json_size
+from agent.logic.serving.language.token_cost import CHOICES_MAX
 
 STOPS_MAX: Final = 16
 """The most texts that end the answer; OpenAI takes four, and other servers more."""
 STOP_CHARS_MAX: Final = 256
-LOGPROBS_MAX: Final = 20
-"""Most alternatives that are reported for each token, as in OpenAI's API."""
 
 MIN_P: Final = 0.05
 """Default of ``min_p``, as in llama.cpp: among its many improbable tokens, a small model would soon choose nonsense."""
 BIASES_MAX: Final = 1024
-CHOICES_MAX: Final = 16
-"""Most answers to one request: they are written together only as far as the model has room."""
 
 _READ: Final = frozenset(
     {
@@ -460,3 +458,8 @@ def _logprobs(given: Mapping[str, Any]) -> int | None:
     if found:
         raise UsageError("top_logprobs is given without logprobs", mend="add logprobs: true")
     return None
+
+
+def schema_format(schema: Any) -> dict[str, Any]:
+    """Return OpenAI's ``response_format`` for a JSON schema."""
+    return {"type": "json_schema", "json_schema": {"name": "answer", "schema": schema}}

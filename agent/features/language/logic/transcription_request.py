@@ -11,14 +11,15 @@ from typing import Any, Final
 
 import orjson
 
+from agent.features.language.logic.api_limits import FORMATS
 from agent.features.language.logic.translation.answer_blocks import server_sent_event
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.serving.form_data import MULTIPART, FormField, read_multipart
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.plain_output_conversion import JSON, Converted
 from agent.logic.serving.python_function_signature import kinds_of
+from agent.logic.serving.transcribers import audio_input, is_transcriber
 
-FORMATS: Final = ("json", "text", "verbose_json", "srt", "vtt")
 VERBOSE: Final = "verbose_json"
 """A model with a parameter of this name gets ``true`` and answers in this format, from which the other formats are
 derived.
@@ -74,7 +75,7 @@ class TranscriptionRequest:
             options.pop("temperature", None)
         if missing := options.keys() - kinds.inputs.keys():
             raise UsageError(f"model {signature.name!r} does not take {min(missing)}", mend="leave it out")
-        fields = [FormField(_audio_input(signature), self.file)]
+        fields = [FormField(audio_input(signature), self.file)]
         if kinds.inputs.get(VERBOSE) == "json":
             fields.append(FormField(VERBOSE, b"true"))
         return fields + [FormField(name, value) for name, value in options.items()]
@@ -127,23 +128,6 @@ def _subtitles(content: Mapping[str, Any], *, is_srt: bool) -> str:
     if is_srt:
         return "".join(f"{number}\n{cue}" for number, cue in enumerate(cues, 1))
     return "WEBVTT\n\n" + "".join(cues)
-
-
-def is_transcriber(signature: Signature) -> bool:
-    """Whether a model is code that turns a sound file into a text, or into an object with one."""
-    kinds = kinds_of(signature)
-    outputs = [*kinds.outputs.values()]
-    if dict(signature.notes).get("task", "").endswith("classification"):  # of recordings or videos
-        return False
-    return bool(_audio_input(signature)) and outputs in (["text"], ["json"]) and not kinds.is_stream
-
-
-def _audio_input(signature: Signature) -> str:
-    """Return the name of the only file that the model needs; empty if there is none."""
-    kinds = kinds_of(signature)
-    needed = [name for name in kinds.inputs if name not in kinds.optional]
-    is_audio = len(needed) == 1 and kinds.inputs[needed[0]] in ("audio", "file")
-    return needed[0] if is_audio else ""
 
 
 def read_transcription(body: bytes, content_type: str, *, is_translation: bool = False) -> TranscriptionRequest:

@@ -10,9 +10,10 @@ from agent.drivers.system.clock import wall_s
 from agent.features.language.logic.openai_response_bodies import TextResponse
 from agent.logic.serving.language.model_interface import REQUEST, RESPONSE
 from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.workers.python_models.language_call import LanguageCall
 
 
-class LanguageCall:
+class OpenAiCall(LanguageCall):
     """One call. Its inputs are the fields of the API, or the single input that the model's metadata names."""
 
     def __init__(self, name: str, inputs: Mapping[str, Any]) -> None:

@@ -164,9 +164,17 @@ def _note(text: str) -> None:
     note(f"atoll: {text}")
 
 
+def _list_parts(path: Path) -> list[Path]:
+    if not is_gguf(path):
+        return []
+    with ExitStack() as stack:
+        return [Path(part.name) for part in open_gguf(path, None, stack)]
+
+
 FORMAT: Final = ModelFormat(
     recognizes=_recognizes,
     prepare=_prepare,
+    list_files=_list_parts,
     takes_precision=_recognizes,
     options=GgufOptions,
     why_refused="it is only for GGUF files",

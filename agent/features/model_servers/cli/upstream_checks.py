@@ -6,6 +6,7 @@ from contextlib import suppress
 from functools import partial
 
 from agent.cli.doctor.findings import Finding, fine, guarded, not_measured, problem
+from agent.cli.doctor.upstream_check import UpstreamCheck
 from agent.cli.shared.output import abridged
 from agent.config.sections.serving import UpstreamPart
 from agent.features.model_servers.drivers.model_server_client import ModelServer
@@ -14,6 +15,14 @@ from agent.foundation.errors import Unreachable
 NAMES_SHOWN = 8
 ASKED_AT_ONCE = 32
 """A server that hangs takes half a minute."""
+
+
+class ModelListCheck(UpstreamCheck):
+    """Asks the servers for their models."""
+
+    def check(self, name: str, part: UpstreamPart) -> Finding:
+        """See ``UpstreamCheck``."""
+        return upstream_finding(name, part)
 
 
 def upstream_finding(name: str, part: UpstreamPart) -> Finding:

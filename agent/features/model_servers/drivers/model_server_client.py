@@ -3,8 +3,7 @@
 It follows no redirect and uses no proxy of the environment. Unless the operator allows others, it connects only to
 addresses of this machine and of private networks, and looks at the address itself, not at the name.
 
-Source: OpenAI API reference, "Models"; RFC 1918 and RFC 4193 (private addresses); Ollama 0.33 ``api/types.go`` and
-``internal/modelref`` (cloud models).
+Source: OpenAI API reference, "Models"; Ollama 0.33 ``api/types.go`` and ``internal/modelref`` (cloud models).
 """
 
 import errno
@@ -21,13 +20,14 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from functools import cache, lru_cache
 from http.client import HTTPException, IncompleteRead, InvalidURL
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 from urllib.parse import urlsplit
 
 import orjson
 
+from agent.drivers.network.private_addresses import is_near
 from agent.features.language.logic.server_errors import read_error_response
 from agent.features.language.logic.server_model_names import is_same_model
 from agent.features.model_servers.drivers.http_response_reader import ResponseReader
@@ -50,12 +50,6 @@ LLAMA_CPP: Final = "llama.cpp"
 """Its ``Server`` header."""
 _CLOUD_NAME: Final = re.compile(r":(?:[^:/]*-)?cloud\s*$", re.IGNORECASE)
 """The tags for which Ollama asks its cloud service."""
-
-_NEAR: Final = tuple(
-    ip_network(network)
-    for network in ("127.0.0.0/8", "::1/128", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
-)
-"""Private networks. Link-local addresses are left out, because clouds serve credentials there."""
 
 
 class LacksModel(Unreachable):
@@ -96,15 +90,6 @@ class Listing:
 def _tls() -> ssl.SSLContext:
     """Return the settings of all connections: reading the machine's certificates takes as long as a short answer."""
     return ssl.create_default_context()
-
-
-@lru_cache
-def is_near(address: str) -> bool:
-    """Whether an IP address is of this machine or of a private network."""
-    found = ip_address(address)
-    if isinstance(found, IPv6Address) and found.ipv4_mapped is not None:
-        found = found.ipv4_mapped
-    return any(found in network for network in _NEAR)
 
 
 @lru_cache

@@ -10,7 +10,8 @@ from typing import Any, Final
 
 import orjson
 
-from agent.features.language.logic.encoder_request import TEXTS_MAX, is_token
+from agent.features.language.logic.api_limits import TEXTS_MAX
+from agent.features.language.logic.encoder_request import is_token
 from agent.features.language.logic.token_ids import TokenIdCheck, foreign_tokens
 from agent.features.model_servers.drivers.model_server_client import LIST_TIMEOUT_S, OK, ModelServer
 

@@ -15,7 +15,7 @@ from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.shared.output import abridged, clean
 from agent.cli.shared.reporting import note, show_activity
 from agent.drivers.processes.converter_process import run_converter
-from agent.features.language.cli.encoder_conversion import encoder_task
+from agent.features.language.cli.encoder_conversion import PACKAGES, encoder_task
 from agent.features.language.cli.language_conversion import failure_of, require_converter
 from agent.features.pipelines.logic.pipeline_tasks import TASKS, UNSIGNED_INT8
 from agent.features.pipelines.logic.torch_tasks import fitting_torch_tasks
@@ -23,7 +23,6 @@ from agent.foundation.errors import UsageError
 
 EXPORTER: Final = "agent.features.pipelines.workers.export.conversion"
 LABELS_SHOWN_MAX: Final = 8
-PACKAGES: Final = ("onnxscript", "torch", "transformers")
 _LOOK_ALIKES: Final = {
     "audio-classification",
     "document-question-answering",

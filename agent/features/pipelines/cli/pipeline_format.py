@@ -7,13 +7,14 @@ from pathlib import Path
 from typing import Final
 
 from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push, check_no_wheels
+from agent.cli.models.formats.task_options import TaskOptions
 from agent.cli.models.push_documents import has_other_bytes
 from agent.cli.models.push_options import PushOptions
 from agent.cli.shared.reporting import note
 from agent.features.pipelines.cli.pipeline_conversion import converted_pipeline, pipeline_task
-from agent.features.pipelines.cli.task_choice import TaskOptions, needs_transformers
+from agent.features.pipelines.cli.task_choice import needs_transformers
 from agent.features.pipelines.cli.trial_photos import trial_photos
-from agent.features.pipelines.logic.pipeline_tasks import REDUCIBLE, UNSIGNED_INT8
+from agent.features.pipelines.logic.pipeline_tasks import REDUCIBLE, TASKS, UNSIGNED_INT8
 from agent.foundation.errors import UsageError
 from agent.wire.model_kinds import PIPELINE
 
@@ -72,6 +73,7 @@ FORMAT: Final = ModelFormat(
     recognizes=_recognizes,
     prepare=_prepare,
     takes_precision=_recognizes,
+    tasks=TASKS,
     options=PipelineOptions,
     check_before_download=_find_photos,
     check_options=_check_reduced_decoding,

@@ -1,8 +1,8 @@
-"""The options that choose what a Hugging Face model is served for, which several formats read."""
+"""Chooses what a Hugging Face model is served for."""
 
-from dataclasses import dataclass
 from pathlib import Path
 
+from agent.cli.models.formats.task_options import TaskOptions
 from agent.cli.models.hugging_face.download import is_on_hub
 from agent.cli.models.push_options import PushOptions
 from agent.features.language.cli.encoder_conversion import encoder_task
@@ -12,14 +12,6 @@ from agent.features.pipelines.cli.torch_files import torch_task
 from agent.features.pipelines.logic.pipeline_tasks import TASKS
 from agent.features.pipelines.logic.torch_tasks import TORCH_TASKS
 from agent.foundation.errors import UsageError
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TaskOptions:
-    """For a pipeline, whether it is converted or run by transformers."""
-
-    task: str | None = None
-    defaults: str | None = None
 
 
 def check_task_option(options: PushOptions) -> None:

@@ -10,36 +10,16 @@ from collections.abc import Iterator
 from fnmatch import fnmatch
 from io import BytesIO
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from agent.cli.models.code_bundling import is_code
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any
+from agent.cli.models.hugging_face.needed_files import SETTINGS
 from agent.cli.models.model_files import ModelFile, opened_file
 from agent.drivers.model_files.safetensors_files import weight_files
 from agent.features.pipelines.logic.torch_tasks import SETTINGS_BYTES_MAX, SETTINGS_FILE, fitting_torch_tasks
 from agent.foundation.errors import UsageError
 from agent.wire.limits import MODEL_FILES_MAX
-
-SETTINGS: Final = (
-    "config.json",
-    "*_config.json",
-    "config_*.json",
-    "modules.json",
-    "model.safetensors.index.json",
-    "tokenizer.json",
-    "vocab.*",
-    "merges.txt",
-    "bpe.codes",
-    "added_tokens.json",
-    "special_tokens_map.json",
-    "normalizer.json",
-    "chat_template.json",
-    "decision.json",
-    "*.model",
-    "*.spm",
-    "*.jinja",
-)
-"""The small files that transformers and sentence-transformers read. Python code is never among them."""
 
 
 def torch_task(path: Path) -> str:

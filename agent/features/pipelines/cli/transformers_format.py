@@ -4,11 +4,11 @@ from typing import Final
 
 from agent.cli.models.folder_files import config_if_any
 from agent.cli.models.formats.model_format import ModelFormat, PreparedModel, Push
+from agent.cli.models.formats.task_options import TaskOptions
 from agent.cli.models.push_options import PushOptions
 from agent.cli.shared.reporting import current_reporter
-from agent.features.model_servers.cli.gguf_files import is_gguf
 from agent.features.pipelines.cli.pipeline_format import PipelineOptions
-from agent.features.pipelines.cli.task_choice import TaskOptions, check_task_option, choose_task, needs_transformers
+from agent.features.pipelines.cli.task_choice import check_task_option, choose_task, needs_transformers
 from agent.features.pipelines.cli.torch_files import read_defaults, torch_files, torch_task
 from agent.features.pipelines.logic.torch_tasks import TORCH_TASKS, further_packages
 from agent.foundation.errors import UsageError
@@ -38,7 +38,7 @@ def _prepare(push: Push) -> PreparedModel:
 
 
 def _takes_over(options: PushOptions) -> bool:
-    if options.precision or options.get(PipelineOptions).reduced_decoding or is_gguf(options.file):
+    if options.precision or options.get(PipelineOptions).reduced_decoding:
         return False
     return _find_task(options) in TORCH_TASKS
 
@@ -78,8 +78,10 @@ FORMAT: Final = ModelFormat(
     recognizes=needs_transformers,
     prepare=_prepare,
     takes_over=_takes_over,
+    tasks=TORCH_TASKS,
     options=TaskOptions,
     check_before_download=_check_before_download,
+    check_after_download=check_task_option,
     check_options=_check_defaults,
     list_lasting_options=_list_lasting_options,
     must_repeat=_must_repeat,

@@ -14,15 +14,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
+from agent.cli.models.formats.registry import list_formats
+from agent.cli.models.formats.task_options import TaskOptions
 from agent.cli.models.push_options import PushOptions
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.cli.shared.text_files import read_text
 from agent.drivers.model_files.table_file_detection import table_library
 from agent.drivers.system.extras import require
-from agent.features.pipelines.cli.task_choice import TaskOptions
-from agent.features.pipelines.logic.pipeline_tasks import TASKS
-from agent.features.pipelines.logic.torch_tasks import TORCH_TASKS
 from agent.features.tables.cli.mlflow_inputs import list_types, write_sample
 from agent.features.tables.cli.table_files import read_provenance
 from agent.features.tables.cli.table_options import TablePushOptions
@@ -92,7 +91,8 @@ def _unwrap(options: PushOptions, description: Mapping[str, Any], scratch: Path)
     elif "transformers" in flavors:
         file = _join_pipeline(folder, flavors["transformers"], scratch / "model")
         task = flavors["transformers"].get("task")
-        if options.get(TaskOptions).task is None and task in TASKS | TORCH_TASKS:
+        is_served = any(task in model_format.tasks for model_format in list_formats())
+        if options.get(TaskOptions).task is None and is_served:
             options = options.change(TaskOptions, task=task)
     elif "pytorch" in flavors:
         raise UsageError(

@@ -12,6 +12,8 @@ from typing import Final, NamedTuple
 from agent.logic.serving.shared_memory_doorbell import RunStats
 
 PROMPT_TOKENS: Final = 256
+CHOICES_MAX: Final = 16
+"""Most answers to one request: they are written together only as far as the model has room."""
 ANSWER_TOKENS: Final = 128
 """The tokens of a standard request. The answer's length is also assumed until a real answer has been measured."""
 ANSWER_TOKEN_COST: Final = 4

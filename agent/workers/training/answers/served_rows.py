@@ -20,8 +20,6 @@ import numpy as np
 import orjson
 from torch import Tensor
 
-from agent.drivers.model_files.joined_files import split
-from agent.features.pipelines.workers.pipeline import open_pipeline, softmax
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import column_name
@@ -29,7 +27,6 @@ from agent.logic.serving.form_data import FormField
 from agent.logic.serving.named.model_names import CLASS, DATE, IMAGE, Column, ModelNames, Prediction
 from agent.logic.serving.named.questions import Message, read_question
 from agent.logic.serving.named.rows import EPOCH
-from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.logic.serving.plain_output_conversion import JSON
 from agent.logic.serving.request import parse_request
 from agent.workers.data.column_table import ColumnTable
@@ -39,6 +36,7 @@ from agent.workers.training.answers import served_code
 from agent.workers.training.answers.answer_numbers import Numbers, Served, flattened, outputs_by_row, packed, shortened
 from agent.workers.training.answers.verdict import generated_tables, names_to_check
 from agent.workers.training.export import as_trained
+from agent.workers.training.hugging_face.publishing import load_publisher
 from agent.workers.training.job_code import JobCode, as_served
 
 JSON_BYTES_A_NUMBER = 32
@@ -202,17 +200,10 @@ class _Classifier:
     shape = ()
 
     def __init__(self, file: mmap.mmap) -> None:
-        graph = bytes(split(file)[0])
-        self._pipeline = open_pipeline(
-            graph, read_notes(graph), lambda serialized: ModelSession(serialized, "new", "1", (), weights=file)
-        )
+        self._classify = load_publisher("pipeline").open_classifier(file)
 
     def ask(self, cells: dict[str, Any]) -> Served:
         """Send one text, or a pair."""
         text, *pair = cells.values()
-        answer = self._pipeline.answer(
-            text, text_pair=next(iter(pair), None), top_k=None, function_to_apply="none", truncation=True
-        )
-        scores = {entry["label"]: entry["score"] for entry in answer}
-        logits = np.array([scores[label] for label in self._pipeline.settings["labels"]])
-        return Served(b"", shortened(softmax(logits)), shortened(logits))
+        probabilities, logits = self._classify(text, next(iter(pair), None))
+        return Served(b"", shortened(probabilities), shortened(logits))

@@ -2,6 +2,5 @@
 
 This covers their folder, merging peft's adapters, and publishing them as ``atoll model push`` does.
 
-transformers and peft come with the job, so only ``base_files`` and ``fine_tuned`` may be imported before its code has
-run.
+transformers and peft come with the job, so no module here imports them before its code has run.
 """

@@ -17,7 +17,6 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from agent.features.language.workers.convert.decoder_shape import ARCHITECTURES, NotSupported, read_shape
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.base_folder import FOLDER
 from agent.logic.bundles.code_bundle import CodeBundle
@@ -68,31 +67,7 @@ class FineTuned:
         """Where the code cuts texts off; 0: where its tokenizer does."""
         self.error_max = HALF_ERROR_MAX if is_half else ERROR_MAX
 
-    def check_publishable(self, kind: str) -> None:
-        """Say before the first round what would fail after the last.
-
-        Raises:
-            AttemptFailed: the job cannot publish the model as this kind.
-        """
-        if self.is_detector and kind == "pipeline":
-            return  # its base was checked when the job was submitted
-        why, mend = "", "leave out publish; `atoll job result` gives a directory that you can push"
-        if published_kind(self.model) != kind:
-            why = f"publish_as is {kind!r}, and the model is a {type(self.inner or self.model).__name__}"
-            mend = "leave out publish_as"
-        elif obstacle := self._obstacle():
-            why, mend = obstacle, "use get_peft_model with LoRA"
-        elif self.tokenizer() is None:
-            why, mend = "it has no tokenizer", "put its files into the directory of the base"
-        elif kind == "language":
-            try:
-                read_shape({**self.inner.config.to_dict(), "architectures": [type(self.inner).__name__]})
-            except NotSupported as error:
-                why = f"{error}; sites convert {', '.join(sorted({*ARCHITECTURES.values()}))}"
-        if why:
-            raise AttemptFailed("the job cannot publish its model", why=why, mend=mend, summary=NOT_PUBLISHED)
-
-    def _obstacle(self) -> str:
+    def find_merge_obstacle(self) -> str:
         """Return why the adapter cannot be merged; empty if it can."""
         if self.model is self.inner:
             is_injected = any(hasattr(module, "base_layer") for module in self.model.modules())
@@ -155,7 +130,7 @@ class FineTuned:
             AttemptFailed: it cannot be merged, or the folder would answer differently.
         """
         with explained(NOT_MERGED):
-            if obstacle := self._obstacle():
+            if obstacle := self.find_merge_obstacle():
                 raise ValueError(obstacle)
             if labels := self.labels():
                 self.inner.config.id2label = dict(enumerate(labels))

@@ -1,26 +1,98 @@
-"""Converts a job's merged model into one file, with the converters of ``atoll model push``.
+"""Publishes a job's merged model as one file, with the converters of ``atoll model push``, which features have.
 
 See ``agent.drivers.model_files.joined_files``.
 """
 
-import io
-import json
-import logging
+import mmap
 import tempfile
-import warnings
-from collections.abc import Mapping
-from contextlib import redirect_stdout
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from agent.drivers.model_files.joined_files import append_graph
-from agent.features.language.logic.decoder_notes import TokenizerFiles, decoder_notes
-from agent.features.language.workers.convert import decoder_export, tokenizer_export
-from agent.features.language.workers.convert.graph_writer import DATA
+from numpy.typing import NDArray
+from torch import nn
+
+from agent.drivers.model_files.joined_files import append_graph, split
+from agent.drivers.system.feature_registry import load_all
+from agent.foundation.errors import AtollError
 from agent.logic.serving.onnx.metadata_props import encoded_notes
-from agent.logic.training.code_report_filter import NOT_EXPORTED
-from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained
+from agent.logic.training.code_report_filter import NOT_EXPORTED, NOT_PUBLISHED, NOT_RUN
+from agent.logic.training.trainer_messages import AttemptFailed, CheckReply, EvaluateReply
+from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained, published_kind
+
+Evaluate = Callable[[nn.Module], EvaluateReply]
+"""Runs the job's evaluation on the held-out rows."""
+Classify = Callable[[str, str | None], tuple[NDArray[Any], NDArray[Any]]]
+"""Returns the probabilities and the logits for a text, or a pair."""
+_PUSH_INSTEAD = "leave out publish; `atoll job result` gives a directory that you can push"
+
+
+class EvaluationEnded(AtollError):
+    """Ends the evaluation; the job's log does not report errors of this class."""
+
+
+class FineTunedPublisher(ABC):
+    """For one value of ``publish_as``. Each round loads it, so it imports converters only when it converts."""
+
+    def explain_refusal(self, model: FineTuned) -> str:  # noqa: ARG002 - subclasses use it
+        """Return why sites could not serve the model's architecture; empty if they can."""
+        return ""
+
+    @abstractmethod
+    def convert(self, model: FineTuned, merged: Path, converted: Path) -> tuple[bytes, Path]:
+        """Convert the folder ``merged`` into a new one, and return the graph and the file of its weights."""
+
+    @abstractmethod
+    def check(self, model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate: Evaluate) -> CheckReply:
+        """Compare the converted model with the evaluated one, whose adapter is not merged yet."""
+
+    def open_classifier(self, file: mmap.mmap) -> Classify:  # noqa: ARG002 - a subclass uses it
+        """Load a published text classifier as sites serve it. Only a publisher of those is asked."""
+        raise AssertionError(f"{type(self).__name__} publishes no classifiers")
+
+
+def load_publisher(kind: str) -> FineTunedPublisher:
+    """Return the publisher for a value of ``publish_as``.
+
+    Raises:
+        AttemptFailed: this program lacks its feature.
+    """
+    found: list[type[FineTunedPublisher]] = load_all(
+        lambda manifest: (publisher.subclass for publisher in manifest.training.publishers if publisher.kind == kind)
+    )
+    if not found:
+        raise AttemptFailed(
+            "the job cannot publish its model",
+            why=f"this site's program lacks the feature for models of the kind {kind}",
+            mend=_PUSH_INSTEAD,
+            summary=NOT_PUBLISHED,
+        )
+    return found[0]()
+
+
+def check_publishable(model: FineTuned, kind: str) -> None:
+    """Say before the first round what would fail after the last.
+
+    Raises:
+        AttemptFailed: the job cannot publish the model as this kind.
+    """
+    publisher = load_publisher(kind)
+    if model.is_detector and kind == "pipeline":
+        return  # its base was checked when the job was submitted
+    mend = _PUSH_INSTEAD
+    if published_kind(model.model) != kind:
+        why = f"publish_as is {kind!r}, and the model is a {type(model.inner or model.model).__name__}"
+        mend = "leave out publish_as"
+    elif obstacle := model.find_merge_obstacle():
+        why, mend = obstacle, "use get_peft_model with LoRA"
+    elif model.tokenizer() is None:
+        why, mend = "it has no tokenizer", "put its files into the directory of the base"
+    else:
+        why = publisher.explain_refusal(model)
+    if why:
+        raise AttemptFailed("the job cannot publish its model", why=why, mend=mend, summary=NOT_PUBLISHED)
 
 
 def write_published(model: FineTuned, kind: str, file: Path, notes: Mapping[str, str] = MappingProxyType({})) -> None:
@@ -29,57 +101,23 @@ def write_published(model: FineTuned, kind: str, file: Path, notes: Mapping[str,
     Raises:
         AttemptFailed: the model cannot be merged or converted, or sites would not tokenize as transformers does.
     """
+    publisher = load_publisher(kind)
     with tempfile.TemporaryDirectory(dir=file.parent) as scratch:
         merged, converted = Path(scratch, "merged"), Path(scratch, "converted")
         model.save(merged)
         with explained(NOT_EXPORTED):
-            task = "object-detection" if model.is_detector else "text-classification"
-            graph = _generator(merged, converted) if kind == "language" else _pipeline(task, merged, converted)
-        append_graph(converted / DATA, graph + encoded_notes(notes))
-        (converted / DATA).replace(file)
+            graph, weights = publisher.convert(model, merged, converted)
+        append_graph(weights, graph + encoded_notes(notes))
+        weights.replace(file)
 
 
-def _generator(merged: Path, converted: Path) -> bytes:
-    from transformers import AutoTokenizer  # noqa: PLC0415 - the job brings it
+def check_published(model: FineTuned, kind: str, file: int, evaluate: Evaluate) -> CheckReply:
+    """Compare the ``file`` that a job would publish with the model that this site has evaluated.
 
-    from agent.features.language.workers.comparison.decoder_comparison import compare_prompts  # noqa: PLC0415
-
-    with redirect_stdout(io.StringIO()):  # its progress
-        decoder_export.main(merged, converted)
-    tokenizer_export.export(merged, converted)
-    tokenizer = AutoTokenizer.from_pretrained(converted, trust_remote_code=False)
-    templates = tokenizer.chat_template
-    files = TokenizerFiles(
-        _json(converted / "tokenizer.json"),
-        {name: token for name, token in tokenizer.special_tokens_map.items() if isinstance(token, str)},
-        templates if isinstance(templates, dict) else {"default": templates or ""},
-    )
-    graph = (converted / "model.onnx").read_bytes()
-    notes = decoder_notes(
-        graph,
-        _json(converted / "genai_config.json")["model"],
-        files,
-        _json(merged / "config.json"),
-        _json(merged / "generation_config.json"),
-        source="the base",
-        is_own=True,
-        warn=print,
-    )
-    compare_prompts(notes, tokenizer)
-    return graph + encoded_notes(notes)
-
-
-def _pipeline(task: str, merged: Path, converted: Path) -> bytes:
-    from agent.features.pipelines.workers.export import conversion  # noqa: PLC0415 - it needs transformers
-
-    converted.mkdir()
-    logging.getLogger("torch.onnx").setLevel(logging.ERROR)
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # the exporter warns about its own code
-        original = conversion.convert(task, merged, converted)
-    conversion.compare(original, conversion.load_converted(converted))
-    return (converted / conversion.GRAPH).read_bytes()
-
-
-def _json(path: Path) -> Any:
-    return json.loads(path.read_bytes())
+    Raises:
+        AttemptFailed: the file cannot be run, or the job's code fails.
+    """
+    publisher = load_publisher(kind)
+    with explained(NOT_RUN):
+        weights = mmap.mmap(file, 0, access=mmap.ACCESS_READ)
+        return publisher.check(model, bytes(split(weights)[0]), weights, evaluate)

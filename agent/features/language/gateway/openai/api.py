@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Literal
+from typing import Any
 
 from aiohttp import web
 from aiohttp.hdrs import AUTHORIZATION, CONTENT_TYPE
@@ -36,23 +36,22 @@ from agent.features.language.gateway.openai.translated_routes import CALLER_TOKE
 from agent.features.language.logic.encoder_request import ONLY_FIRST
 from agent.features.language.logic.openai_response_bodies import TextResponse, list_response, openai_error
 from agent.features.language.logic.server_model_names import is_same_model
-from agent.features.language.logic.text_request import drop_unused
-from agent.features.language.logic.transcription_request import is_transcriber, read_transcription
+from agent.features.language.logic.text_request import drop_unused, schema_format
+from agent.features.language.logic.transcription_request import read_transcription
 from agent.features.language.logic.translation.messages_answer import anthropic_error
 from agent.features.language.logic.translation.routes import ROUTES
-from agent.features.pipelines.logic.hugging_face.language_tasks import schema_format
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.long_responses import in_turns, json_list
 from agent.gateway.core.request_outcomes import RequestOutcome
-from agent.gateway.requests.authorization import APPLICATION, READ_MODEL, READ_SITE, RUN_MODEL, Scope
+from agent.gateway.requests.authorization import APPLICATION, Scope
 from agent.gateway.requests.headers import priority_of, read_request_id, text_until
 from agent.gateway.requests.inference import takes_no_key
 from agent.gateway.rest.answer_streams import EVENTS, AnswerStream, Encoding
 from agent.gateway.rest.gateway_parts import Gateway
-from agent.gateway.rest.open_inference_http import Responder, errors_as_json, json_response
-from agent.gateway.rest.openapi import Schema, documented
-from agent.gateway.rest.routes import Route, Undocumented
+from agent.gateway.rest.open_inference_http import Responder, json_response
+from agent.gateway.rest.openapi import documented
+from agent.gateway.rest.routes import Route
 from agent.logic.routing.site_eligibility import RoutingRequest, resolve
 from agent.logic.serving.error_responses import OK, ScopeLacking, error_body, status_of
 from agent.logic.serving.json_size_limits import check_json_nesting, check_json_size
@@ -61,6 +60,7 @@ from agent.logic.serving.language.tasks import EMBED, RERANK
 from agent.logic.serving.plain_input_conversion import form_request
 from agent.logic.serving.plain_output_conversion import JSON, plain_response
 from agent.logic.serving.token_authentication import Application
+from agent.logic.serving.transcribers import is_transcriber
 from agent.wire.gateway_control_messages import KnownModel
 
 TOKEN_START = "Bearer atoll_"  # noqa: S105 - how every token begins
@@ -68,7 +68,6 @@ KEY_HEADER, VERSION_HEADER = "x-api-key", "anthropic-version"
 """Anthropic's clients send their key in ``KEY_HEADER``, and can be recognized by ``VERSION_HEADER``."""
 LIST_S = 1.0
 """A list of models waits this long for the signature of each model with code."""
-_ANY_TOKEN = Scope()
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,41 +90,10 @@ class Client:
         return True
 
 
-_Handler = Callable[[web.Request, Client], Awaitable[web.StreamResponse]]
+Handler = Callable[[web.Request, Client], Awaitable[web.StreamResponse]]
 _JsonResponder = Callable[
     [dict[str, Any], web.Request, InferenceRequest, RequestOutcome], Awaitable[web.StreamResponse]
 ]
-
-
-def openai_routes(gateway: Gateway) -> list[Route]:
-    """Return the routes below ``/v1``, and the other paths at which clients expect some of them."""
-    api = OpenAiApi(gateway)
-    get = partial(api.route, "GET")
-    post = partial(api.route, "POST")
-
-    def translated(path: str, entry: Schema) -> Route:
-        return post(f"/v1{path}", partial(api.translate, path), RUN_MODEL, entry)
-
-    return [
-        get("/v1/openapi.json", api.openapi, READ_SITE, document.DOCUMENT),
-        get("/v1/models", api.models, READ_MODEL, document.MODELS),
-        get("/v1/models/{model:.+}", api.model, READ_MODEL, document.MODEL),
-        post("/v1/chat/completions", api.complete, RUN_MODEL, document.CHAT),
-        post("/v1/completions", api.complete, RUN_MODEL, document.COMPLETIONS),
-        translated("/responses", document.RESPONSES),
-        translated("/responses/input_tokens", document.INPUT_TOKENS),
-        translated("/messages", document.MESSAGES),
-        translated("/messages/count_tokens", document.COUNT_TOKENS),
-        post("/v1/embeddings", api.embed, RUN_MODEL, document.EMBEDDINGS),
-        post("/v1/rerank", api.rerank, RUN_MODEL, document.RERANK),
-        post("/v2/rerank", api.rerank, RUN_MODEL, document.RERANK),  # Cohere's clients
-        # Hugging Face's client uses the next two.
-        post("/v2/models/{model}/ask/v1/chat/completions", api.complete, RUN_MODEL, document.CHAT),
-        post("/v2/models/{model}/versions/{version}/ask/v1/chat/completions", api.complete, RUN_MODEL, document.CHAT),
-        post("/v1/audio/transcriptions", api.transcribe, RUN_MODEL, document.TRANSCRIPTIONS),
-        post("/v1/audio/translations", api.transcribe, RUN_MODEL, document.TRANSLATIONS),
-        api.route("*", "/v1/{path:.*}", api.unknown, _ANY_TOKEN, Undocumented("it only explains a wrong path")),
-    ]
 
 
 class OpenAiApi:
@@ -138,15 +106,10 @@ class OpenAiApi:
         self._memory = ItemMemory()
         self._many_embeddings = ManyEmbeddings(gateway)
 
-    def route(
-        self,
-        method: Literal["GET", "POST", "*"],
-        path: str,
-        handler: _Handler,
-        scope: Scope,
-        entry: Schema | Undocumented,
-    ) -> Route:
-        """Return a route that reads tokens and writes errors as the clients of these APIs expect."""
+    def guard(
+        self, method: str, handler: Handler, scope: Scope
+    ) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
+        """Return the handler of a route, which reads tokens as the clients of these APIs send them."""
 
         async def authenticated(request: web.Request) -> web.StreamResponse:
             keys = [f"Bearer {key}" for key in request.headers.getall(KEY_HEADER, ())]
@@ -169,16 +132,14 @@ class OpenAiApi:
                     self._inference.recorder.note_unread(application.name, status_of(error))
                 raise
 
-        async def answered(request: web.Request) -> web.StreamResponse:
-            response = await errors_as_json(request, authenticated)
-            if isinstance(response, web.Response) and response.status != OK:
-                body = response.body if isinstance(response.body, bytes) else b""
-                is_anthropic = _is_anthropic(request) or request.path.startswith("/v1/messages")
-                form = anthropic_error if is_anthropic else openai_error
-                response.body = form(response.status, body)
-            return response
+        return authenticated
 
-        return Route(method, path, answered, scope, entry, checks_own_scope=True, is_openai=True)
+    def reword_error(self, request: web.Request, response: web.Response) -> None:
+        """Give the body of an error the form that the client expects."""
+        body = response.body if isinstance(response.body, bytes) else b""
+        is_anthropic = _is_anthropic(request) or request.path.startswith("/v1/messages")
+        form = anthropic_error if is_anthropic else openai_error
+        response.body = form(response.status, body)
 
     async def openapi(self, _: web.Request, client: Client) -> web.Response:
         """``GET /v1/openapi.json``: the description of these routes."""

@@ -9,9 +9,7 @@ Source: OpenAPI Specification 3.1.1; OpenAI API reference; Claude API reference.
 from collections.abc import Iterable
 from typing import Final
 
-from agent.features.language.logic.encoder_request import TEXTS_MAX
-from agent.features.language.logic.text_request import LOGPROBS_MAX
-from agent.features.language.logic.transcription_request import FORMATS
+from agent.features.language.logic.api_limits import FORMATS, LOGPROBS_MAX, TEXTS_MAX
 from agent.gateway.rest.openapi import FLAG, TEXT, Schema, as_json, documented, envelope, list_of, with_path_parameters
 from agent.gateway.rest.routes import Route
 from agent.logic.serving.form_data import MULTIPART

@@ -21,7 +21,8 @@ from agent.features.language.gateway.openai.text_exchange import (
     upstream_body,
     with_content,
 )
-from agent.features.language.logic.encoder_request import BASE64_NUMBER_BYTES, ITEM_BYTES, ONLY_FIRST, TEXTS_MAX
+from agent.features.language.logic.api_limits import TEXTS_MAX
+from agent.features.language.logic.encoder_request import BASE64_NUMBER_BYTES, ITEM_BYTES, ONLY_FIRST
 from agent.features.language.logic.openai_response_bodies import list_response
 from agent.foundation.errors import AtollError, Busy
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse

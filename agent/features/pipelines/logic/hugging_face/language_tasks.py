@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import orjson
 
+from agent.features.language.logic.text_request import schema_format
 from agent.features.pipelines.logic.hugging_face.translation import Translation
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.serving.language.model_interface import REQUEST, UPSTREAM
@@ -94,11 +95,6 @@ def _generation(prompt: Any, options: dict[str, Any]) -> Translation:
     is_stream = bool(options.get("stream"))
     body = _body(options, prompt=prompt, stream=is_stream)
     return Translation(body, text.events if is_stream else text.whole, is_stream=is_stream)
-
-
-def schema_format(schema: Any) -> dict[str, Any]:
-    """Return OpenAI's ``response_format`` for a JSON schema."""
-    return {"type": "json_schema", "json_schema": {"name": "answer", "schema": schema}}
 
 
 class _GeneratedText:

@@ -1,18 +1,17 @@
 """Recognizes a request in Hugging Face's form, and translates it for pipelines, trained models and Python models."""
 
-import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from agent.features.language.logic.transcription_request import is_transcriber
 from agent.features.pipelines.logic.hugging_face.language_tasks import translate_language
 from agent.features.pipelines.logic.hugging_face.translation import Translation
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.cell_values import MISSING
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.error_responses import TooLarge
+from agent.logic.serving.hugging_face_requests import CLIENT, JSON_STARTS, may_be_translated
 from agent.logic.serving.json_size_limits import check_json_nesting
 from agent.logic.serving.json_with_nan import write_json
 from agent.logic.serving.model_signature import LANGUAGE, Signature
@@ -22,10 +21,8 @@ from agent.logic.serving.named.rows import RowReader
 from agent.logic.serving.onnx.ultralytics_signature import picture_signature
 from agent.logic.serving.plain_input_conversion import infer_request, is_json_type, json_if_any, only_input
 from agent.logic.serving.python_function_signature import LIST_LENGTH_MAX, kinds_of
+from agent.logic.serving.transcribers import is_transcriber
 
-_OBJECT: Final = re.compile(rb"\s*+\{")
-_CLIENT: Final = "hf_hub/"
-"""Part of the client's User-Agent, which alone tells its bare files from those of others."""
 _NESTED: Final = ("parameters", "generation_parameters", "generate_kwargs")
 
 
@@ -39,15 +36,15 @@ def translate(
     Raises:
         UsageError: it has that form, but does not fit the model.
     """
-    if _is_file(body, user_agent):
+    if not may_be_translated(body, user_agent):
+        return None
+    if CLIENT in user_agent and not body.startswith(JSON_STARTS):
         return Translation(body, partial(_file_answer, signature), content_type)
-    if not _OBJECT.match(body) or (b'"inputs"' not in body and b'"table"' not in body):
-        return None  # most requests are parsed only once
     content = json_if_any(body) or {}
     key = "inputs" if "inputs" in content else "table"
     if key not in content:
         return None
-    if _CLIENT in user_agent:
+    if CLIENT in user_agent:
         may_be_value = _only_kind(signature) == "json"
     else:
         may_be_value = not is_json_type(content_type) and _may_be_text(content, signature)
@@ -105,10 +102,6 @@ def _translate_object(content: dict[str, Any], key: str, signature: Signature, b
     if names is not None and names.columns:
         return _for_columns(inputs, options, names, body)
     return _for_inputs(inputs, options, picture_signature(signature) or signature, body)
-
-
-def _is_file(body: bytes, user_agent: str) -> bool:
-    return _CLIENT in user_agent and not body.startswith((b"{", b"["))
 
 
 def _takes_unchanged(signature: Signature, names: ModelNames | None, key: str) -> bool:

@@ -22,8 +22,8 @@ from urllib.parse import quote, urlsplit
 import orjson
 
 from agent.drivers.network.http_proxy import Proxy
+from agent.drivers.network.private_addresses import is_near
 from agent.drivers.system.clock import monotonic_s
-from agent.features.model_servers.drivers.model_server_client import is_near
 from agent.features.streams.drivers.mqtt_client import (
     TIMEOUT_S,
     Broker,

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, projector_for
+from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed
+from agent.features.model_servers.cli.gguf_download import projector_for
 from agent.foundation.errors import UsageError
 
 BESIDES = dict.fromkeys(

@@ -7,12 +7,13 @@ from wave import Wave_read
 
 import pytest
 
-from agent.features.language.logic.transcription_request import is_transcriber, read_transcription
+from agent.features.language.logic.transcription_request import read_transcription
 from agent.foundation.errors import UsageError
 from agent.logic.serving.form_data import FormField
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.plain_output_conversion import JSON, Converted
 from agent.logic.serving.python_function_signature import read_signature
+from agent.logic.serving.transcribers import is_transcriber
 
 TYPE = "multipart/form-data; boundary=x"
 

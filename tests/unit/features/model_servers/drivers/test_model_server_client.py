@@ -2,7 +2,8 @@
 
 import pytest
 
-from agent.features.model_servers.drivers.model_server_client import ModelServer, is_near
+from agent.drivers.network.private_addresses import is_near
+from agent.features.model_servers.drivers.model_server_client import ModelServer
 from agent.foundation.errors import AtollError, Unreachable
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 

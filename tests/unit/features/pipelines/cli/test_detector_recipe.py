@@ -8,8 +8,8 @@ import pytest
 
 from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.detector_jobs import lost_classes
 from agent.cli.jobs.replaced_version import ReplacedVersion
-from agent.features.pipelines.cli.detector_recipe import lost_classes
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import NEEDS_DETECTOR, SourceFile, keyword_arguments, parse_bundle, words
 from agent.logic.federation.job_spec import parse_job_spec

@@ -17,10 +17,10 @@ from skops.io import dumps, get_untrusted_types
 from threadpoolctl import threadpool_limits
 from xgboost import XGBRegressor
 
+from agent.cli.models.formats.task_options import TaskOptions
 from agent.cli.models.push_options import PushOptions
 from agent.drivers.model_files.table_file_detection import table_library
 from agent.features.pipelines.cli.pipeline_conversion import fitting_tasks
-from agent.features.pipelines.cli.task_choice import TaskOptions
 from agent.features.tables.cli.mlflow_folder import is_mlflow_folder, unwrap_mlflow
 from agent.features.tables.cli.table_options import TablePushOptions
 from agent.features.tables.workers.decision import decide

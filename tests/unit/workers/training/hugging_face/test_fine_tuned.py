@@ -17,8 +17,7 @@ from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply
 from agent.workers.training.base_model import BaseModel
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, published_kind
-from agent.workers.training.hugging_face.published_check import check_published
-from agent.workers.training.hugging_face.publishing import write_published
+from agent.workers.training.hugging_face.publishing import check_publishable, check_published, write_published
 from tests.unit.workers.tiny_bases import tiny_base
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning:peft")]
@@ -210,7 +209,7 @@ def test_what_cannot_be_published_is_refused_before_training(sources) -> None:
         (built(source), "pipeline", "the model is a LlamaForCausalLM"),
     ):
         with pytest.raises(AttemptFailed, match=told):
-            FineTuned(model, BUNDLE, source, ()).check_publishable(kind)
+            check_publishable(FineTuned(model, BUNDLE, source, ()), kind)
 
 
 @pytest.mark.parametrize(("name", "kind"), [("llama", "language"), ("bert", "pipeline")])

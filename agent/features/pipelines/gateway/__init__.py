@@ -1,0 +1,1 @@
+"""Lets the gateway take the requests of Hugging Face's client."""
