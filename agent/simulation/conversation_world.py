@@ -13,7 +13,7 @@ from agent.logic.routing.score import predict
 from agent.logic.routing.site_eligibility import ALLOWED, Eligibility
 from agent.logic.routing.site_selection import is_text_better_away
 from agent.logic.routing.text_length import TextLength
-from agent.logic.serving.language.token_cost import TokenTimes
+from agent.logic.serving.token_cost import TokenTimes
 from agent.simulation.routing_world import HOT_SHARE, KEY, REQUEST, Request, RoutingScenario, RoutingWorld
 from agent.wire.membership_records import Served
 

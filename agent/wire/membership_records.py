@@ -83,7 +83,7 @@ class Served(Struct):
     """The site has the model but does not serve it; it gives the reason itself."""
     prompt_token_us: Counter = omitted(0)
     """Time that a language model takes to read a token. Its ``service_us`` is for a standard request
-    (``agent.logic.serving.language.token_cost``)."""
+    (``agent.logic.serving.token_cost``)."""
     answer_token_us: Counter = omitted(0)
     """Time to generate a token; 0 if it was not measured."""
     device: Annotated[int, Range(0, 127)] = omitted(0)

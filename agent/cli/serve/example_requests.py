@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from agent.logic.serving.language.model_interface import UPSTREAM
-from agent.logic.serving.language.tasks import EMBED, GENERATE, RERANK
+from agent.logic.serving.language_interface import UPSTREAM
+from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK
 from agent.logic.serving.model_signature import FREE, LANGUAGE, Signature, TensorSpec
 from agent.logic.serving.named.model_names import ANY_COLUMN, BOOLEAN, DATE, IMAGE, TEXT, Column, names_of
 from agent.logic.serving.onnx.ultralytics_signature import picture_signature

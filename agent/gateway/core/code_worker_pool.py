@@ -26,10 +26,10 @@ from agent.logic.routing.decisions.situation import extended_deadline
 from agent.logic.serving.admission import Admission, QueueTooLong, Ticket
 from agent.logic.serving.error_responses import OK, DeadlineExceeded, RequestLost
 from agent.logic.serving.fair_queue import QueueTurn, flow_requests_max
-from agent.logic.serving.language.model_interface import UPSTREAM
-from agent.logic.serving.language.token_cost import FADE_S, SLOWING, STALL_S, TokenMeter, TokenTimes
+from agent.logic.serving.language_interface import UPSTREAM
 from agent.logic.serving.model_signature import LANGUAGE, signature_of_metadata
 from agent.logic.serving.python_function_signature import kinds_of
+from agent.logic.serving.token_cost import FADE_S, SLOWING, STALL_S, TokenMeter, TokenTimes
 from agent.wire.gateway_control_messages import LocalModel
 
 GRACE_S = 0.5

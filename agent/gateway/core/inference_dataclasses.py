@@ -16,7 +16,7 @@ from agent.logic.routing.decisions.attempt_log import Attempt
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import CALL_LIMITED, OK, SERVER_ERROR
 from agent.logic.serving.fair_queue import Priority
-from agent.logic.serving.language.model_interface import SERVER_RETRY_AFTER
+from agent.logic.serving.language_interface import SERVER_RETRY_AFTER
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.request_endings import TIMED_OUT
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats

@@ -41,7 +41,7 @@ from agent.logic.routing.decisions.version_rules import LOOK_S, has_choice
 from agent.logic.routing.text_length import outline
 from agent.logic.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, DeadlineExceeded, status_of
 from agent.logic.serving.fallback_fit import OTHER_SPACE
-from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.language_tasks import EMBED
 from agent.logic.serving.request import header_length
 from agent.logic.serving.request_endings import TIMED_OUT
 

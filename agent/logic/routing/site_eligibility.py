@@ -19,7 +19,7 @@ from agent.logic.routing.policy_residency_labels import PolicyLabel, RequestOrig
 from agent.logic.routing.text_length import TextLength
 from agent.logic.routing.view import View
 from agent.logic.serving.admission import SERVICE_US_UNKNOWN
-from agent.logic.serving.language.token_cost import TokenTimes, assumed_times
+from agent.logic.serving.token_cost import TokenTimes, assumed_times
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite
 from agent.wire.membership_records import Served
 from agent.wire.model_inventory import find_model, handover_key

@@ -14,7 +14,7 @@ from agent.foundation.errors import UsageError
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.serving.json_size_limits import check_json_size
-from agent.logic.serving.language.token_cost import ANSWER_TOKENS, PROMPT_TOKENS, TokenTimes
+from agent.logic.serving.token_cost import ANSWER_TOKENS, PROMPT_TOKENS, TokenTimes
 
 TOKEN_BYTES: Final = 4
 """Typical bytes of a token, for English text."""

@@ -3,8 +3,8 @@
 import re
 from typing import Final
 
-from agent.logic.serving.language.model_interface import UPSTREAM
-from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.language_interface import UPSTREAM
+from agent.logic.serving.language_tasks import EMBED
 from agent.logic.serving.model_signature import FREE, LANGUAGE, Signature, TensorSpec
 from agent.logic.serving.python_function_signature import kinds_of
 from agent.logic.serving.tensor_meaning import read_meaning

@@ -10,8 +10,8 @@ from numpy.typing import NDArray
 
 from agent.foundation.errors import AtollError
 from agent.logic.serving.form_data import FormField
-from agent.logic.serving.language.model_interface import REQUEST
-from agent.logic.serving.language.tasks import GENERATE
+from agent.logic.serving.language_interface import REQUEST
+from agent.logic.serving.language_tasks import GENERATE
 from agent.logic.serving.model_signature import FREE, LANGUAGE, PLATFORM, TensorSpec
 from agent.logic.serving.named.model_names import CLASS, TEXT, names_of
 from agent.logic.serving.named.questions import Message, read_question

@@ -23,7 +23,7 @@ from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
 from agent.foundation.errors import Malformed
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.error_responses import error_message
-from agent.logic.serving.language.model_interface import REQUEST, RESPONSE
+from agent.logic.serving.language_interface import REQUEST, RESPONSE
 from agent.logic.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature, TensorSpec, signature_of_metadata
 from agent.logic.serving.python_function_signature import Kinds, kinds_of
 from agent.logic.serving.request import InputTensor

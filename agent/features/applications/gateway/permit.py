@@ -9,7 +9,7 @@ from agent.features.applications.logic.limits.responses import write_headers
 from agent.features.applications.logic.limits.slots import Waiter
 from agent.logic.routing.text_length import TOKEN_BYTES, TextOutline
 from agent.logic.serving.error_responses import OverLimit
-from agent.logic.serving.language.token_cost import CHOICES_MAX
+from agent.logic.serving.token_cost import CHOICES_MAX
 from agent.wire.gateway_control_messages import KnownModel
 from agent.wire.limit_messages import Limit
 

@@ -28,7 +28,7 @@ from agent.features.language.cli.pipeline_support import PipelineSupport
 from agent.features.language.cli.tokenizer_files import read_tokenizer
 from agent.features.language.logic.encoder_request import PROMPT_SYNONYMS, PROMPTS_NOTE
 from agent.foundation.errors import UsageError
-from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language_tasks import EMBED, RERANK
 from agent.logic.serving.onnx.editable_model import EditableModel
 from agent.logic.serving.onnx.metadata_props import encoded_notes
 

@@ -8,7 +8,7 @@ from agent.cli.models.formats.task_options import TaskOptions
 from agent.cli.models.push_options import PushOptions
 from agent.features.language.cli.encoder_conversion import converted_encoder, encoder_task, golden_of
 from agent.foundation.errors import UsageError
-from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.language_tasks import EMBED
 from agent.wire.model_kinds import LANGUAGE
 
 PREFIX_OPTIONS: Final = ("query-prefix", "document-prefix")

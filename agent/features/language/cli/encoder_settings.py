@@ -18,7 +18,7 @@ from agent.cli.models.folder_files import read_json, tensor_names
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.foundation.errors import UsageError
-from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.language_tasks import EMBED
 
 DENSE_BYTES_MAX: Final = 64 << 20
 """Largest Dense module, which is stored in the graph's file; the largest published modules are half this size."""

@@ -7,8 +7,8 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.text_requests import Text, TextRouting
 from agent.logic.routing.text_length import TOKEN_BYTES, TextLength, outline
-from agent.logic.serving.language.token_cost import ANSWER_TOKENS, CHOICES_MAX
 from agent.logic.serving.request import header_length
+from agent.logic.serving.token_cost import ANSWER_TOKENS, CHOICES_MAX
 from agent.wire.gateway_control_messages import KNOWN_MAX, TextAsked
 
 SECRET_BYTES = 16

@@ -11,7 +11,7 @@ from typing import Any, Final
 import orjson
 
 from agent.logic.serving.error_responses import QuotaUsedUp
-from agent.logic.serving.language.model_interface import SERVER_FIELDS
+from agent.logic.serving.language_interface import SERVER_FIELDS
 
 DONE: Final = b"data: [DONE]\n\n"
 _KINDS: Final = {401: "authentication_error", 403: "permission_error", 404: "not_found_error", 429: "rate_limit_error"}

@@ -26,7 +26,7 @@ from agent.features.language.logic.requested_tools import (
 )
 from agent.foundation.errors import UsageError
 from agent.logic.serving.json_size_limits import check_json_size
-from agent.logic.serving.language.token_cost import CHOICES_MAX
+from agent.logic.serving.token_cost import CHOICES_MAX
 
 STOPS_MAX: Final = 16
 """The most texts that end the answer; OpenAI takes four, and other servers more."""

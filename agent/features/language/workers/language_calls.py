@@ -8,8 +8,8 @@ import orjson
 
 from agent.drivers.system.clock import wall_s
 from agent.features.language.logic.openai_response_bodies import TextResponse
-from agent.logic.serving.language.model_interface import REQUEST, RESPONSE
-from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language_interface import REQUEST, RESPONSE
+from agent.logic.serving.language_tasks import EMBED, RERANK
 from agent.workers.python_models.language_call import LanguageCall
 
 

@@ -33,9 +33,9 @@ from agent.features.language.workers.gpu_memory import GpuMemory
 from agent.features.language.workers.idle_cores import LOAD
 from agent.features.language.workers.providers import decoders_differ, encoders_differ, open_model
 from agent.foundation.errors import AtollError
-from agent.logic.serving.language.model_interface import REQUEST, language_signature
-from agent.logic.serving.language.token_cost import ANSWER_TOKEN_COST, ANSWER_TOKENS, PROMPT_TOKENS
+from agent.logic.serving.language_interface import REQUEST, language_signature
 from agent.logic.serving.onnx.metadata_props import read_notes
+from agent.logic.serving.token_cost import ANSWER_TOKEN_COST, ANSWER_TOKENS, PROMPT_TOKENS
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
 from agent.wire.worker_settings import NO_DEVICE, DeviceSettings, LanguageSettings

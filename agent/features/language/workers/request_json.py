@@ -13,7 +13,7 @@ import orjson
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.serving.json_size_limits import check_json_nesting, check_json_size
 from agent.logic.serving.json_with_nan import read_json
-from agent.logic.serving.language.model_interface import AFTER_REQUEST, BEFORE_REQUEST, REQUEST
+from agent.logic.serving.language_interface import AFTER_REQUEST, BEFORE_REQUEST, REQUEST
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.request import InferRequest, RequestParser
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN

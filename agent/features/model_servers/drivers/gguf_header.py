@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from agent.foundation.errors import Malformed
-from agent.logic.serving.language.tasks import EMBED, GENERATE, RERANK
+from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK
 
 MAGIC: Final = b"GGUF"
 HEADER_BYTES_MAX: Final = 128 << 20

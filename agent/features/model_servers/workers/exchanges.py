@@ -16,10 +16,10 @@ from agent.features.model_servers.workers.request_copies import Copy, ServerRequ
 from agent.features.model_servers.workers.server_pool import Turn
 from agent.foundation.errors import AtollError, Unreachable
 from agent.logic.serving.error_responses import status_of
-from agent.logic.serving.language.token_cost import ANSWER_TOKEN_COST
 from agent.logic.serving.request import InferRequest
 from agent.logic.serving.request_endings import BAD_GATEWAY, Ending, ending_of
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
+from agent.logic.serving.token_cost import ANSWER_TOKEN_COST
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import Work
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from agent.features.language.logic.encoder_request import PROMPT_KEYS
 from agent.features.model_servers.drivers.gguf_header import GgufHeader, read_header, task_of
 from agent.foundation.errors import Malformed, UsageError
-from agent.logic.serving.language.tasks import EMBED, GENERATE, RERANK, check_task
+from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK, check_task
 from agent.wire.worker_settings import LlamaServerSettings
 from agent.workers.picture_conversion import converted
 

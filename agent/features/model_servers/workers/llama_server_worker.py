@@ -21,8 +21,8 @@ from agent.features.model_servers.workers.model_server_requests import ServerReq
 from agent.features.model_servers.workers.server_pool import CHECK_EVERY_S, RETRY_EVERY_S
 from agent.foundation.errors import AtollError
 from agent.foundation.memory_shortage import Shortage, find_shortage
-from agent.logic.serving.language.model_interface import language_signature
-from agent.logic.serving.language.tasks import GENERATE
+from agent.logic.serving.language_interface import language_signature
+from agent.logic.serving.language_tasks import GENERATE
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import GPU_REQUIRED, LlamaServerSettings

@@ -35,8 +35,8 @@ from agent.features.model_servers.workers.stop_sequences import StopSequences
 from agent.features.model_servers.workers.stream_loop import StreamLoop, is_held_back
 from agent.foundation.errors import AtollError, Unreachable, UsageError
 from agent.logic.serving.error_responses import SERVER_ERROR, PromptTooLong, error_text
-from agent.logic.serving.language.model_interface import BINARY, BINARY_HEADERS, SERVER_FIELDS, SERVER_RETRY_AFTER
-from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language_interface import BINARY, BINARY_HEADERS, SERVER_FIELDS, SERVER_RETRY_AFTER
+from agent.logic.serving.language_tasks import EMBED, RERANK
 from agent.logic.serving.request_endings import BAD_GATEWAY, Ending, ending_of
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.runtime.exceptions import RunFailed, Terminated

@@ -23,7 +23,7 @@ from agent.drivers.system.open_files import raise_open_files
 from agent.features.model_servers.drivers.model_server_client import ModelServer
 from agent.features.model_servers.workers.model_server_requests import ServerRequests
 from agent.features.model_servers.workers.server_pool import ServerPool
-from agent.logic.serving.language.model_interface import SERVER_MODEL, UPSTREAM, language_signature
+from agent.logic.serving.language_interface import SERVER_MODEL, UPSTREAM, language_signature
 from agent.wire.limits import UPSTREAM_CHARS_MAX
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import DEFAULT_TIMEOUTS, ServerTimeouts, UpstreamSettings

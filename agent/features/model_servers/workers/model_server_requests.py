@@ -53,8 +53,8 @@ from agent.features.model_servers.workers.stream_usage import FIRST_REJECTIONS, 
 from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
 from agent.logic.serving.error_responses import SERVER_ERROR, UNAVAILABLE
 from agent.logic.serving.fair_queue import NO_SALT
-from agent.logic.serving.language.model_interface import TAKES_BINARY, UPSTREAM
-from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.language_interface import TAKES_BINARY, UPSTREAM
+from agent.logic.serving.language_tasks import EMBED
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.request import InferRequest
 from agent.logic.serving.request_endings import Ending, ending_of

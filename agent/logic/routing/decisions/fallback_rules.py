@@ -27,7 +27,7 @@ from agent.logic.routing.decisions.situation import HELD_BACK_S_MAX, Request, Si
 from agent.logic.routing.decisions.version_rules import LOOK_S, begin_lane, continue_lane, find_stand_in
 from agent.logic.routing.text_length import TOKEN_BYTES, TextOutline
 from agent.logic.serving.error_responses import CALL_LIMITED, KeyReused
-from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language_tasks import EMBED, RERANK
 from agent.logic.serving.request_endings import FAULTS, Ending, ending_of
 
 TEXT_S: Final = 10.0

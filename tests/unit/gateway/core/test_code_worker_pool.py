@@ -18,7 +18,7 @@ from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.admission import Admission, QueueTooLong
 from agent.logic.serving.error_responses import DeadlineExceeded, RequestLost, status_of
 from agent.logic.serving.fair_queue import Priority, QueueTurn
-from agent.logic.serving.language.model_interface import UPSTREAM, language_signature
+from agent.logic.serving.language_interface import UPSTREAM, language_signature
 from agent.logic.serving.tenants import Tenants
 from agent.wire.gateway_control_messages import KnownModel, LocalModel
 from tests.unit.gateway.asking import run_of

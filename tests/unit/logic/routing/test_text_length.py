@@ -7,7 +7,7 @@ import pytest
 
 from agent.foundation.ids import SiteId
 from agent.logic.routing.text_length import TextLength, outline
-from agent.logic.serving.language.token_cost import TokenTimes
+from agent.logic.serving.token_cost import TokenTimes
 
 PARIS, LISBON = SiteId(b"p" * 32), SiteId(b"l" * 32)
 MESSAGES = [{"role": "user", "content": "Hello"}]

@@ -4,7 +4,7 @@ import pytest
 
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.fallback_fit import OTHER_KIND, OTHER_SPACE, find_misfit
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.logic.serving.model_signature import Signature, TensorSpec
 
 CHAT = language_signature("m", "1", ())

@@ -17,7 +17,7 @@ from agent.gateway.requests import model_repository
 from agent.logic.routing.text_length import outline
 from agent.logic.serving import json_size_limits, plain_input_conversion
 from agent.logic.serving.json_size_limits import check_json_size, check_tensor_json_size
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.logic.serving.request import parse_request
 
 TEXTS = st.text('\\"{[, a', max_size=6)

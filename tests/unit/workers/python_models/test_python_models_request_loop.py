@@ -5,7 +5,7 @@ from contextlib import closing
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.workers.python_models import request_loop
 from agent.workers.python_models.request_loop import CodeRequests
 from agent.workers.runtime import request_state

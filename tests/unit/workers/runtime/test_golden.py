@@ -9,7 +9,7 @@ import pytest
 from onnx import parser
 
 from agent.foundation.errors import Busy
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.session import LoadRefused, ModelSession
 

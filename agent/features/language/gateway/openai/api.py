@@ -56,7 +56,7 @@ from agent.logic.routing.site_eligibility import RoutingRequest, resolve
 from agent.logic.serving.error_responses import OK, ScopeLacking, error_body, status_of
 from agent.logic.serving.json_size_limits import check_json_nesting, check_json_size
 from agent.logic.serving.json_with_nan import read_json
-from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language_tasks import EMBED, RERANK
 from agent.logic.serving.plain_input_conversion import form_request
 from agent.logic.serving.plain_output_conversion import JSON, plain_response
 from agent.logic.serving.token_authentication import Application

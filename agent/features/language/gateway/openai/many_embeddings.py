@@ -31,7 +31,7 @@ from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.rest.gateway_parts import Gateway
 from agent.logic.routing.decisions.situation import extended_deadline
 from agent.logic.serving.error_responses import OK, TooLarge
-from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.language_tasks import EMBED
 
 BODIES_MAX: Final = 16
 """Memory for all joined answers, in bodies of the largest size. By default, 2,048 vectors of 8,192 numbers fit."""

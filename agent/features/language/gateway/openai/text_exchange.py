@@ -12,13 +12,7 @@ from agent.foundation.read_only_dataclass import copy_with
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.requests.headers import priority_of
-from agent.logic.serving.language.model_interface import (
-    AFTER_REQUEST,
-    BEFORE_REQUEST,
-    BINARY,
-    BINARY_HEADERS,
-    TAKES_BINARY,
-)
+from agent.logic.serving.language_interface import AFTER_REQUEST, BEFORE_REQUEST, BINARY, BINARY_HEADERS, TAKES_BINARY
 from agent.logic.serving.plain_output_conversion import JSON
 
 

@@ -25,7 +25,7 @@ from agent.features.language.workers.comparison.conversion_findings import (
 )
 from agent.features.language.workers.encoders.encoder import Encoder, EncoderSettings, Floats, Tokens, read_settings
 from agent.features.language.workers.encoders.tokenizer import EncoderTokenizer
-from agent.logic.serving.language.tasks import EMBED
+from agent.logic.serving.language_tasks import EMBED
 from agent.logic.serving.onnx.external_data import weights_file
 from agent.workers.runtime.session import ModelSession
 

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor
 from transformers import AutoModel, AutoModelForSequenceClassification
 
-from agent.logic.serving.language.tasks import RERANK
+from agent.logic.serving.language_tasks import RERANK
 
 ERROR_MAX = 1e-4
 """Largest allowed difference of an output; float32 sums in another order differ by about 1e-5."""

@@ -22,7 +22,7 @@ from agent.features.language.workers.convert.decoder_weights import safetensors
 from agent.features.language.workers.gpu_memory import GpuMemory
 from agent.features.language.workers.idle_cores import IdleCores
 from agent.foundation.errors import UsageError
-from agent.logic.serving.language.tasks import EMBED, RERANK
+from agent.logic.serving.language_tasks import EMBED, RERANK
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.session import ModelSession, run_options
 

@@ -26,8 +26,8 @@ from agent.features.language.workers.encoders.tokenizer import EncoderTokenizer
 from agent.features.language.workers.request_json import RequestInbox, element, read_content
 from agent.foundation.errors import AtollError, UsageError
 from agent.logic.serving.error_responses import DeadlineExceeded, TooLarge
-from agent.logic.serving.language.model_interface import REQUEST
-from agent.logic.serving.language.tasks import EMBED, RERANK, check_task
+from agent.logic.serving.language_interface import REQUEST
+from agent.logic.serving.language_tasks import EMBED, RERANK, check_task
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.request import InferRequest
 from agent.workers.runtime.exceptions import Terminated

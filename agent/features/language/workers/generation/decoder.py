@@ -30,11 +30,11 @@ from agent.features.language.workers.generation.kv_cache_storage import CacheMem
 from agent.features.language.workers.generation.schedule import GPU_PIECE_MAX, PIECE_MAX
 from agent.features.language.workers.gpu_memory import GpuMemory
 from agent.features.language.workers.idle_cores import IdleCores
-from agent.logic.serving.language.token_cost import ANSWER_TOKENS, PROMPT_TOKENS
 from agent.logic.serving.onnx.graph import Unreadable
 from agent.logic.serving.onnx.half_attention import ATTENTION, with_half_attention
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.logic.serving.onnx.protobuf_wire_format import DecodeError
+from agent.logic.serving.token_cost import ANSWER_TOKENS, PROMPT_TOKENS
 from agent.wire.membership_records import Device
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
 from agent.workers.runtime.gpu_duties import DUTIES

@@ -20,12 +20,12 @@ from agent.features.language.workers.generation.text_generation import StepFaile
 from agent.features.language.workers.generation.tokenizer_and_chat_template import Preparer
 from agent.features.language.workers.request_json import RequestInbox, element, failure, read_content
 from agent.foundation.errors import AtollError, Busy, UsageError
-from agent.logic.serving.language.model_interface import REQUEST
-from agent.logic.serving.language.tasks import GENERATE, check_task
-from agent.logic.serving.language.token_cost import ANSWER_TOKEN_COST, PROMPT_TOKENS
+from agent.logic.serving.language_interface import REQUEST
+from agent.logic.serving.language_tasks import GENERATE, check_task
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.request import InferRequest
 from agent.logic.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.token_cost import ANSWER_TOKEN_COST, PROMPT_TOKENS
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import Array, send_answer

@@ -10,8 +10,8 @@ import orjson
 from agent.features.language.logic.text_request import schema_format
 from agent.features.pipelines.logic.hugging_face.translation import Translation
 from agent.foundation.errors import AtollError, UsageError
-from agent.logic.serving.language.model_interface import REQUEST, UPSTREAM
-from agent.logic.serving.language.tasks import EMBED, GENERATE, RERANK
+from agent.logic.serving.language_interface import REQUEST, UPSTREAM
+from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK
 from agent.logic.serving.model_signature import Signature
 
 _SAMPLING: Final = frozenset({"temperature", "top_k", "top_p", "typical_p"})

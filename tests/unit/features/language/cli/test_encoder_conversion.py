@@ -15,7 +15,7 @@ from agent.features.language.workers.encoders.encoder import Encoder, EncoderSet
 from agent.features.language.workers.encoders.request_loop import EncoderRequests
 from agent.features.language.workers.encoders.tokenizer import EncoderTokenizer
 from agent.foundation.errors import UsageError
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.session import ModelSession

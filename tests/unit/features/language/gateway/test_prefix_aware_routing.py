@@ -14,7 +14,7 @@ from agent.gateway.core.shared_state import SiteState
 from agent.logic.routing.decisions.first_site import is_faster_elsewhere
 from agent.logic.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.logic.serving.admission import Admission
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN
 from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits

@@ -4,7 +4,7 @@ import pytest
 
 from agent.features.language.logic.encoder_request import read_embedding_request, read_rerank_request
 from agent.foundation.errors import UsageError
-from agent.logic.serving.language.tasks import EMBED, GENERATE, check_task
+from agent.logic.serving.language_tasks import EMBED, GENERATE, check_task
 
 
 def test_texts_and_tokens_come_alone_or_in_lists() -> None:

@@ -12,7 +12,7 @@ from agent.features.learning.logic.learning_messages import TappedRequest
 from agent.features.learning.workers.observations import read_observations
 from agent.features.learning.workers.pictures import Picture
 from agent.foundation.errors import UsageError
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.logic.serving.model_signature import PYTHON, Signature, signature_of_metadata
 from agent.logic.serving.plain_input_conversion import infer_request
 from agent.logic.serving.python_function_signature import LISTS, read_signature

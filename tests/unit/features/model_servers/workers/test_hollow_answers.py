@@ -5,7 +5,7 @@ from contextlib import aclosing
 import pytest
 
 from agent.features.model_servers.workers.hollow_answers import VectorLengths
-from agent.logic.serving.language.tasks import RERANK
+from agent.logic.serving.language_tasks import RERANK
 from tests.unit.drivers.small_model_server import SmallModelServer
 from tests.unit.features.model_servers.workers.test_model_server_requests import QUESTION, answering
 

@@ -14,7 +14,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import TooLarge
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.wire.gateway_control_messages import KnownModel, model_key
 
 LIMIT = 64 << 10

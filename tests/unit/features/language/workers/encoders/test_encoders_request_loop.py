@@ -15,7 +15,7 @@ from agent.features.language.workers.encoders.tokenizer import NOTE, EncoderToke
 from agent.features.language.workers.request_json import element
 from agent.foundation.errors import UsageError
 from agent.logic.serving.error_responses import TooLarge
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.workers.runtime import request_state
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import Work

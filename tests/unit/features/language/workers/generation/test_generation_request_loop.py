@@ -14,7 +14,7 @@ from agent.features.language.workers.generation.decoder import Decoder
 from agent.features.language.workers.generation.text_generation import TextGeneration
 from agent.features.language.workers.generation.tokenizer_and_chat_template import Language
 from agent.foundation.errors import Busy
-from agent.logic.serving.language.model_interface import language_signature
+from agent.logic.serving.language_interface import language_signature
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.logic.serving.shared_memory_doorbell import AnswerRing, unpack_ring
 from agent.workers.runtime import request_state

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from agent.logic.serving.datatypes import DATATYPES
-from agent.logic.serving.language.tasks import GENERATE
+from agent.logic.serving.language_tasks import GENERATE
 from agent.logic.serving.model_signature import LANGUAGE, Signature, TensorSpec
 
 REQUEST, RESPONSE = "request", "response"

@@ -2,8 +2,8 @@
 
 import pytest
 
-from agent.logic.serving.language.token_cost import TokenMeter, TokenTimes, assumed_times
 from agent.logic.serving.shared_memory_doorbell import RunStats
+from agent.logic.serving.token_cost import TokenMeter, TokenTimes, assumed_times
 
 
 def ran(prompt: int, answer: int, times: TokenTimes) -> RunStats:

@@ -1,1 +1,0 @@
-"""What every site knows about language models, in order to route their requests: interface, tasks and cost."""
