@@ -36,7 +36,7 @@ from agent.drivers.system.file_locks import FileLock
 from agent.drivers.system.state_files import open_replacement
 from agent.drivers.system.tensor_memory import list_memories
 from agent.features.backups.cli.backup_file import BEFORE_KEYS, SETTINGS, STATE, read_backup, write_backup
-from agent.features.backups.cli.backup_samples import datasets_in, sample_parts
+from agent.features.learning.daemon.sample_backups import datasets_in, sample_parts
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.foundation.state_entries import StateFile

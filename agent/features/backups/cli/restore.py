@@ -35,8 +35,8 @@ from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.tensor_memory import restore_memories
 from agent.features.backups.cli.backup import BACKUP
 from agent.features.backups.cli.backup_file import STATE, Part, read_about, read_backup
-from agent.features.backups.cli.backup_samples import datasets_in, restore_samples
 from agent.features.backups.cli.restored_audit_log import copy_later_entries, keep_audit_log
+from agent.features.learning.daemon.sample_backups import datasets_in, restore_samples
 from agent.foundation.errors import ConfigError, Corruption, UsageError
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.state_entries import StateFile, StateFolder

@@ -25,13 +25,13 @@ from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.former_keys import keep_former_key
 from agent.drivers.system.state_files import read_owner, replace_file, sync_path
 from agent.drivers.system.tensor_memory import restore_memories
-from agent.features.backups.cli.backup_samples import datasets_in, restore_samples
 from agent.features.backups.cli.recovery.database import add_mesh, add_state, opened
 from agent.features.backups.cli.recovery.report import Report, list_changed_settings, listed
 from agent.features.backups.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
-from agent.features.backups.cli.recovery.waiting_requests import keep_waiting_requests, set_aside_damaged_requests
 from agent.features.backups.cli.recovery.workspace import Workspace
 from agent.features.backups.cli.restore import keep_restrictions, make_replaced_folder, move_site
+from agent.features.learning.daemon.sample_backups import datasets_in, restore_samples
+from agent.features.learning.daemon.waiting_requests import keep_waiting_requests, set_aside_damaged_requests
 from agent.features.learning.drivers import sample_store
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_entries import StateFile, StateFolder

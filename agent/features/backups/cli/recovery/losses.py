@@ -20,11 +20,11 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
 from agent.daemon.models.holdings import ask_which_held
 from agent.drivers.blobs.blob_store import BlobStore
-from agent.features.backups.cli.backup_samples import datasets_in
 from agent.features.backups.cli.recovery.database import read_versions
 from agent.features.backups.cli.recovery.report import Report, listed
 from agent.features.backups.cli.recovery.sources import Source
 from agent.features.backups.cli.recovery.workspace import Workspace
+from agent.features.learning.daemon.sample_backups import datasets_in
 from agent.wire.catalog_documents import Job
 
 _DATABASE = "application tokens, code approvals and audit entries"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from agent.config.settings import SiteSettings
 from agent.drivers.system.state_files import replace_file
-from agent.features.backups.cli.backup_samples import datasets_in
+from agent.features.learning.daemon.sample_backups import datasets_in
 from agent.foundation.state_entries import StateFolder
 
 _OWN_DATASETS = "own-datasets"

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agent.features.backups.cli.backup_samples import restore_samples
+from agent.features.learning.daemon.sample_backups import restore_samples
 from agent.features.learning.drivers.erasure_record import ErasureRecord
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.teacher import Teacher
