@@ -15,8 +15,8 @@ CONNECTS = r"\bsqlite3\.(connect\b|Connection\()|from sqlite3 import|import sqli
 OTHER_RENAMES = {
     "cli/jobs/fine_tuned_folder.py": 2,  # from here on: folders
     "features/backups/cli/recovery/installation.py": 2,
-    "features/backups/cli/recovery/waiting_requests.py": 2,
-    "features/backups/cli/backup_samples.py": 2,
+    "features/learning/daemon/waiting_requests.py": 2,
+    "features/learning/daemon/sample_backups.py": 2,
     "features/backups/cli/restore.py": 2,
     "daemon/enrolment/copied_state.py": 1,
     "drivers/processes/unpacked_wheels.py": 2,

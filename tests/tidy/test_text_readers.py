@@ -84,7 +84,7 @@ MACHINES = {
     "features/backups/cli/backup_writer.py": {"_is_secret"},
     "drivers/system/age_keys.py": {"_open_pipe"},
     "features/backups/drivers/backup_folder.py": {"StoredBackup.read_piece", "_read_description", "compute_digest"},
-    "features/backups/cli/backup_samples.py": {"sample_parts"},
+    "features/learning/daemon/sample_backups.py": {"sample_parts"},
     "features/backups/cli/backup_file.py": {"_read_parts"},
     "features/backups/cli/restore.py": {"restore"},
     "cli/upgrades/upgrade.py": {"_pack"},

@@ -4,10 +4,10 @@ Commands use stores while no agent runs, so a store's module imports little. All
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol, TypeAlias
 
 from agent.config.settings import SiteSettings
 from agent.foundation.state_entries import StateFile, StateFolder
@@ -16,6 +16,7 @@ from agent.wire.residency_matching import Group
 if TYPE_CHECKING:
     from agent.daemon.core.feature_interface import Core
     from agent.drivers.system.keystore import SiteKeys
+    from agent.wire.backup_messages import SampleSet
 
 Check: TypeAlias = Callable[[], object]
 """Raises ``Corruption`` if a file is damaged, and ``Busy`` if that cannot be told now."""
@@ -97,3 +98,54 @@ class BackedUpStore(StateStore, ABC):
     def list_labels(self, _path: Path, /) -> set[Label]:
         """Return the labels of the records that no copy leaves out, which thus restrict where backups may go."""
         return set()
+
+
+class RecoveryReport(Protocol):
+    """The lines that ``atoll recover`` prints under each heading."""
+
+    kept: list[str]
+    lost: list[str]
+    check: list[str]
+
+
+class DatasetStore(StateStore):
+    """The samples, which a backup has on request, data set by data set. This class itself has none.
+
+    A ``samples_dir`` is the site's own, or that of an unpacked backup.
+    """
+
+    entry = StateFolder.SAMPLES
+
+    def list_datasets(self, _samples_dir: Path, /) -> list[str]:
+        """Return the names of the data sets that have samples there."""
+        return []
+
+    def is_damaged(self, _folder: Path, /) -> bool:
+        """Whether the samples in this folder of a data set cannot be used."""
+        return False
+
+    def list_sample_sets(self, _samples_dir: Path, /) -> tuple[list["SampleSet"], list[str]]:
+        """Return the data sets that are intact, and the names of the damaged ones."""
+        return [], []
+
+    async def select_places(self, _core: "Core", _dataset: str, _places: Collection[str], /) -> set[str]:
+        """Return those of these jurisdictions in which all samples of the data set may be."""
+        return set()
+
+    def open_copies(self, _settings: SiteSettings, _dataset: str, /) -> Iterator[tuple[str, BinaryIO]]:
+        """Yield each file of a data set, with its path in the state folder. It is open until the next is asked for."""
+        yield from ()
+
+    def restore(self, _staged: Path, _samples_dir: Path, /) -> dict[str, int | None]:
+        """Bring unpacked data sets to their place. Return how many samples erasures took from each; None: locked."""
+        return {}
+
+    def set_aside_damaged_requests(
+        self, _settings: SiteSettings, _dataset: str, _make_folder: Callable[[], Path], _report: RecoveryReport, /
+    ) -> None:
+        """A recovery keeps the data set. If its requests that wait for feedback are damaged, move them away."""
+
+    def keep_waiting_requests(
+        self, _aside: Path, _settings: SiteSettings, _dataset: str, _report: RecoveryReport, /
+    ) -> None:
+        """A recovery has replaced the data set. Take the requests that wait for feedback from its former folder."""

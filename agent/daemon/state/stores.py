@@ -7,13 +7,15 @@ from pathlib import Path
 from typing import Final
 
 from agent.config.settings import SiteSettings
-from agent.daemon.state.store_interface import BackedUpStore, StateStore
+from agent.daemon.state.store_interface import BackedUpStore, DatasetStore, StateStore
 from agent.drivers.system.feature_registry import load_all
 from agent.foundation.errors import Refused
 from agent.foundation.state_entries import StateFile, StateFolder
 
 BACKED_UP: Final = (StateFile.TOTALS, StateFile.USAGE)
 """The entries that a backup must have, whichever features the program has."""
+RESTORED: Final = (*BACKED_UP, StateFolder.SAMPLES)
+"""The entries of a backup that only a feature can bring back."""
 RESTRICTED: Final = (*BACKED_UP, StateFolder.STREAMS, StateFolder.SAMPLES, StateFolder.BACKUPS)
 """The entries that may have data with a residency."""
 
@@ -28,6 +30,11 @@ def list_stores() -> tuple[StateStore, ...]:
 def list_backed_up_stores() -> list[BackedUpStore]:
     """Return the stores that every backup has, by position."""
     return [store for store in list_stores() if isinstance(store, BackedUpStore)]
+
+
+def get_dataset_store() -> DatasetStore:
+    """Return the store of samples, or an empty one. ``require_readable`` tells whether that passes over data."""
+    return next((store for store in list_stores() if isinstance(store, DatasetStore)), DatasetStore())
 
 
 def list_excepted_datasets(settings: SiteSettings) -> tuple[str, ...]:

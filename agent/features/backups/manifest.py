@@ -3,7 +3,6 @@
 from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Section, Verb
 
 MANIFEST = Manifest(
-    requires=("learning", "erasure"),
     commands=Commands(
         "cli/commands.txt",
         verbs=(

@@ -26,7 +26,7 @@ from agent.config.holding_kinds import KINDS, LABELS
 from agent.config.read import FILE_BYTES_MAX
 from agent.config.settings import SiteSettings
 from agent.daemon.state.store_interface import LabelFilter
-from agent.daemon.state.stores import BACKED_UP, list_backed_up_stores, require_readable
+from agent.daemon.state.stores import BACKED_UP, get_dataset_store, list_backed_up_stores, require_readable
 from agent.drivers.database.deferred_audit_entries import defer_entry
 from agent.drivers.database.sqlite_files import DamagedContent, check_pages, is_empty, open_copy
 from agent.drivers.system import keystore
@@ -36,10 +36,9 @@ from agent.drivers.system.file_locks import FileLock
 from agent.drivers.system.state_files import open_replacement
 from agent.drivers.system.tensor_memory import list_memories
 from agent.features.backups.cli.backup_file import BEFORE_KEYS, SETTINGS, STATE, read_backup, write_backup
-from agent.features.learning.daemon.sample_backups import datasets_in, sample_parts
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
-from agent.foundation.state_entries import StateFile
+from agent.foundation.state_entries import StateFile, StateFolder
 from agent.logic.audit.sample_access import access_decision
 from agent.wire.answers.holdings import HoldingRow
 
@@ -66,7 +65,9 @@ def back_up(args: argparse.Namespace) -> int:
     if args.file.exists():
         raise UsageError(f"{args.file} exists already", mend="name a new file")
     passphrase = new_passphrase(args.passphrase_file, BACKUP)
-    samples = datasets_in(found.samples_dir) if args.with_samples else []
+    if args.with_samples:
+        require_readable(found.state_dir, [StateFolder.SAMPLES], "leave out --with-samples")
+    samples = get_dataset_store().list_datasets(found.samples_dir) if args.with_samples else []
     omitted = [row for row in _holdings(args, found) if not (args.with_samples and row.kind == LABELS.name)]
     for dataset in samples:
         _record_access(args, found, keys.site, dataset)
@@ -135,7 +136,11 @@ def write_site(
         ]
         head = database[0][1].read(_SCHEMA.stop) if database else b""  # a new site has none yet
         about["database"] = int.from_bytes(head[_SCHEMA])
-        of_samples = (part for dataset in contents.datasets for part in sample_parts(found, dataset))
+        of_samples = (
+            (STATE + path, file)
+            for dataset in contents.datasets
+            for path, file in get_dataset_store().open_copies(found, dataset)
+        )
         of_tensors = _open_in_turn(found, memories)
         _check(file, secret, write_backup(file, secret, about, chain(parts, of_tensors, of_samples), recipients))
     return about

@@ -23,7 +23,7 @@ from agent.cli.site.packaged_service import is_packaged
 from agent.config.holding_kinds import AUDIT_LOG, KINDS, LOCAL_MODELS
 from agent.config.read import FILE_BYTES_MAX, load, parse
 from agent.config.settings import SiteSettings
-from agent.daemon.state.stores import BACKED_UP, list_backed_up_stores, require_readable
+from agent.daemon.state.stores import RESTORED, get_dataset_store, list_backed_up_stores, require_readable
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for, replace_newer
 from agent.drivers.database.store_schema import SCHEMA_VERSION
@@ -36,7 +36,6 @@ from agent.drivers.system.tensor_memory import restore_memories
 from agent.features.backups.cli.backup import BACKUP
 from agent.features.backups.cli.backup_file import STATE, Part, read_about, read_backup
 from agent.features.backups.cli.restored_audit_log import copy_later_entries, keep_audit_log
-from agent.features.learning.daemon.sample_backups import datasets_in, restore_samples
 from agent.foundation.errors import ConfigError, Corruption, UsageError
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.state_entries import StateFile, StateFolder
@@ -77,15 +76,17 @@ def restore(args: argparse.Namespace) -> int:
                 path = staged / name.removeprefix(STATE)
                 if not (args.without_samples and path.is_relative_to(staged_samples)):
                     write_part(path, part)
-            require_readable(staged, BACKED_UP, "restore the backup with a program that has all features")
+            require_readable(staged, RESTORED, "restore the backup with a program that has all features")
             keys = keystore.load(staged / found.identity_dir.name)
             asyncio.run(_prepare(staged / found.store_path.name, found, keys, about["made_at"]))
             asyncio.run(keep_restrictions(staged / found.store_path.name, found, keys))
             about["audit_log_kept"] = keep_audit_log(staged, found, keys.site)
             for folder, _, _ in os.walk(staged):
                 synced(Path(folder))
-            erased = restore_samples(staged_samples, found.samples_dir)
-            about["samples_kept"] = [name for name in datasets_in(found.samples_dir) if name not in erased]
+            erased = get_dataset_store().restore(staged_samples, found.samples_dir)
+            about["samples_kept"] = [
+                name for name in get_dataset_store().list_datasets(found.samples_dir) if name not in erased
+            ]
             about["samples_restored"] = [*erased]
             about["samples_locked"] = [name for name, count in erased.items() if count is None]
             about["samples_erased"] = {name: count for name, count in erased.items() if count is not None}

@@ -8,13 +8,12 @@ from typing import Final
 
 from agent.config.read import DEFAULT_PATH
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.state.stores import list_backed_up_stores
+from agent.daemon.state.stores import get_dataset_store, list_backed_up_stores, require_readable
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
-from agent.features.backups.daemon.residency import list_sample_sets, select_places
 from agent.features.backups.drivers.backup_folder import BackupFolder, StoredBackup, compute_digest
 from agent.features.backups.logic.backup_order import BackupOrder, BackupWritten
 from agent.features.backups.logic.backup_plan import Holder
@@ -22,6 +21,7 @@ from agent.features.backups.logic.backup_signing import Backup, sign_backup
 from agent.features.backups.settings import BackupsPart
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import Busy, StoreFault
+from agent.foundation.state_entries import StateFolder
 from agent.logic.audit.sample_access import access_decision
 from agent.wire.backup_messages import BackupDescription, SampleSet
 from agent.wire.membership_records import Passport
@@ -55,7 +55,10 @@ class BackupMaker:
         wanted: list[SampleSet] = []
         damaged: list[str] = []
         if settings.get_section(BackupsPart).samples:
-            wanted, damaged = await asyncio.to_thread(list_sample_sets, settings.samples_dir)
+            await asyncio.to_thread(
+                require_readable, settings.state_dir, [StateFolder.SAMPLES], "unset backups.samples"
+            )
+            wanted, damaged = await asyncio.to_thread(get_dataset_store().list_sample_sets, settings.samples_dir)
         samples, places = await self._choose_samples(wanted, holders)
         datasets = tuple(sample_set.dataset for sample_set in samples)
         draft = await asyncio.to_thread(self._prepare_draft, datasets)
@@ -81,7 +84,7 @@ class BackupMaker:
         if core.settings != settings:
             raise Busy("the settings have changed during the backup")
         for dataset in datasets:
-            if await select_places(core, dataset, places) != places:
+            if await get_dataset_store().select_places(core, dataset, places) != places:
                 raise Busy("the residency of the samples has changed during the backup")
 
         keys = self._keys()
@@ -108,7 +111,9 @@ class BackupMaker:
             return wanted, set()
         included = []
         for sample_set in wanted:
-            if places := await select_places(self._core, sample_set.dataset, {holder.place for holder in holders}):
+            if places := await get_dataset_store().select_places(
+                self._core, sample_set.dataset, {holder.place for holder in holders}
+            ):
                 included.append(sample_set)
                 holders = [holder for holder in holders if holder.place in places]
         return included, {holder.place for holder in holders[:HOLDERS_TRIED_MAX]}

@@ -13,7 +13,6 @@ from typing import BinaryIO
 from agent.config.settings import SiteSettings
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.directory_fsync_and_listing import synced
-from agent.features.backups.cli.backup_file import STATE
 from agent.features.learning.drivers.erasure_journal import Journal, read_journal
 from agent.features.learning.drivers.erasure_record import ErasureRecord
 from agent.features.learning.drivers.sample_store import (
@@ -32,16 +31,14 @@ from agent.features.learning.drivers.sample_store import (
 from agent.foundation.errors import Corruption, StoreFault
 from agent.logic.bundles.column_kinds import column_name
 
-__all__ = ["datasets_in", "restore_samples", "sample_parts"]
-
 _ADDED = "added backups"
 """The fact with a fingerprint of each backup that the store has taken. Restoring one again changes nothing."""
 
 
 def sample_parts(settings: SiteSettings, dataset: str) -> Iterator[tuple[str, BinaryIO]]:
-    """Yield the parts for ``write_backup``, whether or not the site runs. Each is open until the next is asked for."""
+    """See ``DatasetStore.open_copies``. The site may be running."""
     folder = settings.samples_dir / dataset
-    prefix = f"{STATE}{folder.relative_to(settings.state_dir)}"
+    prefix = folder.relative_to(settings.state_dir)
     # The copy has no name, so a killed command leaves nothing that `atoll dataset forget` would miss.
     with TemporaryFile(dir=folder) as copy:
         try:

@@ -2,29 +2,31 @@
 
 import shutil
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
 from agent.config.settings import SiteSettings
-from agent.features.backups.cli.recovery.report import Report
-from agent.features.backups.cli.restore import make_replaced_folder
-from agent.features.erasure.settings import ErasurePart
+from agent.daemon.state.store_interface import RecoveryReport
+from agent.daemon.state.stores import list_excepted_datasets
 from agent.features.learning.drivers.erasure_journal import Journal, read_journal
 from agent.features.learning.drivers.sample_store import FILE_NAME, WAITING, SampleStore, is_damaged
 from agent.foundation.errors import Corruption
 from agent.logic.bundles.column_kinds import column_name
 
 
-def set_aside_damaged_requests(settings: SiteSettings, dataset: str, report: Report) -> None:
+def set_aside_damaged_requests(
+    settings: SiteSettings, dataset: str, make_folder: Callable[[], Path], report: RecoveryReport
+) -> None:
     """The data set takes no feedback while they are there."""
     folder = settings.samples_dir / dataset / WAITING
     if (folder / FILE_NAME).exists() and is_damaged(folder):
-        aside = shutil.move(folder, make_replaced_folder(settings.state_dir) / dataset)
+        aside = shutil.move(folder, make_folder() / dataset)
         report.lost.append(f"the requests of {dataset} that wait for feedback: they are damaged")
         report.check.append(f"those requests are in {aside}, which no erasure reaches; delete it")
 
 
-def keep_waiting_requests(aside: Path, settings: SiteSettings, dataset: str, report: Report) -> None:
+def keep_waiting_requests(aside: Path, settings: SiteSettings, dataset: str, report: RecoveryReport) -> None:
     """Move them from the folder that was set aside into the restored one. No backup has them."""
     folder = aside / WAITING
     if not (folder / FILE_NAME).exists():
@@ -47,8 +49,6 @@ def _repeat_erasures(folder: Path, settings: SiteSettings, dataset: str) -> None
     journal = read_journal(settings.state_dir) or Journal()
     person = column_name(settings.datasets[dataset].person) if dataset in settings.datasets else ""
     with closing(SampleStore(folder)) as store:
-        if erased := journal.find_erased(
-            store.samples(), dataset, person, settings.get_section(ErasurePart).except_datasets
-        ):
+        if erased := journal.find_erased(store.samples(), dataset, person, list_excepted_datasets(settings)):
             store.forget(erased, {row.origin for row in erased}, is_by_cell=True)
             store.compact()

@@ -17,7 +17,7 @@ from agent.config.read import FILE_BYTES_MAX, parse
 from agent.config.settings import SiteSettings
 from agent.daemon.core.note_state import SECRET_FILE
 from agent.daemon.core.startup_state_loading import mark_restored
-from agent.daemon.state.stores import BACKED_UP, list_backed_up_stores, require_readable
+from agent.daemon.state.stores import RESTORED, get_dataset_store, list_backed_up_stores, require_readable
 from agent.drivers.database.former_audit_logs import keep_log, list_logs
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
@@ -30,9 +30,6 @@ from agent.features.backups.cli.recovery.report import Report, list_changed_sett
 from agent.features.backups.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret
 from agent.features.backups.cli.recovery.workspace import Workspace
 from agent.features.backups.cli.restore import keep_restrictions, make_replaced_folder, move_site
-from agent.features.learning.daemon.sample_backups import datasets_in, restore_samples
-from agent.features.learning.daemon.waiting_requests import keep_waiting_requests, set_aside_damaged_requests
-from agent.features.learning.drivers import sample_store
 from agent.foundation.errors import ConfigError
 from agent.foundation.state_entries import StateFile, StateFolder
 
@@ -100,14 +97,15 @@ def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Repo
     """Add the backups' samples, totals, usage and meanings of tensors to those on this machine."""
     settings = workspace.settings
     for backup in backups:
-        require_readable(backup.folder, BACKED_UP, "recover the site with a program that has all features")
-    own = [name for name in workspace.list_own_datasets() if name in datasets_in(settings.samples_dir)]
+        require_readable(backup.folder, RESTORED, "recover the site with a program that has all features")
+    store = get_dataset_store()
+    own = [name for name in workspace.list_own_datasets() if name in store.list_datasets(settings.samples_dir)]
     set_aside = {}
     for name in own:
-        if not sample_store.is_damaged(settings.samples_dir / name):
+        if not store.is_damaged(settings.samples_dir / name):
             report.kept.append(f"the samples of {name}")
-            set_aside_damaged_requests(settings, name, report)
-        elif any(name in datasets_in(backup.folder / StateFolder.SAMPLES) for backup in backups):
+            store.set_aside_damaged_requests(settings, name, lambda: make_replaced_folder(settings.state_dir), report)
+        elif any(name in store.list_datasets(backup.folder / StateFolder.SAMPLES) for backup in backups):
             aside = Path(shutil.move(settings.samples_dir / name, make_replaced_folder(settings.state_dir)))
             set_aside[name] = aside
             report.check.append(f"the damaged samples of {name} are in {aside}, which no erasure reaches; delete it")
@@ -116,15 +114,15 @@ def restore_stores(workspace: Workspace, backups: Sequence[Source], report: Repo
             report.lost.append(f"the samples of {name}: they are damaged, and {where} (docs/operate/recover.md)")
     for backup in backups:
         samples = backup.folder / StateFolder.SAMPLES
-        lacked = set(datasets_in(samples)).difference(own)
-        for name in sorted(lacked.union(restore_samples(samples, settings.samples_dir))):
+        lacked = set(store.list_datasets(samples)).difference(own)
+        for name in sorted(lacked.union(store.restore(samples, settings.samples_dir))):
             own.append(name)
             report.restored.append(f"the samples of {name}; they stay locked until later erasures are repeated")
             report.lost.append(f"samples and labels of {name} from {utc(backup.made_at)} until the loss")
         if not backup.has_only_samples:
             _restore_other_stores(backup, settings, report)
     for name, aside in set_aside.items():
-        keep_waiting_requests(aside, settings, name, report)
+        store.keep_waiting_requests(aside, settings, name, report)
 
 
 def _restore_other_stores(backup: Source, settings: SiteSettings, report: Report) -> None:

@@ -19,12 +19,12 @@ from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
 from agent.daemon.models.holdings import ask_which_held
+from agent.daemon.state.stores import get_dataset_store
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.features.backups.cli.recovery.database import read_versions
 from agent.features.backups.cli.recovery.report import Report, listed
 from agent.features.backups.cli.recovery.sources import Source
 from agent.features.backups.cli.recovery.workspace import Workspace
-from agent.features.learning.daemon.sample_backups import datasets_in
 from agent.wire.catalog_documents import Job
 
 _DATABASE = "application tokens, code approvals and audit entries"
@@ -100,7 +100,9 @@ def describe_lost_disk(config: Path, settings: SiteSettings, backups: Sequence[S
     if not backups:
         report.lost.append("all samples, labels, totals of streams and drawn lines that it had, as no backup was used")
     collecting = [name for name, dataset in settings.datasets.items() if dataset.collect]
-    if backups and (lacking := sorted(set(collecting).difference(datasets_in(settings.samples_dir)))):
+    if backups and (
+        lacking := sorted(set(collecting).difference(get_dataset_store().list_datasets(settings.samples_dir)))
+    ):
         report.lost.append(f"all samples and labels of {listed(lacking)}, which the backup does not have")
     if backups and source_origins(settings):
         report.lost.append(f"totals of streams and drawn lines from after {utc(backups[0].made_at)}")

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from agent.config.settings import SiteSettings
+from agent.daemon.state.stores import get_dataset_store
 from agent.drivers.system.state_files import replace_file
-from agent.features.learning.daemon.sample_backups import datasets_in
 from agent.foundation.state_entries import StateFolder
 
 _OWN_DATASETS = "own-datasets"
@@ -64,7 +64,10 @@ class Workspace:
         for folder in (self.folder, self.agent.state_dir, self.sources, self.staged):
             folder.mkdir(0o700, exist_ok=True)
         if not marker.exists():
-            replace_file(self.folder / _OWN_DATASETS, " ".join(datasets_in(self.settings.samples_dir)).encode())
+            replace_file(
+                self.folder / _OWN_DATASETS,
+                " ".join(get_dataset_store().list_datasets(self.settings.samples_dir)).encode(),
+            )
         replace_file(marker, purpose.encode())
 
     def list_own_datasets(self) -> list[str]:
