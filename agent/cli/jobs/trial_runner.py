@@ -21,7 +21,8 @@ from agent.drivers.training.processes import Exported, Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.bundles.answer_checks import checked_together
-from agent.logic.bundles.code_bundle import PROCESSES_MAX, CodeBundle
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.process_limits import PROCESSES_MAX
 from agent.logic.federation.rounds.early_stopping import has_stalled
 from agent.logic.federation.rounds.evaluation import PERSONAL, not_reached
 from agent.logic.federation.rounds.sampling import sampling_order

@@ -8,7 +8,7 @@ from agent.config.sections.strictness import is_lower, is_turned_off
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, section, setting
 from agent.foundation.toml_reading import Between, LengthLimit
-from agent.logic.bundles.code_bundle import PROCESSES_MAX, RANKS_MAX
+from agent.logic.bundles.process_limits import PROCESSES_MAX, RANKS_MAX
 
 
 class CodePart(Struct):

@@ -12,6 +12,7 @@ from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.column_kinds import TYPES, toml_key
 from agent.logic.bundles.locked_wheels import WHEELS_MAX, Wheel, check_lock
+from agent.logic.bundles.process_limits import PROCESSES_MAX, RANKS_MAX
 from agent.wire.messagepack_codec import AtMost, Length, Range, omitted, pack, unpack
 
 BUNDLE_BYTES_MAX: Final = 4 << 20
@@ -65,10 +66,6 @@ HASH_SEED: Final = "1"
 """``PYTHONHASHSEED`` wherever a job's code runs, so that ``hash`` of a text and the order of a set are the same at all
 sites.
 """
-PROCESSES_MAX: Final = 16
-"""The most GPUs that a machine usually has."""
-RANKS_MAX: Final = 1024
-"""Processes on all hosts of a site. Each has a connection to every other one."""
 
 Text = Annotated[str, AtMost(TEXT_CHARS_MAX)]
 

@@ -36,7 +36,8 @@ from agent.foundation.toml_reading import (
     read_table,
 )
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
-from agent.logic.bundles.code_bundle import RANKS_MAX, RECIPE, TYPED_COLUMNS_MAX, Classes, CodeBundle, SourceFile
+from agent.logic.bundles.code_bundle import RECIPE, TYPED_COLUMNS_MAX, Classes, CodeBundle, SourceFile
+from agent.logic.bundles.process_limits import RANKS_MAX
 from agent.logic.federation.job_spec_code_keys import (
     IS_COLUMN,
     IS_METRIC,

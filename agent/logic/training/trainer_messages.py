@@ -13,10 +13,11 @@ from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, U
 from agent.foundation.errors import UsageError
 from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.answer_checks import AnswerForm, CheckedRows, Reaction
-from agent.logic.bundles.code_bundle import RANKS_MAX, Classes
+from agent.logic.bundles.code_bundle import Classes
 from agent.logic.bundles.code_failure_location import CodeFault
 from agent.logic.bundles.column_kinds import GpuState
 from agent.logic.bundles.error_summary import Cause
+from agent.logic.bundles.process_limits import RANKS_MAX
 from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns, NotationBits

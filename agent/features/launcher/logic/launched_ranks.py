@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated, Final
 
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.bundles.code_bundle import RANKS_MAX
+from agent.logic.bundles.process_limits import RANKS_MAX
 from agent.logic.training.code_report_filter import NO_MEMORY
 from agent.logic.training.lost_peers import is_lost_peer
 from agent.logic.training.trainer_messages import (
