@@ -18,6 +18,7 @@ SUPERVISED = {
     "features/launcher/drivers/attempt.py": 1,  # the guard, which outlives the agent
     "features/launcher/drivers/guard.py": 1,  # the operator's launcher
     "drivers/processes/child_process.py": 1,  # the gateway and the workers of models
+    "drivers/processes/early_start.py": 1,  # their first processes
     "drivers/training/worker_process.py": 1,
     "features/streams/workers/sources/children.py": 1,  # connectors and decoders
     "features/model_servers/workers/llama_server_process.py": 1,
