@@ -437,8 +437,8 @@ class CertificateRenewal:
 
     def away(self) -> list[tuple[Identity, Endpoint]]:
         """Sites of the peer book that are not members because their certificates have expired."""
-        assert self._site is not None, "started"
-        members, now = self._site.swim.members(), wall()
+        members = () if self._site is None else self._site.swim.members()  # features ask before the start, too
+        now = wall()
         return [
             (identity, record.endpoint)
             for identity, record in self._book
