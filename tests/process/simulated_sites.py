@@ -21,6 +21,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.identity.admin_challenges import CHALLENGE_BYTES, Challenges
 from agent.logic.identity.document_signing import check_document
 from agent.wire.answers.members import MemberRow
+from agent.wire.answers.upgrades import Upgrade
 from agent.wire.catalog_documents import Body, Document, Release, Rollout, Stamp
 from agent.wire.mesh_calls import AdminProof, SiteAsked
 from agent.wire.messagepack_codec import unpack
@@ -235,7 +236,7 @@ class SimulatedSites:
 
         return [
             web.get("/1/holdings", holdings),
-            *upgrades.routes(self.upgrade, views),
+            *upgrades.routes(lambda: Upgrade.read(self.upgrade()), views),
             *sites.routes(views),
             *upgrade_drafts.routes(lambda: self.release),
             *document_signing.routes(self, admin_key),

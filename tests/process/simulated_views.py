@@ -13,6 +13,7 @@ from agent.daemon.api.site_listing import in_short
 from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES
 from agent.features.web_ui.daemon.page import models
 from agent.foundation.ids import JobId
+from agent.wire.answers.waves import WaveSite
 from agent.wire.catalog_documents import Body, Deployment, Job, Rollout
 from agent.wire.documents.kinds import BODIES
 
@@ -147,7 +148,7 @@ class SimulatedViews:
             "checks": CHECKS,
             "terms": TERMS,
             "waves": [sites[:2], sites[2:]],
-            "counts": in_short([sites[:2], sites[2:]]),
+            "counts": in_short([[*map(WaveSite.read, wave)] for wave in (sites[:2], sites[2:])]),
             "late": [],
             "late_count": 0,
             "here": {"stage": "passed", "reason": "", "waiting": ""},

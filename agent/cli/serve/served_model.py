@@ -15,6 +15,7 @@ from agent.cli.serve.site_settings import add_upstream
 from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.file_locks import FileLock
 from agent.foundation.errors import UsageError
+from agent.wire.answers.page_links import PageLink
 from agent.wire.questions import NOTHING, RELOAD
 
 Push = Callable[[Path, dict[str, Any]], object]
@@ -82,7 +83,7 @@ class ServedModel:
 
     def page_link(self) -> str:
         """Return a new link to the web UI, which works once."""
-        return str(self._site.admin.post("/1/page")["url"])
+        return PageLink.read(self._site.admin.post("/1/page")).url
 
     def wait(self) -> None:
         """Block while the site runs; raises ``AtollError`` if it fails."""

@@ -12,6 +12,7 @@ from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first
 from agent.cli.trust.admins_and_jurisdictions import public_key
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.identity.reviews import reviewer
+from agent.wire.answers.code import CodeList
 from agent.wire.catalog_documents import Review, Reviewer
 
 
@@ -72,10 +73,10 @@ def remove(args: argparse.Namespace) -> int:
 def _users(client: AdminClient, name: str, digests: Collection[str]) -> list[str]:
     """A warning that names the models and jobs with this code; none if there are none."""
     users = []
-    for row in client.get("/1/code")["code"]:
-        if row["digest"] in digests:
-            users += [f"model {model['name']}:{model['version']}" for model in row["models"]]
-            users += [f"job {job['id']}" for job in row["jobs"]]
+    for row in CodeList.read(client.get("/1/code")).code:
+        if row.digest in digests:
+            users += [f"model {model.name}:{model.version}" for model in row.models]
+            users += [f"job {job.id}" for job in row.jobs]
     text = (
         f"{name} has signed the code of {abridged(users, NAMES_SHOWN_MAX)}, which stops where it needs that signature."
         " Unless the key was stolen, use --keep-signatures"

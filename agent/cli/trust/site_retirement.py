@@ -26,6 +26,7 @@ from agent.foundation.errors import AtollError, NotFound, Refused, TooOld, Usage
 from agent.logic.identity.certificates import RootKey, key_id
 from agent.logic.identity.trust_log_entries import RemoveIssuer
 from agent.logic.identity.trust_log_signing import sign_entry, sign_revocation
+from agent.wire.answers.backups import FleetBackups
 from agent.wire.answers.holdings import HoldingRow
 from agent.wire.answers.trust import IssuerRow
 from agent.wire.questions import CLOSE_USAGE, DRAIN, NOTHING, PRIVACY_SUCCESSION, UNDRAIN
@@ -115,10 +116,10 @@ def _advise_on_machine(holdings: list[HoldingRow], held_backups: list[str], usag
 def _warn_of_held_backups(client: AdminClient, name: str) -> list[str]:
     """The sites send their newest backup elsewhere by themselves, unless their settings allow no other holder."""
     try:
-        rows = client.get("/1/backups/fleet")["sites"]
+        rows = FleetBackups.read(client.get("/1/backups/fleet")).sites
     except AtollError:  # a site of 0.4 does not know, and a retirement must not depend on it
         return []
-    owners = [clean(backup["name"]) for backup in rows if backup["held_at"] == [name]]
+    owners = [clean(backup.name) for backup in rows if backup.held_at == [name]]
     if not owners:
         return []
     warning = (

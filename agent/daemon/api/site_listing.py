@@ -2,13 +2,12 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from agent.foundation.frozen_struct import Struct
 from agent.wire.answers.members import MemberBrief, RegionSums
+from agent.wire.answers.waves import ShortenedWaves, Waves, WaveSite
 
-Json = dict[str, Any]
-"""The same alias as in ``json_bodies``. Importing that module would make the command line load aiohttp."""
 LISTED_MAX = 200
 """Sites that the web UI shows at a time, and asks for their reports; a browser draws them within a few frames."""
 STATUSES = ("alive", "draining", "suspect", "dead", "left")
@@ -59,25 +58,25 @@ def by_region(rows: Iterable[Row], state_of: Callable[[Row], str]) -> list[Regio
     ]
 
 
-def in_short(waves: Sequence[Sequence[Json]]) -> list[Counter[str]]:
+def in_short(waves: Sequence[Sequence[WaveSite]]) -> list[Counter[str]]:
     """The number of sites in each stage, for each wave of a rollout or an upgrade."""
-    return [Counter([site["stage"] for site in wave]) for wave in waves]
+    return [Counter([site.stage for site in wave]) for wave in waves]
 
 
-def by_attention(rollout: Json) -> list[str]:
+def by_attention(rollout: Waves) -> list[str]:
     """The names of a rollout's sites: failed ones first, then late ones and those on trial."""
-    late, order = set(rollout["late"]), {"failed": 0, "alone": 0, "refuses": 1, "trying": 2}
-    sites = [site for wave in rollout["waves"] for site in wave]
-    sites.sort(key=lambda site: 1 if site["name"] in late else order.get(site["stage"], 3))
-    return [site["name"] for site in sites]
+    late, order = set(rollout.late), {"failed": 0, "alone": 0, "refuses": 1, "trying": 2}
+    sites = [site for wave in rollout.waves for site in wave]
+    sites.sort(key=lambda site: 1 if site.name in late else order.get(site.stage, 3))
+    return [site.name for site in sites]
 
 
-def shortened(rollout: Json, names: Iterable[str]) -> Json:
-    """A rollout with only the named sites in ``waves`` and ``late``, and with ``counts`` and ``late_count`` of all."""
+def shortened(rollout: Waves, names: Iterable[str]) -> ShortenedWaves:
+    """Return a copy with only the named sites. It keeps the rollout's other keys."""
     kept = set(names)
-    return rollout | {
-        "counts": in_short(rollout["waves"]),
-        "late_count": len(rollout["late"]),
-        "late": [name for name in rollout["late"] if name in kept],
-        "waves": [[site for site in wave if site["name"] in kept] for wave in rollout["waves"]],
-    }
+    short = ShortenedWaves.merge(rollout)
+    short.counts = in_short(rollout.waves)
+    short.late_count = len(rollout.late)
+    short.late = [name for name in rollout.late if name in kept]
+    short.waves = [[site for site in wave if site.name in kept] for wave in rollout.waves]
+    return short

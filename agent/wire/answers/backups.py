@@ -1,5 +1,6 @@
 """What sites tell each other about their backups."""
 
+from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
 
 
@@ -17,3 +18,16 @@ class LastBackup(BackupStanding):
 
     holds: dict[str, float]
     """When the newest backup that it holds of each absent site was made."""
+
+
+class SiteBackup(BackupStanding):
+    """The last good backup of a site."""
+
+    name: str
+
+
+class FleetBackups(JsonObject):
+    """``GET /1/backups/fleet``: the last good backup of every site. The retirement of a site reads it too."""
+
+    sites: list[SiteBackup]
+    unanswered: list[Unanswered]

@@ -1,6 +1,6 @@
 """How far the waves of a rollout have come, for models, upgrades and settings alike."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
@@ -67,6 +67,14 @@ class Waves(JsonObject):
     waves: list[list[WaveSite]]
     late: Sequence[str] = ()
     """The slow sites that are no longer waited for."""
+
+
+class ShortenedWaves(Waves):
+    """A rollout in the web UI, whose ``waves`` and ``late`` have only the listed sites."""
+
+    counts: Sequence[Mapping[str, int]]
+    """For each wave, the number of all its sites in each stage."""
+    late_count: int
 
 
 class WaveProgress(Waves):

@@ -10,8 +10,9 @@ from agent.cli.shared.output import clean, print_json, print_table, print_unansw
 from agent.cli.shared.text_files import create_private, unwritable
 from agent.drivers.system.age_keys import BackupKey
 from agent.drivers.system.state_files import open_replacement, replace_file, sync_path
-from agent.features.backups.logic.answers import BackupList, FetchedBackup, FleetBackups, MadeBackup
+from agent.features.backups.logic.answers import BackupList, FetchedBackup, MadeBackup
 from agent.foundation.errors import NotFound, UsageError
+from agent.wire.answers.backups import FleetBackups
 
 
 def make_key(args: argparse.Namespace) -> int:

@@ -8,9 +8,8 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
 from agent.features.backups.daemon.holding import HeldBackups
 from agent.features.backups.daemon.standing import Standing
-from agent.features.backups.logic.answers import FleetBackups, SiteBackup
 from agent.foundation.errors import UsageError
-from agent.wire.answers.backups import LastBackup
+from agent.wire.answers.backups import FleetBackups, LastBackup, SiteBackup
 from agent.wire.question_types import AbsentSites, has_type
 from agent.wire.questions import LAST_BACKUP
 

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
-from agent.wire.answers.backups import BackupStanding
 
 
 class BackupRow(JsonObject):
@@ -51,16 +50,3 @@ class FetchedBackup(HeldBackup):
 
     signed: str
     """Its packed description in hexadecimal."""
-
-
-class SiteBackup(BackupStanding):
-    """The last good backup of a site."""
-
-    name: str
-
-
-class FleetBackups(JsonObject):
-    """The last good backup of every site."""
-
-    sites: list[SiteBackup]
-    unanswered: list[Unanswered]

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from agent.foundation.json_object import JsonObject
-from agent.wire.answers.waves import WaveProgress
+from agent.wire.answers.waves import ShortenedWaves, WaveProgress
 
 
 class SettingsTerms(JsonObject):
@@ -40,12 +40,8 @@ class SettingsContent(JsonObject):
     author: str
 
 
-class ShownSettings(SettingsRollout, SettingsContent):
-    """A document in the web UI. Its waves have only the listed sites."""
-
-    counts: Sequence[Mapping[str, int]]
-    """For each wave, the number of all its sites in each stage."""
-    late_count: int
+class ShownSettings(SettingsRollout, SettingsContent, ShortenedWaves):
+    """A document in the web UI."""
 
 
 class SettingsOverview(JsonObject):

@@ -13,24 +13,25 @@ from collections.abc import Callable
 from aiohttp import web
 
 from agent.daemon.api.derived import open_to_members
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import SiteFilter, by_attention, shortened
 from agent.features.web_ui.daemon.page.sites import SiteViews
+from agent.wire.answers.upgrades import Upgrade
 
 
-def routes(upgrade: Callable[[], Json], views: SiteViews) -> list[web.RouteDef]:
+def routes(upgrade: Callable[[], Upgrade], views: SiteViews) -> list[web.RouteDef]:
     """Routes of this module; ``upgrade``: see ``AdminUpgrade.upgrade``."""
 
     async def show(request: web.Request) -> web.Response:
-        release = upgrade()["release"]
+        release = upgrade().release
         found = views.sites(SiteFilter.of_query(request.query), first=by_attention(release) if release else ())
         names = (site["name"] for site in found["sites"])
         listed = {key: found[key] for key in ("sites", "matching", "total")}
         return answer({"release": release and shortened(release, names), **listed})
 
     async def at_site(request: web.Request) -> web.Response:
-        release = upgrade()["release"]
+        release = upgrade().release
         return answer({"release": release and shortened(release, [request.query.get("site", "")])})
 
     return [
