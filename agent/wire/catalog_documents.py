@@ -77,7 +77,7 @@ class ModelVersion(Body):
     """Whether the file is the bundle of a model's code (``bundles/code_bundle.py``) and not an ONNX graph. Older sites
     refuse it as a model that cannot be read."""
     is_language: bool = omitted(False)
-    """Whether it is a language model (``serving/language/tasks.py``). Older sites refuse its golden question, which has
+    """Whether it is a language model (``serving/language_tasks.py``). Older sites refuse its golden question, which has
     other inputs than the graph."""
     upstream: Annotated[str, AtMost(UPSTREAM_CHARS_MAX)] = omitted("")
     """``UPSTREAM/MODEL`` if sites answer with a model of the server that they have as ``[upstreams.UPSTREAM]``.

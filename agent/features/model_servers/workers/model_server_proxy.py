@@ -31,7 +31,7 @@ from agent.workers.runtime.control_channel import ControlChannel, start_thread, 
 from agent.workers.runtime.model_files import Source
 
 ASSUMED_US: Final = 2_000_000
-"""Assumed run time of a standard request (``serving.language.token_cost``) before the first one. It is not measured at
+"""Assumed run time of a standard request (``serving.token_cost``) before the first one. It is not measured at
 the start, because the server might unload another model for that.
 """
 

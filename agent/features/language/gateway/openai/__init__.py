@@ -1,4 +1,4 @@
 """OpenAI's and Anthropic's APIs for language models: the routes below ``/v1`` and their document.
 
-The bodies are read and written by ``agent.logic.serving.language``.
+The bodies are read and written by ``agent.features.language.logic``.
 """

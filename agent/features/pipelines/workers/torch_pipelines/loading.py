@@ -1,4 +1,4 @@
-"""Builds a pipeline from the blobs of ``cli/models/hugging_face/torch_files.py``, and runs nothing that they hold.
+"""Builds a pipeline from the blobs of ``cli/torch_files.py``, and runs nothing that they hold.
 
 The site does not rely on the push for that. It writes only files that Python cannot import, takes classes only from
 transformers, reads the weights itself, and unpickles nothing.
