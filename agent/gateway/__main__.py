@@ -116,6 +116,7 @@ async def serve(channel: Channel, settings: GatewaySettings, kept: Sequence[int]
     bytes_max = settings.limits.request_bytes_max
     control = ControlChannel(channel, state, journal)
     peers = PeerClient(keys, callers, bytes_max, control.dial, control.doubt)
+    checker = HealthChecker(state, peers)
     relaying = RelayCopying(settings.relay_bytes_per_s, control.relay_ended)
     inference = InferenceHandler(state, peers, control, load_tap(settings))
     authorizer.on_refused_inference = inference.recorder.note_unread
@@ -133,6 +134,7 @@ async def serve(channel: Channel, settings: GatewaySettings, kept: Sequence[int]
     def follow(change: ViewChange) -> None:
         view = state.router.view
         peers.follow(view.sites, change)
+        checker.follow_view()
         if not (change.revoked or change.revoked_gone):
             return
         callers.revoked = frozenset(view.revoked)
@@ -204,7 +206,7 @@ async def serve(channel: Channel, settings: GatewaySettings, kept: Sequence[int]
         inference.tap.run(),
         keep_collecting_garbage(),
         control.keep_reporting_history(),
-        HealthChecker(state, peers).run(),
+        checker.run(),
         *([] if settings.http_fd is None else [start(http)]),
         *([] if settings.grpc_fd is None or grpc is None else [start(grpc)]),
     ]

@@ -36,6 +36,7 @@ from agent.daemon.core.sealed_notes import NotePart
 from agent.daemon.core.store_queries import read_meta
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.feature_registry import load
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.errors import Busy
 from agent.foundation.ids import SiteId
 from agent.logic.identity.login_handshake import Purpose
@@ -241,7 +242,7 @@ class DormantFeature(Feature):
 async def keep_looking(core: Core) -> None:
     """Wake the features that have come into use, until cancelled."""
     while True:
-        await asyncio.sleep(LOOK_EVERY_S)
+        await sleep_until_tick(LOOK_EVERY_S)
         for feature in core.features:
             feature.wake_if_used()
 

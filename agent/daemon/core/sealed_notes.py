@@ -28,6 +28,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.link_timeouts import link_timeout
+from agent.drivers.system.ticks import find_next_tick
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.errors import AtollError, Malformed, Refused
@@ -279,8 +280,9 @@ class SealedNotes:
                         self._contacts[member.site].is_called = True
                         calls.create_task(self._contact(member))
                     self._progress.notify_all()
+                now = monotonic_s()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(RETRY_S_MIN if self.is_waiting else LOOK_S):
+                    async with asyncio.timeout(RETRY_S_MIN if self.is_waiting else find_next_tick(now, LOOK_S) - now):
                         await self._wake.wait()
 
     async def _advance(self) -> None:

@@ -1,6 +1,5 @@
 """Adds up this month's traffic with other sites, also over restarts."""
 
-import asyncio
 import contextlib
 import re
 from collections.abc import Callable
@@ -12,6 +11,7 @@ from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.traffic import NOTHING, TrafficBytes
 from agent.drivers.system.clock import monotonic_s, wall
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError
@@ -51,7 +51,7 @@ class MonthlyTraffic:
         unsaved_max = METERED_UNSAVED_BYTES_MAX if is_metered else UNSAVED_BYTES_MAX
         saved_bytes, saved_at = 0, monotonic_s()
         while True:
-            await asyncio.sleep(METERED_CHECK_S if is_metered else CHECK_S)
+            await sleep_until_tick(METERED_CHECK_S if is_metered else CHECK_S)
             self._update()
             if sum(self._seen) - saved_bytes >= unsaved_max or monotonic_s() - saved_at >= KEEP_S:
                 saved_bytes, saved_at = sum(self._seen), monotonic_s()

@@ -9,6 +9,7 @@ from typing import Final
 
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.ticks import sleep_until_tick
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.foundation.ids import Digest, short
 from agent.logic.distribution.scrub_schedule import FileState, Scrub
@@ -46,7 +47,7 @@ class BlobScrubbing:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await sleep_until_tick(LOOK_S)
             await self.check_due()
 
     async def check_due(self) -> None:

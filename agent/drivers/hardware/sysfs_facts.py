@@ -4,6 +4,7 @@ Every read is bounded and every failure means "not known": in containers and on 
 these files are absent, and firmware writes what it likes into them.
 """
 
+import fnmatch
 import os
 import re
 from collections.abc import Iterator
@@ -168,9 +169,10 @@ def _one(name: str, root: Path, path: str) -> Iterator[Fact]:
 def children(folder: Path, pattern: str) -> list[Path]:
     """Entries of a folder in order; none if it cannot be listed."""
     try:
-        return sorted(folder.glob(pattern))[:ENTRIES_MAX]
+        names = fnmatch.filter(os.listdir(folder), pattern)  # noqa: PTH208 - sensors are listed each second; glob is slow
     except OSError:
         return []
+    return [folder / name for name in sorted(names)[:ENTRIES_MAX]]
 
 
 def number(path: Path) -> int | None:

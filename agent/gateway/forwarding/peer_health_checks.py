@@ -33,12 +33,20 @@ class HealthChecker:
     def __init__(self, state: SiteState, peers: PeerClient) -> None:
         self._state, self._peers = state, peers
         self._tasks: set[asyncio.Task[None]] = set()
+        self._view_changed = asyncio.Event()
+
+    def follow_view(self) -> None:
+        """Look again whether there are other sites."""
+        self._view_changed.set()
 
     async def run(self) -> None:
         """Run every check when it is due, until cancelled."""
         checks, polls = self._state.checks, self._state.router.polls
         try:
             while True:
+                while not self._state.router.view.sites:  # five wake-ups a second would find nothing to do
+                    self._view_changed.clear()
+                    await self._view_changed.wait()
                 await sleep_until_tick(LOOK_S)
                 now_s = monotonic_s()
                 for remote in checks.due(now_s) if now_s >= checks.wake_at() else ():

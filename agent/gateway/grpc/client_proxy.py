@@ -171,7 +171,7 @@ class ClientProxy:
         self._clients: dict[Client, asyncio.Task[None]] = {}
         self._by_peer: dict[str, Client] = {}
         self._leaving: set[asyncio.Task[None]] | None = None
-        self._watching = asyncio.create_task(self._watch())
+        self._watching: asyncio.Task[None] | None = None
 
     def accept(self) -> asyncio.Protocol:
         """Return the protocol for a new connection."""
@@ -205,7 +205,7 @@ class ClientProxy:
         """End all connections; call it after the library has stopped."""
         if self._clients:
             await asyncio.wait(self._clients.values(), timeout=CLOSE_S)
-        tasks = [self._watching, *self._clients.values(), *(self._leaving or ())]
+        tasks = [*self._clients.values(), *(self._leaving or ()), *([self._watching] if self._watching else [])]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -215,6 +215,7 @@ class ClientProxy:
             client.abort()
             return
         self._clients[client] = asyncio.create_task(self._serve(client))
+        self._watching = self._watching or asyncio.create_task(self._watch())
         if self._leaving is not None:
             self._leaving.add(asyncio.create_task(self._leave(client)))
 

@@ -43,3 +43,22 @@ async def test_only_sites_in_use_are_called_and_their_loads_are_noted(monkeypatc
         (SITES[1].site, b"", 0.5),
         (SITES[1].site, MODEL.key, 70.0),
     }
+
+
+async def test_a_lone_site_wakes_up_for_no_checks_until_another_joins(monkeypatch) -> None:
+    state, looked = SiteState(GatewayLimits(), Random(1)), asyncio.Event()
+
+    async def sleep(_period_s):
+        looked.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(peer_health_checks, "sleep_until_tick", sleep)
+    checker = peer_health_checks.HealthChecker(state, Mock())
+    running = asyncio.create_task(checker.run())
+    await asyncio.sleep(0)
+    assert not looked.is_set()
+    state.apply(ViewChange(SiteId(bytes(32)), "home", "DE", False, sites=SITES[:1]))
+    checker.follow_view()
+    await asyncio.wait_for(looked.wait(), 5)
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
