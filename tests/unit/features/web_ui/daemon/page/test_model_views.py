@@ -13,6 +13,7 @@ from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.json_object import read_as
 from agent.logic.site.site_events_and_effects import BlobStored, LeaveRequested
+from agent.wire.answers.catalog import DocumentRow
 from agent.wire.answers.models import RequestFigures
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
 from agent.wire.documents.kinds import BODIES
@@ -46,8 +47,8 @@ class Catalog:
     def __init__(self, *bodies: Body) -> None:
         self.bodies = bodies
 
-    async def history(self, _: object) -> list[dict[str, str]]:
-        return [{"body": base64.b64encode(BODIES.pack(body)).decode()} for body in self.bodies]
+    async def history(self, _: object) -> list[DocumentRow]:
+        return [DocumentRow(body=base64.b64encode(BODIES.pack(body)).decode()) for body in self.bodies]
 
 
 def page_of(world: World, *history: Body) -> tuple[PageModels, Figures]:
