@@ -1,31 +1,30 @@
 """``reporting_agent.py run ...``: the agent, with routes that tell what it has loaded, and that wake its features."""
 
 import sys
+from contextlib import suppress
 from typing import get_args
+from unittest.mock import Mock
 
 from aiohttp import web
 
 from agent.cli.main import main
 from agent.daemon.core.dormant_feature import DormantFeature
 from agent.daemon.core.feature_interface import Core
-from agent.foundation.errors import AtollError
 from agent.wire.mesh_calls import CALL_DERIVES_FROM
 
 
 async def list_taken_calls(feature):
-    """Return the kinds of calls that the feature does not pass on. It fails on those, because they are empty."""
+    """Return the kinds of calls that the feature does not pass on. It may fail on those, which are mocks."""
     passed = set()
 
     async def handle(_sender, message):
-        passed.add(type(message))
+        passed.add(message.__class__)
 
     for wrap in feature.calls:
         handle = wrap(handle)
     for kind in CALL_DERIVES_FROM:
-        try:
-            await handle(bytes(32), kind.__new__(kind))
-        except (AttributeError, AtollError):
-            continue
+        with suppress(Exception):
+            await handle(bytes(32), Mock(spec=kind))
     return sorted(kind.__name__ for kind in CALL_DERIVES_FROM.keys() - passed)
 
 

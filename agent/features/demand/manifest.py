@@ -3,7 +3,7 @@
 from agent.foundation.feature_manifest import Manifest, OnDemand, Part
 
 MANIFEST = Manifest(
-    machines=("logic.demand_placement:SitePlacement",),
+    machines=("logic.dormant:DormantPlacement",),
     parts=(
         Part("DemandObserver", "gateway.demand_counts:DemandCounts"),
         Part("ScalingReports", "cli.placement:PlacementReports"),

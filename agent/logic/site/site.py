@@ -304,7 +304,6 @@ class Site:
             scaling=choose_machine(ScalingMachine, machines),
             now=now,
         )
-        self.placement = site_blobs.placement
         self.blob_retention = BlobRetention(
             site_blobs=site_blobs,
             catalog=self.catalog,
@@ -519,6 +518,11 @@ class Site:
             self.upgrade.wake_at(),
             self.removed_keys.due_at,
         )
+
+    @property
+    def placement(self) -> ScalingMachine:
+        """The machine for the models that follow demand. It may be replaced, so do not keep it."""
+        return self.site_blobs.placement
 
     @property
     def is_isolated(self) -> bool:

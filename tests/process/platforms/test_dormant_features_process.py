@@ -26,7 +26,6 @@ ALWAYS_LOADED = {
     "web_ui.daemon.history.*": "every site records its history",
     "web_ui.drivers.history_file": "the same",
     "demand.daemon.unknown_places": "finds a misspelt site in any deployment",
-    "demand.logic.*": "a part of the site's pure machine, which cannot import",
     "privacy.*": "budgets and secure sums are parts of the machines of jobs",
     "trees.daemon.allowed_columns": "what the settings allow, which the site's pure machine gets at the start",
     "trees.logic.permission": "the same",

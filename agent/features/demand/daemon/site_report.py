@@ -8,6 +8,7 @@ from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import monotonic_s
 from agent.features.demand.logic.demand_placement import SitePlacement
+from agent.features.demand.logic.dormant import DormantPlacement
 from agent.features.demand.logic.explanation import FAILURE_SHOWN_S, RECENT_S, Explanation, count_labels, explain
 from agent.features.demand.logic.machine import DemandPlacement
 from agent.features.demand.logic.surroundings import Label
@@ -25,6 +26,8 @@ _NO_DEMAND: Final = Explanation("", 0.0, 0.0)
 
 def get_placement(site: Site) -> SitePlacement:
     """Return the machine that the manifest has put into the site."""
+    if isinstance(site.placement, DormantPlacement):
+        return site.placement.wake(monotonic_s())
     assert isinstance(site.placement, SitePlacement)
     return site.placement
 

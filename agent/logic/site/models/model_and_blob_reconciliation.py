@@ -170,9 +170,9 @@ class SiteBlobs:
             ask=ask,
             take_record=take_record,
             update_models=self.update_models,
+            replace_machine=self._use_placement,
         )
-        self.placement = scaling(host, now)
-        self.rollouts.copies = self.placement.list_copies
+        self._use_placement(scaling(host, now))
         self.search = BlobSearch(swim, identities, rng, emit, ask)
         self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
         self.spare_files = SpareFiles(
@@ -202,6 +202,10 @@ class SiteBlobs:
         self._handover_keys: set[bytes] = set()
         self._update_at, self._updated_at = NEVER, -math.inf
         self._rollouts_at = NEVER
+
+    def _use_placement(self, placement: ScalingMachine) -> None:
+        self.placement = placement
+        self.rollouts.copies = placement.list_copies
 
     # --- models to serve -------------------------------------------------------------------------
     def update_models(self, now: float) -> None:

@@ -66,6 +66,8 @@ class ScalingHost(Struct, kw_only=True):
     """Gives a record to membership, which checks it."""
     update_models: Callable[[float], None]
     """Fetches, loads and unloads; it calls ``read_catalog`` and ``list_copies``."""
+    replace_machine: Callable[["ScalingMachine"], None]
+    """Puts another machine in this one's place."""
 
 
 class ScalingMachine:
