@@ -11,7 +11,7 @@ from agent.wire.origin import Origin
 
 @cache
 def _load_listers() -> list[Callable[[SiteSettings], list[Origin]]]:
-    return load_all(lambda manifest: manifest.source_origins)
+    return load_all(lambda manifest: manifest.daemon.source_origins)
 
 
 def source_origins(settings: SiteSettings) -> list[Origin]:

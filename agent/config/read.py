@@ -11,7 +11,7 @@ from agent.config.field_validators import is_nobodys, program_name
 from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.sections.datasets import NO_PATH, DatasetPart
 from agent.config.settings import SiteSettings
-from agent.drivers.system.feature_registry import list_features
+from agent.drivers.system.feature_registry import has_part
 from agent.drivers.system.training_extensions import has_launcher
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
@@ -213,7 +213,7 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
                 name, "", person=part.person, residency=part.residency
             )
             told = "has settings for collecting, which do nothing without collect" if has_terms else ""
-        elif not any(feature.manifest.tap for feature in list_features()):
+        elif not has_part("RequestTap"):
             told = (
                 "has collect, but this program lacks the feature for it; remove collect, or install the whole program"
             )

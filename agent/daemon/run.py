@@ -113,10 +113,10 @@ async def _start(
     placer = models.inference.workers.placer
     hardware.sensors.judge_gpus_apart(core.hardware.gpus, placer.ledger.training, placer.take_heat)
     core.add(wire_storage(core, audit.log))
-    await add_optional_features(core, lambda manifest: manifest.early_daemon)
+    await add_optional_features(core, "early")
     core.add(wire_moves(core, trust, audit.log))
     core.add(wire_stored_settings(core, stored))
-    await add_optional_features(core, lambda manifest: manifest.daemon)
+    await add_optional_features(core, "main")
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.
     core.driver.start()
@@ -127,7 +127,7 @@ async def _start(
     # These features show all others to the operator.
     core.add(wire_health(core, audit.log, models))
     core.add(wire_log_origins(core, models.inference))
-    await add_optional_features(core, lambda manifest: manifest.late_daemon)
+    await add_optional_features(core, "late")
     core.add(await wire_logins(core, trust, audit.log, models))
 
     admin_api = await AdminServer.start(settings.admin_socket, core.routes())

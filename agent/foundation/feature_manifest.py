@@ -4,7 +4,7 @@ Every command imports all manifests, so a manifest imports only this module. It 
 is imported by the process that needs it.
 """
 
-from typing import NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 Reference: TypeAlias = str
 """``module:name`` below the feature's folder, such as ``daemon.feature:wire_alerts``."""
@@ -41,6 +41,11 @@ class Commands(NamedTuple):
     """The functions that run a site's workers on this machine, and so need Linux too."""
     print_lines: tuple[Reference, ...] = ()
     """The functions that print JSON line by line, so that the Python client returns a list."""
+    catalog_hooks: tuple[Reference, ...] = ()
+    """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
+    dataset_checks: tuple[Reference, ...] = ()
+    """For ``atoll doctor``. Each takes a data set's name, its settings and the folder of samples, and returns the
+    ``Finding`` of a problem, or None."""
 
 
 class ModelWorker(NamedTuple):
@@ -50,6 +55,15 @@ class ModelWorker(NamedTuple):
     """A name in ``KINDS`` of ``agent.wire.model_kinds``."""
     module: str
     """Below the feature's folder."""
+
+
+class Models(NamedTuple):
+    """The models that a feature publishes and runs."""
+
+    formats: tuple[Reference, ...] = ()
+    """Each is a ``ModelFormat`` for ``atoll model push``. They are asked before those of the features that come
+    earlier in the list, and before the core's formats of files."""
+    workers: tuple[ModelWorker, ...] = ()
 
 
 class Section(NamedTuple):
@@ -133,44 +147,42 @@ class OnDemand(NamedTuple):
     """A ``Dormant``, which says what wakes it (``agent.daemon.core.dormant_feature``)."""
 
 
+Stage: TypeAlias = Literal["early", "main", "late"]
+"""When the starting site wires a feature:
+
+- ``early``: before moves and backups, for what keeps data that those must know of;
+- ``main``: before the site starts its timers and child processes, and before it looks for other sites;
+- ``late``: after that, before the admin socket opens, for what shows other features to the operator.
+"""
+
+
+class Daemon(NamedTuple):
+    """A feature's part of the control process."""
+
+    wirings: tuple[Reference | OnDemand, ...] = ()
+    """Each ``Reference`` is an ``async`` function that takes the ``Core`` and returns a ``Feature``."""
+    stage: Stage = "main"
+    capabilities: tuple[Reference, ...] = ()
+    """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
+    source_origins: tuple[Reference, ...] = ()
+    """Each takes the ``SiteSettings``, and returns an ``Origin`` for each source of live data that they name."""
+
+
 class Manifest(NamedTuple):
     """What a feature adds to the core."""
 
     requires: tuple[str, ...] = ()
     """The features that it imports. They come before it in the list, so there is no cycle."""
-    commands: Commands = Commands()
-    catalog_hooks: tuple[Reference, ...] = ()
-    """Each is a ``CatalogHooks``, for the feature's kinds of resources in ``atoll apply``."""
-    dataset_checks: tuple[Reference, ...] = ()
-    """For ``atoll doctor``. Each takes a data set's name, its settings and the folder of samples, and returns the
-    ``Finding`` of a problem, or None."""
-    model_formats: tuple[Reference, ...] = ()
-    """Each is a ``ModelFormat`` for ``atoll model push``. They are asked before those of the features that come
-    earlier in the list, and before the core's formats of files."""
-    model_workers: tuple[ModelWorker, ...] = ()
     settings: tuple[Section, ...] = ()
-    source_origins: tuple[Reference, ...] = ()
-    """Each takes the ``SiteSettings``, and returns an ``Origin`` for each source of live data that they name."""
+    commands: Commands = Commands()
+    daemon: Daemon = Daemon()
+    gateway: tuple[Reference, ...] = ()
+    """Each takes the ``Gateway`` and returns a list of ``Route``. They follow the core's routes for models."""
+    models: Models = Models()
     state: tuple[Reference, ...] = ()
     """Each is a tuple of ``StateStore``: how its files are checked, backed up, restored, moved and erased."""
-    training: Training = Training()
-    capabilities: tuple[Reference, ...] = ()
-    """Each takes the ``SiteCapabilities`` and the ``SiteSettings``, and returns the former with its own fields set."""
     machines: tuple[Reference, ...] = ()
     """Each is a pure machine inside the site's machine: a subclass of one that ``Site`` passes to ``choose_machine``.
     The simulator lists them too (``agent.simulation.fleet.world``)."""
+    training: Training = Training()
     parts: tuple[Part, ...] = ()
-    gateway_routes: tuple[Reference, ...] = ()
-    """Each takes the ``Gateway`` and returns a list of ``Route``. They follow the core's routes for models."""
-    tap: Reference = ""
-    """Takes the ``GatewaySettings`` and returns the ``RequestTap``. One feature at most has it, and without it no data
-    set may collect."""
-    request_counters: tuple[Reference, ...] = ()
-    """Each makes a ``RequestCounter`` in the gateway."""
-    early_daemon: tuple[Reference | OnDemand, ...] = ()
-    """As ``daemon``, for what keeps data that a move of the site or a backup must know of. It runs before those."""
-    daemon: tuple[Reference | OnDemand, ...] = ()
-    """Each is an ``async`` function that takes the ``Core`` and returns a ``Feature``. It runs before the site starts
-    its timers and child processes, and before it looks for other sites."""
-    late_daemon: tuple[Reference | OnDemand, ...] = ()
-    """The same for what shows other features to the operator. It runs after that, before the admin socket opens."""

@@ -20,5 +20,5 @@ SITE_ROUTES: Final = (site_choice_routes, stopped_request_routes, multiplexing_r
 
 def add_routes(gateway: Gateway) -> None:
     """Fill ``gateway.routes``."""
-    for routes_of in (*CORE_ROUTES, *load_all(lambda manifest: manifest.gateway_routes), *SITE_ROUTES):
+    for routes_of in (*CORE_ROUTES, *load_all(lambda manifest: manifest.gateway), *SITE_ROUTES):
         gateway.routes.extend(routes_of(gateway))

@@ -28,7 +28,7 @@ class ModelKind(Struct, kw_only=True):
 
     # --- its worker ---
     worker: str = ""
-    """Module that runs it; empty if a feature names that in ``model_workers`` of its manifest."""
+    """Module that runs it; empty if a feature names that in ``models`` of its manifest."""
     settings: Literal["onnx", "code", "language", "pipeline", "upstream", "llama_server"]
     """The message of ``wire/worker_settings.py`` that the worker starts with."""
     is_shared: bool = False

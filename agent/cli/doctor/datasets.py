@@ -29,7 +29,7 @@ def dataset_finding(name: str, bound: DatasetPart, samples_dir: Path) -> Finding
         UsageError: its residency label names a country in a way that matches no site.
     """
     check_labels(bound.residency)
-    for check in load_all(lambda manifest: manifest.dataset_checks):
+    for check in load_all(lambda manifest: manifest.commands.dataset_checks):
         found: Finding | None = check(name, bound, samples_dir)
         if found:
             return found

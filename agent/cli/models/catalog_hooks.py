@@ -30,7 +30,7 @@ class CatalogHooks:
 
 def load_hooks() -> list[CatalogHooks]:
     """Return the hooks of all features."""
-    return load_all(lambda manifest: manifest.catalog_hooks)
+    return load_all(lambda manifest: manifest.commands.catalog_hooks)
 
 
 def list_feature_warnings(client: AdminClient, changed: Collection[Body], present: Collection[Body]) -> list[str]:

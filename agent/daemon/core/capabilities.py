@@ -86,7 +86,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
             ),
         ),
     )
-    for announce in load_all(lambda manifest: manifest.capabilities):
+    for announce in load_all(lambda manifest: manifest.daemon.capabilities):
         found = announce(found, settings)
     return found
 

@@ -340,7 +340,7 @@ def find_worker(kind: ModelKind) -> str:
     if kind.worker:
         return kind.worker
     for feature in list_features():
-        for worker in feature.manifest.model_workers:
+        for worker in feature.manifest.models.workers:
             if worker.kind == kind.name:
                 return feature.qualify(worker.module)
     raise NotFound(

@@ -21,8 +21,8 @@ def import_features() -> None:
 
 
 def _list_references(manifest: Manifest) -> list[Reference]:
-    references = [*manifest.machines, *manifest.capabilities]
-    for wiring in (*manifest.early_daemon, *manifest.daemon, *manifest.late_daemon):
+    references = [*manifest.machines, *manifest.daemon.capabilities]
+    for wiring in manifest.daemon.wirings:
         references += wiring if isinstance(wiring, OnDemand) else [wiring]
     return references
 

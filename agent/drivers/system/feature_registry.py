@@ -54,6 +54,11 @@ def load_all(references_of: Callable[[Manifest], Iterable[Reference]]) -> list[A
     ]
 
 
+def has_part(replaces: str) -> bool:
+    """Whether a feature replaces the core's class of this name. This imports nothing."""
+    return any(part.replaces == replaces for feature in list_features() for part in feature.manifest.parts)
+
+
 def load_part(base: type[T]) -> type[T]:
     """Return the subclass that a feature has declared in place of ``base``, or else ``base``."""
     found = load_all(lambda manifest: (part.subclass for part in manifest.parts if part.replaces == base.__name__))

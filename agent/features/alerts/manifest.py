@@ -1,10 +1,13 @@
 """What the alerts add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Section, Verb
+from agent.foundation.feature_manifest import Commands, Daemon, Manifest, OnDemand, Section, Verb
 
 MANIFEST = Manifest(
-    commands=Commands("cli/commands.txt", verbs=(Verb("alert", "Inspect and troubleshoot", before="support-bundle"),)),
     settings=(Section("alerts", "settings:AlertsPart", check="settings:problems_of_alerts", before="log"),),
-    capabilities=("daemon.dormant:announce_alerts",),
-    late_daemon=(OnDemand("daemon.feature:wire_alerts", "daemon.dormant:DORMANT"),),
+    commands=Commands("cli/commands.txt", verbs=(Verb("alert", "Inspect and troubleshoot", before="support-bundle"),)),
+    daemon=Daemon(
+        wirings=(OnDemand("daemon.feature:wire_alerts", "daemon.dormant:DORMANT"),),
+        stage="late",
+        capabilities=("daemon.dormant:announce_alerts",),
+    ),
 )

@@ -1,6 +1,6 @@
 """What the limits and the usage of applications add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Part, Verb
+from agent.foundation.feature_manifest import Commands, Daemon, Manifest, OnDemand, Part, Verb
 
 MANIFEST = Manifest(
     commands=Commands(
@@ -8,6 +8,13 @@ MANIFEST = Manifest(
         verbs=(Verb("usage", "Serve models"), Verb("limits", "Serve models")),
         before=(("app list", "app token"), ("app remove", "app token")),
     ),
+    daemon=Daemon(
+        wirings=(
+            "daemon.usage.feature:wire_usage",
+            OnDemand("daemon.limits.feature:wire_limits", "daemon.limits.dormant:DORMANT"),
+        )
+    ),
+    gateway=("gateway.own_usage:usage_routes", "gateway.own_limits:limit_routes"),
     state=("daemon.usage_stores:STORES",),
     parts=(
         Part("LimitStage", "gateway.application_limits:ApplicationLimits"),
@@ -15,10 +22,5 @@ MANIFEST = Manifest(
         Part("StoppedWorkObserver", "gateway.late_usage:LateUsage"),
         Part("EntryHealth", "daemon.application_enforcement:EnforcementHealth"),
         Part("EntryReview", "cli.application_checks:ApplicationReview"),
-    ),
-    gateway_routes=("gateway.own_usage:usage_routes", "gateway.own_limits:limit_routes"),
-    daemon=(
-        "daemon.usage.feature:wire_usage",
-        OnDemand("daemon.limits.feature:wire_limits", "daemon.limits.dormant:DORMANT"),
     ),
 )

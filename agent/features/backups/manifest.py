@@ -1,8 +1,17 @@
 """What backups and recovery add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Section, Verb
+from agent.foundation.feature_manifest import Commands, Daemon, Manifest, OnDemand, Section, Verb
 
 MANIFEST = Manifest(
+    settings=(
+        Section(
+            "backups",
+            "settings:BackupsPart",
+            check="settings:problems_of_backups",
+            before="training",
+            also_checked=("site",),
+        ),
+    ),
     commands=Commands(
         "cli/commands.txt",
         verbs=(
@@ -19,16 +28,9 @@ MANIFEST = Manifest(
             "cli.recovery.command:recover",
         ),
     ),
-    settings=(
-        Section(
-            "backups",
-            "settings:BackupsPart",
-            check="settings:problems_of_backups",
-            before="training",
-            also_checked=("site",),
-        ),
+    daemon=Daemon(
+        wirings=(OnDemand("daemon.feature:wire_backups", "daemon.dormant:DORMANT"),),
+        capabilities=("daemon.dormant:announce_backups",),
     ),
     state=("daemon.stores:STORES",),
-    capabilities=("daemon.dormant:announce_backups",),
-    daemon=(OnDemand("daemon.feature:wire_backups", "daemon.dormant:DORMANT"),),
 )

@@ -1,11 +1,11 @@
 """What the fleet's erasures add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, OnDemand, Section, Verb
+from agent.foundation.feature_manifest import Commands, Daemon, Manifest, OnDemand, Section, Verb
 
 MANIFEST = Manifest(
     requires=("learning",),
-    commands=Commands("cli/commands.txt", verbs=(Verb("erasure", "Train models", before="label"),)),
     settings=(Section("erasure", "settings:ErasurePart", before="hardware"),),
+    commands=Commands("cli/commands.txt", verbs=(Verb("erasure", "Train models", before="label"),)),
+    daemon=Daemon(wirings=(OnDemand("daemon.feature:wire_erasures", "daemon.dormant:DORMANT"),), stage="early"),
     state=("daemon.stores:STORES",),
-    early_daemon=(OnDemand("daemon.feature:wire_erasures", "daemon.dormant:DORMANT"),),
 )

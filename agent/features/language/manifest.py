@@ -1,6 +1,6 @@
 """What language models add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, ModelWorker, Part, Publisher, Training, Verb
+from agent.foundation.feature_manifest import Commands, Manifest, Models, ModelWorker, Part, Publisher, Training, Verb
 
 MANIFEST = Manifest(
     commands=Commands(
@@ -11,8 +11,11 @@ MANIFEST = Manifest(
             Verb("rerank", "Serve models", before="rollout"),
         ),
     ),
-    model_formats=("cli.encoder_format:FORMAT", "cli.language_format:FORMAT"),
-    model_workers=(ModelWorker("language", "workers.language_worker"),),
+    gateway=("gateway.routes:openai_routes",),
+    models=Models(
+        formats=("cli.encoder_format:FORMAT", "cli.language_format:FORMAT"),
+        workers=(ModelWorker("language", "workers.language_worker"),),
+    ),
     training=Training(publishers=(Publisher("language", "workers.fine_tuned.publisher:GeneratorPublisher"),)),
     parts=(
         Part("FolderDownload", "cli.folder_download:ConvertedFolderDownload"),
@@ -20,5 +23,4 @@ MANIFEST = Manifest(
         Part("TextAnswers", "gateway.unreported_answers:UnreportedAnswers"),
         Part("LanguageCall", "workers.language_calls:OpenAiCall"),
     ),
-    gateway_routes=("gateway.routes:openai_routes",),
 )

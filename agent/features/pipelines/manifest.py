@@ -1,14 +1,16 @@
 """What pipelines add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, ModelWorker, Part, Publisher, Training
+from agent.foundation.feature_manifest import Commands, Manifest, Models, ModelWorker, Part, Publisher, Training
 
 MANIFEST = Manifest(
     requires=("language",),
     commands=Commands("cli/commands.txt"),
-    model_formats=("cli.transformers_format:FORMAT", "cli.pipeline_format:FORMAT"),
-    model_workers=(
-        ModelWorker("pipeline", "workers.pipeline_worker"),
-        ModelWorker("transformers", "workers.torch_pipelines.torch_worker"),
+    models=Models(
+        formats=("cli.transformers_format:FORMAT", "cli.pipeline_format:FORMAT"),
+        workers=(
+            ModelWorker("pipeline", "workers.pipeline_worker"),
+            ModelWorker("transformers", "workers.torch_pipelines.torch_worker"),
+        ),
     ),
     training=Training(publishers=(Publisher("pipeline", "workers.fine_tuned.publisher:PipelinePublisher"),)),
     parts=(

@@ -1,9 +1,10 @@
 """What models of tables add to the core."""
 
-from agent.foundation.feature_manifest import Commands, Manifest, ModelWorker
+from agent.foundation.feature_manifest import Commands, Manifest, Models, ModelWorker
 
 MANIFEST = Manifest(
     commands=Commands("cli/commands.txt"),
-    model_formats=("cli.table_push:FORMAT",),
-    model_workers=(ModelWorker("library", "workers.library.library_worker"),),
+    models=Models(
+        formats=("cli.table_push:FORMAT",), workers=(ModelWorker("library", "workers.library.library_worker"),)
+    ),
 )

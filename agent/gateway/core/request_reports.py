@@ -1,7 +1,7 @@
 """Collects the next report of requests to the control process: their residency labels, and what features count."""
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 from agent.wire.gateway_control_messages import RequestsEnded
 from agent.wire.history_points import Requests
@@ -11,23 +11,24 @@ ModelCounts: TypeAlias = tuple[str, Requests, Requests]
 """A model's name, with its own and its received requests."""
 
 
-class RequestCounter(Protocol):
-    """Counts the requests that end."""
+class RequestCounter:
+    """Counts nothing. A feature's subclass counts the requests that end."""
 
     def note(self, model: str, status: int, took_s: float, *, is_received: bool) -> None:
         """Count a request for ``model``, or for ``WHOLE_SITE``."""
 
     def take(self) -> Sequence[ModelCounts]:
         """Return what was counted since the last call."""
+        return ()
 
 
 class RequestReports:
     """The labels restrict the site's log, so they are reported also if nothing counts."""
 
-    def __init__(self, now: float, counters: Sequence[RequestCounter]) -> None:
+    def __init__(self, now: float, counter: RequestCounter) -> None:
         """``now``: monotonic seconds."""
         self._since = now
-        self._counters = counters
+        self._counter = counter
         self._origins: dict[tuple[str, ...], Origin] = {}
         self._known_labels: set[tuple[str, ...]] = set()
         self.on_new_label: Callable[[], None] = lambda: None
@@ -48,13 +49,12 @@ class RequestReports:
 
     def note(self, model: str, status: int, took_s: float, *, is_received: bool = False) -> None:
         """Count a request for ``model``, or for ``WHOLE_SITE``."""
-        for counter in self._counters:
-            counter.note(model, status, took_s, is_received=is_received)
+        self._counter.note(model, status, took_s, is_received=is_received)
 
     def take(self, now: float) -> RequestsEnded:
         """Return what was noted since the last call."""
         took_s, self._since = now - self._since, now
-        models = tuple(counts for counter in self._counters for counts in counter.take())
+        models = tuple(self._counter.take())
         origins, self._origins = self._origins, {}
         self._known_labels = {*origins}
         return RequestsEnded(round(1000 * took_s), models, tuple(origins.values()))

@@ -15,7 +15,7 @@ from random import Random
 from typing import Any, Protocol
 
 from agent.drivers.system.clock import monotonic_s
-from agent.drivers.system.feature_registry import load_all, load_part
+from agent.drivers.system.feature_registry import load_part
 from agent.drivers.telemetry.event_loop_lag import EventLoopLag
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import Unreachable
@@ -26,7 +26,7 @@ from agent.gateway.core.dead_peer_cancellation import PeerFailures
 from agent.gateway.core.demand_observer import DemandObserver
 from agent.gateway.core.limit_stage import LimitStage
 from agent.gateway.core.metrics import GatewayMetrics, QueueMetrics, VersionCounts
-from agent.gateway.core.request_reports import RequestReports
+from agent.gateway.core.request_reports import RequestCounter, RequestReports
 from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.core.usage_observer import UsageObserver
@@ -90,8 +90,7 @@ class SiteState:
         self.metrics = GatewayMetrics()
         self.version_counts: dict[bytes, VersionCounts] = {}
         """Runs of the models that this site is to serve, by key."""
-        counters = [make() for make in load_all(lambda manifest: manifest.request_counters)]
-        self.history = RequestReports(monotonic_s(), counters)
+        self.history = RequestReports(monotonic_s(), load_part(RequestCounter)())
         self.usage = load_part(UsageObserver)()
         self.queue_metrics = QueueMetrics()
         self.batch_max: dict[str, int] = {}

@@ -1,8 +1,9 @@
-"""The extension point ``tap``: where the requests for the models that data sets collect leave the request path."""
+"""Where the requests for the models that data sets collect leave the request path."""
 
 from collections.abc import Collection
+from pathlib import Path
 
-from agent.drivers.system.feature_registry import load_all
+from agent.drivers.system.feature_registry import load_part
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.wire.gateway_settings import GatewaySettings
 
@@ -10,10 +11,15 @@ from agent.wire.gateway_settings import GatewaySettings
 class RequestTap:
     """Wants nothing. A feature's subclass passes requests on."""
 
-    models: Collection[str] = ()
-    """The models whose requests data sets collect."""
-    person_fields: tuple[str, ...] = ()
-    """The fields that name a request's person, which need not be inputs of its model."""
+    def __init__(
+        self, socket: Path = Path(), models: Collection[str] = (), person_fields: tuple[str, ...] = ()
+    ) -> None:
+        self.socket = socket
+        """Of the worker that takes the requests."""
+        self.models = models
+        """The models whose requests data sets collect."""
+        self.person_fields = person_fields
+        """The fields that name a request's person, which need not be inputs of its model."""
 
     def wants(self, _request: InferenceRequest, /) -> bool:
         """Whether the operator has consented to keeping this request."""
@@ -34,6 +40,4 @@ class RequestTap:
 
 def load_tap(settings: GatewaySettings) -> RequestTap:
     """Return the tap of the feature that has one."""
-    makers = load_all(lambda manifest: filter(None, [manifest.tap]))
-    assert len(makers) <= 1, "only one feature may declare a tap"
-    return makers[0](settings) if makers else RequestTap()
+    return load_part(RequestTap)(Path(settings.learning_socket), settings.collected, settings.person_fields)

@@ -77,7 +77,7 @@ def test_a_site_without_the_feature_joins_serves_and_trains(name):
         if FEATURES[name].training.launchers:
             shop.configure('[training.launcher]\ncommand = ["srun"]\nfolder = "/shared/atoll"')
             assert "built without a launcher" in shop.cli("run", ok=False).stderr
-        if FEATURES[name].tap:
+        if any(part.replaces == "RequestTap" for part in FEATURES[name].parts):
             shop.configure('[datasets.visits]\ncollect = "double"')
             assert "has collect, but this program lacks" in shop.cli("run", ok=False).stderr
         for recipe in FEATURES[name].training.recipes:

@@ -15,7 +15,7 @@ from agent.wire.messagepack_codec import pack, unpack
 
 
 def counted(durations_s: list[float]) -> Requests:
-    counts = RequestReports(0.0, [HistoryCounts()])
+    counts = RequestReports(0.0, HistoryCounts())
     counts.note("m", 500, 1.0)
     for took_s in durations_s:
         counts.note("m", 200, took_s)

@@ -24,7 +24,7 @@ def list_formats() -> tuple[ModelFormat, ...]:
     of_features = (
         load(feature.qualify(reference))
         for feature in reversed(list_features())  # a feature's formats refine those of the features that it requires
-        for reference in feature.manifest.model_formats
+        for reference in feature.manifest.models.formats
     )
     return upstream.FORMAT, *of_features, *FILE_FORMATS
 

@@ -25,7 +25,6 @@ from agent.logic.serving.error_responses import OK
 from agent.logic.serving.plain_output_conversion import JSON, plain_response
 from agent.logic.serving.shared_memory_doorbell import NOT_RUN
 from agent.logic.serving.tenants import CLAIMED
-from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.internal.calls import Caller
 from agent.wire.messagepack_codec import pack
 from agent.wire.origin import Origin
@@ -45,7 +44,7 @@ class Tap(RequestTap):
     def __init__(
         self, socket: Path = Path(), models: Collection[str] = (), person_fields: tuple[str, ...] = ()
     ) -> None:
-        self.models, self.person_fields = models, person_fields
+        super().__init__(socket, models, person_fields)
         self._client = WorkerClient(socket, "learning worker")
         self._waiting: list[TappedRequest] = []
         self._bytes = 0
@@ -167,11 +166,6 @@ class Tap(RequestTap):
             if waiting:
                 with suppress(AtollError):  # the control process reports a worker that is down
                     await self._client.exchange("POST", REQUESTS_PATH, pack(TappedRequests(tuple(waiting))))
-
-
-def make_tap(settings: GatewaySettings) -> Tap:
-    """Return the gateway's tap."""
-    return Tap(Path(settings.learning_socket), settings.collected, settings.person_fields)
 
 
 def _name_in_samples(application: str) -> str:

@@ -3,7 +3,7 @@
 from bisect import bisect_left
 from collections import defaultdict
 
-from agent.gateway.core.request_reports import ModelCounts
+from agent.gateway.core.request_reports import ModelCounts, RequestCounter
 from agent.logic.serving.error_responses import CLIENT_ERROR, SERVER_ERROR
 from agent.wire.gateway_control_messages import ENDED_MODELS_MAX
 from agent.wire.history_points import BOUNDS_S, NO_REQUESTS, WHOLE_SITE, Requests
@@ -12,7 +12,7 @@ _FAILED, _REJECTED = -1, -2
 _LAST = len(BOUNDS_S) - 1
 
 
-class HistoryCounts:
+class HistoryCounts(RequestCounter):
     """Reports hold differences, not totals, so a gateway that restarts needs no special care."""
 
     def __init__(self) -> None:
