@@ -12,8 +12,10 @@ import pytest
 
 pytestmark = pytest.mark.slow
 
-MEMORY_MIB_MAX = 70
-"""Of private memory after the imports, which take about 64. A module of ours takes about 50 kB."""
+MEMORY_MIB_MAX = 68
+"""Of private memory after the imports with all features, which take about 63. A module of ours takes about 30 kB."""
+START_MIB_MAX = 60
+"""The same without the features that load on demand: about 56."""
 LIBRARIES = {
     *("cryptography", "iso3166", "msgpack", "msgspec", "orjson", "packaging", "psutil", "typing_extensions"),
     *("aiohttp", "aiohappyeyeballs", "aiosignal", "attr", "frozenlist", "idna", "multidict", "propcache", "yarl"),
@@ -27,12 +29,15 @@ PR_SET_THP_DISABLE = 41  # huge pages would round the figure up on some machines
 ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0)
 before = set(sys.modules)
 import agent.daemon.run
+import psutil
+at_start = psutil.Process().memory_info()
+import agent.drivers.mesh.mdns
 from agent.daemon.upgrades.import_check import import_features
 import_features()
 modules = [name for name, module in sys.modules.items() if name not in before and vars(module).get("__file__")]
-import psutil
 memory = psutil.Process().memory_info()
-print(json.dumps({"modules": modules, "private_bytes": memory.rss - memory.shared}))
+private = {"private_bytes": memory.rss - memory.shared, "start_bytes": at_start.rss - at_start.shared}
+print(json.dumps({"modules": modules, **private}))
 """
 
 
@@ -48,3 +53,4 @@ def test_the_control_process_imports_only_the_listed_libraries(imported) -> None
 
 def test_the_memory_of_the_imports_of_the_control_process_is_bounded(imported) -> None:
     assert imported["private_bytes"] / 2**20 <= MEMORY_MIB_MAX
+    assert imported["start_bytes"] / 2**20 <= START_MIB_MAX

@@ -35,4 +35,6 @@ async def require_features() -> None:
 
 
 if __name__ == "__main__":
+    import agent.gateway.grpc.service  # noqa: F401 - the gateway loads it only for its first gRPC client
+
     import_features()
