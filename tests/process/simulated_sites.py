@@ -20,6 +20,7 @@ from agent.foundation.errors import Unreachable
 from agent.foundation.ids import SiteId
 from agent.logic.identity.admin_challenges import CHALLENGE_BYTES, Challenges
 from agent.logic.identity.document_signing import check_document
+from agent.wire.answers.catalog import SubmittedDocument
 from agent.wire.answers.members import MemberRow
 from agent.wire.answers.upgrades import Upgrade
 from agent.wire.catalog_documents import Body, Document, Release, Rollout, Stamp
@@ -171,14 +172,14 @@ class SimulatedSites:
         """The same each time, as nothing is kept."""
         return Stamp(1_798_000_000_000, 0)
 
-    async def submit(self, documents: Sequence[bytes]) -> list[dict[str, Any]]:
+    async def submit(self, documents: Sequence[bytes]) -> list[SubmittedDocument]:
         """Take what an admin has signed."""
         for data in documents:
             body = check_document(unpack(Document, data), self.admins)
             self.signed.append(body)
             if isinstance(body, Release):
                 self.release = body
-        return [{"kind": "release", "name": "atoll", "accepted": True, "reason": ""}] * len(documents)
+        return [SubmittedDocument(kind="release", name="atoll", accepted=True, reason="")] * len(documents)
 
     async def relay(
         self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None

@@ -8,7 +8,6 @@ from itertools import islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Literal
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.site_listing import LISTED_MAX, by_attention, in_short, shortened
 from agent.daemon.models.cluster_request_stats import ClusterModelRequests
 from agent.daemon.models.loading import AdminModels
@@ -16,6 +15,19 @@ from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.storage.catalog_listing import AdminCatalog
 from agent.drivers.system.clock import monotonic_s
+from agent.features.web_ui.logic.model_answers import (
+    DeploymentDraft,
+    FleetRequests,
+    ModelDetails,
+    ModelOverview,
+    RequestTotals,
+    RolloutBrief,
+    ShownRollout,
+    ShownVersion,
+    SiteColumn,
+    SiteWithFigures,
+    VersionLine,
+)
 from agent.foundation.countries import folded
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.catalog.rollout import at_once, with_waiver
@@ -24,6 +36,7 @@ from agent.logic.membership.member import Member
 from agent.logic.site.gateway_view import known_models
 from agent.logic.site.models.lifecycle import ModelState
 from agent.logic.site.site import Site
+from agent.wire.answers.rollouts import ModelRollout
 from agent.wire.catalog_documents import ATTEMPT_BITS, Deployment, Key
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
@@ -40,7 +53,6 @@ _LETTER_ORDER = b"aulrfx"
 """If the sites of a region have different letters, the letter that comes last here is shown."""
 _Place = tuple[str, str, str]
 """Jurisdiction, region and name."""
-_FIGURES = ("requests", "errors", "p99_ms")
 
 
 class PageModels:
@@ -56,21 +68,21 @@ class PageModels:
     ) -> None:
         self._site, self._models, self._rollouts = site, models, rollouts
         self._catalog, self._requests = catalog, requests
-        self._overviews: dict[str, tuple[float, Json]] = {}
+        self._overviews: dict[str, tuple[float, ModelOverview]] = {}
 
     # --- where they are served -------------------------------------------------------------------
-    def models(self, find: str) -> Json:
+    def models(self, find: str) -> ModelOverview:
         """See ``ModelViews.models``."""
         began_at = monotonic_s()
-        fresh_until, overview = self._overviews.get(find, (0.0, {}))
-        if began_at < fresh_until:
+        fresh_until, overview = self._overviews.get(find, (0.0, None))
+        if overview and began_at < fresh_until:
             return overview
         overview = self._overview(find)
         took_s = monotonic_s() - began_at
         self._overviews = {find: (began_at + took_s / CPU_SHARE, overview)}
         return overview
 
-    def _overview(self, find: str) -> Json:
+    def _overview(self, find: str) -> ModelOverview:
         site = self._site
         unit, places = self._places()
         known = [model for model in known_models(site) if find in model.name]
@@ -87,36 +99,38 @@ class PageModels:
                 for key in keys:
                     if (start := starts.get(key)) is not None:
                         letters[start + column] = letter
-        return {
-            "unit": unit,
-            "site_count": sum(len(there) for _, there in places),
-            "sites": [
-                {
-                    "name": name,
-                    "region": region,
-                    "jurisdiction": jurisdiction,
-                    "is_alive": any(member is None or member.state == "alive" for member in there),
-                }
+        lines = []
+        for model in shown:
+            version = versions[model.name, model.version]
+            line = VersionLine(
+                name=model.name,
+                version=model.version,
+                kind=version.kind.name,
+                bytes=version.bytes,
+                residency=list(version.residency),
+                is_default=model.is_default,
+                is_retired=version.is_retired,
+            )
+            if model.loads_in and not needs_replica(model.name):
+                line.is_on_request = True
+            line.sites = letters[starts[model.key] : starts[model.key] + width].decode()
+            lines.append(line)
+        return ModelOverview(
+            unit=unit,
+            site_count=sum(len(there) for _, there in places),
+            sites=[
+                SiteColumn(
+                    name=name,
+                    region=region,
+                    jurisdiction=jurisdiction,
+                    is_alive=any(member is None or member.state == "alive" for member in there),
+                )
                 for (jurisdiction, region, name), there in places
             ],
-            "models": [
-                {
-                    "name": model.name,
-                    "version": model.version,
-                    "kind": version.kind.name,
-                    "bytes": version.bytes,
-                    "residency": list(version.residency),
-                    "is_default": model.is_default,
-                    "is_retired": version.is_retired,
-                    **({"is_on_request": True} if model.loads_in and not needs_replica(model.name) else {}),
-                    "sites": letters[starts[model.key] : starts[model.key] + width].decode(),
-                }
-                for model in shown
-                for version in (versions[model.name, model.version],)
-            ],
-            "left_out": max(0, len(known) - VERSIONS_SHOWN_MAX),
-            "rollouts": [_in_short(rollout) for rollout in self._rollouts.rollouts("")],
-        }
+            models=lines,
+            left_out=max(0, len(known) - VERSIONS_SHOWN_MAX),
+            rollouts=[_in_short(rollout) for rollout in self._rollouts.rollouts("")],
+        )
 
     def _places(self) -> tuple[str, list[tuple[_Place, list[Member | None]]]]:
         """What one letter stands for, and the sites of each; None: this site."""
@@ -155,55 +169,56 @@ class PageModels:
         return [(member.ready, ord("r")), (member.failing, ord("f")), (member.refused, ord("x"))]
 
     # --- requests --------------------------------------------------------------------------------
-    async def requests(self) -> Json:
+    async def requests(self) -> FleetRequests:
         """See ``ModelViews.requests``."""
         by_site = await self._requests.by_site()
-        total: dict[str, Json] = {}
+        total: dict[str, RequestTotals] = {}
         for models in by_site.answers.values():
             for model, figures in models.items():
-                known = total.setdefault(model, dict.fromkeys(_FIGURES, 0))
-                known["requests"] += figures.requests
-                known["errors"] += figures.errors
-                known["p99_ms"] = max(known["p99_ms"], figures.p99_ms)
+                known = total.setdefault(model, RequestTotals(requests=0, errors=0, p99_ms=0))
+                known.requests += figures.requests
+                known.errors += figures.errors
+                known.p99_ms = max(known.p99_ms, figures.p99_ms)
         asked = self._requests.asked()
-        return {
-            "window_s": SAMPLE_S * SAMPLES,
-            "models": total,
-            "silent": sorted(set(asked) - by_site.answers.keys()),
-            "asked": len(asked) + 1,
-            "unanswered": by_site.list_unanswered(),
-        }
+        return FleetRequests(
+            window_s=SAMPLE_S * SAMPLES,
+            models=total,
+            silent=sorted(set(asked) - by_site.answers.keys()),
+            asked=len(asked) + 1,
+            unanswered=by_site.list_unanswered(),
+        )
 
-    async def model(self, name: str, find: str = "") -> Json:
+    async def model(self, name: str, find: str = "") -> ModelDetails:
         """See ``ModelViews.model``."""
-        rows: list[Json] = [*self._models.models(name)]
+        rows = [ShownVersion.merge(row) for row in self._models.models(name)]
         if not rows:
             raise NotFound(f"there is no model {name!r:.80}", mend="it may have been removed")
-        places = [place for row in rows for place in row["sites"] if find in place["name"]]
-        places.sort(key=lambda place: (place["state"] not in ("refused", "failing"), place["state"] != "ready"))
-        serving = set(islice(dict.fromkeys(place["name"] for place in places), LISTED_MAX))
+        places = [place for row in rows for place in row.sites if find in place.name]
+        places.sort(key=lambda place: (place.state not in ("refused", "failing"), place.state != "ready"))
+        serving = set(islice(dict.fromkeys(place.name for place in places), LISTED_MAX))
         by_site = await self._requests.by_site(name, serving)
         for row in rows:
-            row["states"] = Counter([place["state"] for place in row["sites"]])
-            row["sites"] = [place for place in row["sites"] if place["name"] in serving]
-            key = f"{name}:{row['version']}"
-            for place in row["sites"]:
-                place["figures"] = by_site.answers.get(place["name"], {}).get(key)
-                place["is_silent"] = place["name"] not in by_site.answers
+            row.states = Counter([place.state for place in row.sites])
+            listed = [SiteWithFigures.merge(place) for place in row.sites if place.name in serving]
+            key = f"{name}:{row.version}"
+            for place in listed:
+                place.figures = by_site.answers.get(place.name, {}).get(key)
+                place.is_silent = place.name not in by_site.answers
+            row.sites = [*listed]
         rollouts = [
             shortened(rollout, islice((site for site in by_attention(rollout) if find in site), LISTED_MAX))
             for rollout in self._rollouts.rollouts(name)
         ]
-        return {
-            "window_s": SAMPLE_S * SAMPLES,
-            "sample_s": SAMPLE_S,
-            "versions": rows,
-            "rollout": rollouts[0] if rollouts else None,
-            "unanswered": by_site.list_unanswered(),
-        }
+        return ModelDetails(
+            window_s=SAMPLE_S * SAMPLES,
+            sample_s=SAMPLE_S,
+            versions=rows,
+            rollout=ShownRollout.merge(rollouts[0]) if rollouts else None,
+            unanswered=by_site.list_unanswered(),
+        )
 
     # --- rollouts --------------------------------------------------------------------------------
-    async def draft(self, name: str, change: "Change") -> Json:
+    async def draft(self, name: str, change: "Change") -> DeploymentDraft:
         """See ``ModelViews.draft``."""
         entry = self._site.catalog.get(Key("deployment", name))
         present = None if entry is None else entry.body
@@ -217,11 +232,9 @@ class PageModels:
             wanted = _changed(present, change)
         if wanted == present:
             raise UsageError(f"the rollout of {name} is in that state already")
-        return {
-            "bodies": [base64.b64encode(BODIES.pack(wanted)).decode()],
-            "version": wanted.version,
-            "former": present.version,
-        }
+        return DeploymentDraft(
+            bodies=[base64.b64encode(BODIES.pack(wanted)).decode()], version=wanted.version, former=present.version
+        )
 
     def _waive(self, present: Deployment) -> Deployment:
         if not (rows := self._rollouts.rollouts(present.model)):
@@ -245,15 +258,21 @@ class PageModels:
         )
 
 
-def _in_short(rollout: Json) -> Json:
-    """A rollout with the number of its sites in each stage, wave by wave."""
-    return {
-        **{key: rollout[key] for key in ("model", "version", "previous", "established", "is_stopped")},
-        "is_paused": rollout["terms"]["is_paused"],
-        **({"better_on": dataset} if (dataset := rollout["terms"]["better_on"]) else {}),
-        **({"is_held": True} if rollout["is_held"] else {}),
-        "waves": in_short(rollout["waves"]),
-    }
+def _in_short(rollout: ModelRollout) -> RolloutBrief:
+    brief = RolloutBrief(
+        model=rollout.model,
+        version=rollout.version,
+        previous=rollout.previous,
+        established=rollout.established,
+        is_stopped=rollout.is_stopped,
+        is_paused=rollout.terms.is_paused,
+    )
+    if rollout.terms.better_on:
+        brief.better_on = rollout.terms.better_on
+    if rollout.is_held:
+        brief.is_held = True
+    brief.waves = in_short(rollout.waves)
+    return brief
 
 
 def _changed(present: Deployment, change: Literal["pause", "resume", "again"]) -> Deployment:

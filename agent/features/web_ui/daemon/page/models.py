@@ -13,8 +13,9 @@ from typing import Literal, Protocol, TypeAlias, cast, get_args
 from aiohttp import web
 
 from agent.daemon.api.derived import itemized
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
+from agent.features.web_ui.logic.model_answers import DeploymentDraft, FleetRequests, ModelDetails, ModelOverview
 from agent.foundation.errors import NotFound
 
 Change: TypeAlias = Literal["pause", "resume", "again", "unmeasured", "back"]
@@ -24,41 +25,24 @@ Change: TypeAlias = Literal["pause", "resume", "again", "unmeasured", "back"]
 class ModelViews(Protocol):
     """What the daemon implements; failures are ``AtollError``."""
 
-    def models(self, find: str) -> Json:
-        """All versions and where they are served.
-
-        Keys: site_count, unit (``site``; in a large fleet each of ``sites`` stands for a ``region`` or a
-        ``jurisdiction``), sites [{name, region, jurisdiction, is_alive}], models [{name, version, kind (``onnx``,
-        ``code``, ``language``, ``upstream`` or ``gguf``), bytes, residency, is_default, is_retired, sites}] with a
-        letter for each site (``.``: none, ``r``: ready, ``l``: loading, ``u``: unloaded by hand, ``x``: refused, ``a``:
-        the site is away), left_out (number of versions), rollouts [{model, version, previous, established, is_stopped,
-        is_paused, waves [{stage: number of sites}]}].
-        """
+    def models(self, find: str) -> ModelOverview:
+        """All versions and where they are served."""
         ...
 
-    async def requests(self) -> Json:
-        """Requests in the last minutes, of all sites together, or of a sample of a large fleet.
-
-        Keys: window_s, asked (number of sites), silent [site name], models {"name:version": {requests, errors, p99_ms
-        (of the slowest site)}}, unanswered (see ``FleetAnswers``).
-        """
+    async def requests(self) -> FleetRequests:
+        """Requests in the last minutes, of all sites together, or of a sample of a large fleet."""
         ...
 
-    async def model(self, name: str, find: str) -> Json:
+    async def model(self, name: str, find: str) -> ModelDetails:
         """One model, with at most ``LISTED_MAX`` of its sites.
-
-        Keys: window_s, sample_s, versions (as in ``AdminModels.models``; each of their sites also has figures
-        {requests, errors, p99_ms, requests_by_sample, p99_ms_by_sample} or None, and is_silent), rollout (as in
-        ``/1/rollouts`` and ``site_listing.shortened``, or None). Each version also has states {state: number of all its
-        sites}. ``unanswered`` is as in ``requests``.
 
         Raises:
             NotFound: there is no such model.
         """
         ...
 
-    async def draft(self, name: str, change: Change) -> Json:
-        """The changed deployment for an admin to sign. Keys: bodies [base64], version, former (what serves now).
+    async def draft(self, name: str, change: Change) -> DeploymentDraft:
+        """The changed deployment for an admin to sign.
 
         Raises:
             NotFound: there is no rollout, or no version before.

@@ -2,8 +2,8 @@
 
 ======  ==================  =============================================================================
 GET     /data/sites         see ``SiteViews.sites``; the query may have ``region``, ``find``, ``kind``, ``page``
-GET     /data/sites/{name}  ``{"site": as there, "serving", "report": the whole one or None, "problem"}``
-GET     /data/site-names    ``{"names"}``
+GET     /data/sites/{name}  ``SiteDetails``
+GET     /data/site-names    ``SiteNames``
 ======  ==================  =============================================================================
 
 Gossip tells who is alive. The rest (version, causes, power, temperature) is in each site's report, which this site asks
@@ -27,6 +27,7 @@ from agent.daemon.api.many_sites import answer_of, ask_each
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX, SiteFilter, by_region
 from agent.drivers.system.clock import wall_s
+from agent.features.web_ui.logic.site_answers import Firmware, SiteDetails, SiteNames, SitePage, SiteRow
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.logic.hardware.fleet_drift import differences, read_report
 from agent.wire.answers.members import MemberBrief, MemberRow
@@ -165,19 +166,8 @@ class SiteViews:
         kind: str = "",
         page: int = 0,
         first: Sequence[str] = (),
-    ) -> Json:
-        """One page of the matching sites of this ``kind``: sites in ``first``, then sites in trouble, then by name.
-
-        Keys: total (sites in the cluster), matching, page, page_size, counts {kind: sites that match but for their
-        kind}, regions (the same sites, see ``by_region``; of too many, those with the most trouble), region_count,
-        fleet_problems [str] (each once, however many sites report it),
-        places {name of a site or region: [latitude, longitude]}, sites [{site, name, region, tier, jurisdiction,
-        is_here, kind (``good``, ``warning``, ``bad``, ``off``), state, causes [str], rtt_ms, load, models (their
-        number), version, cpu_share, power_w, temperature_c, coordinate (ms; the last is the height), firmware (None
-        until the site has reported: machine, profile, versions by name, differences [str]), connection, via, address,
-        hidden, homes (as in ``AdminMembers.members``), silent_min (whole minutes since it was last heard, or None),
-        last_heard_at (None while it is alive)}]. Instead of ``good``, a site without a report is ``unknown``.
-        """
+    ) -> SitePage:
+        """One page of the matching sites of this ``kind``: sites in ``first``, then sites in trouble, then by name."""
         everybody, reports = self._members.briefs(), self._reports.known
         found = wanted.apply(everybody)
         kinds = {site.site: self._kind(site) for site in found}
@@ -193,7 +183,7 @@ class SiteViews:
         coordinates = self._coordinates([member.site for member in members])
         self._reports.watch([member.name for member in members if is_present(member)])
         rows = [
-            site_row(member, reports.get(member.name), coordinates.get(member.site)) | self._heard(member)
+            self._with_silence(site_row(member, reports.get(member.name), coordinates.get(member.site)), member)
             for member in members
         ]
         machines = {
@@ -203,28 +193,28 @@ class SiteViews:
         }
         notes = differences([*machines.values()])
         for row in rows:
-            if (machine := machines.get(row["name"])) is not None:
-                row["firmware"] = {
-                    "machine": machine.machine,
-                    "profile": machine.profile,
-                    "versions": machine.versions,
-                    "differences": notes[machine.site],
-                }
+            if (machine := machines.get(row.name)) is not None:
+                row.firmware = Firmware(
+                    machine=machine.machine,
+                    profile=machine.profile,
+                    versions=machine.versions,
+                    differences=notes[machine.site],
+                )
         bodies = (report.body for report in reports.values() if report.body is not None)
-        return {
-            "fleet_problems": sorted({str(problem) for body in bodies for problem in body.get("fleet_problems", ())})[
+        return SitePage(
+            fleet_problems=sorted({str(problem) for body in bodies for problem in body.get("fleet_problems", ())})[
                 :REASONS_MAX
             ],
-            "total": len(everybody),
-            "matching": len(matching),
-            "page": page,
-            "page_size": LISTED_MAX,
-            "counts": Counter(kinds.values()),
-            "regions": regions[:LISTED_MAX],
-            "region_count": len(regions),
-            "places": self._places(),
-            "sites": rows,
-        }
+            total=len(everybody),
+            matching=len(matching),
+            page=page,
+            page_size=LISTED_MAX,
+            counts=Counter(kinds.values()),
+            regions=regions[:LISTED_MAX],
+            region_count=len(regions),
+            places=self._places(),
+            sites=rows,
+        )
 
     def names(self) -> list[str]:
         """The names of all sites."""
@@ -236,7 +226,7 @@ class SiteViews:
             return "unknown" if (kind := _kind_by_gossip(brief)) == "good" else kind
         return health(brief, report.body)[0]
 
-    async def site(self, name: str) -> Json:
+    async def site(self, name: str) -> SiteDetails:
         """One site in detail.
 
         Raises:
@@ -247,19 +237,21 @@ class SiteViews:
             raise NotFound(f"there is no site {name[:80]!r}")
         (member,) = self._members.members(found[:1])
         report = await self._reports.fetch(name) if is_present(member) else None
-        row = site_row(member, report, None) | self._heard(member)
+        row = self._with_silence(site_row(member, report, None), member)
         body = None if report is None else report.body
         problem = "" if report is None else report.problem
-        return {"site": row, "serving": member.serving, "report": body, "problem": problem}
+        return SiteDetails(site=row, serving=member.serving, report=body, problem=problem)
 
-    def _heard(self, member: MemberRow) -> Json:
+    def _with_silence(self, row: SiteRow, member: MemberRow) -> SiteRow:
         if _now() - self._silences_at >= HEARD_FRESH_S:
             self._silences, self._silences_at = {}, _now()
         at, key = member.last_heard_at, (member.site, member.status)
         if self._silences.get(key) is None:
             self._silences[key] = None if at is None else max(0, int((wall_s() - at) // 60))
         is_heard = member.status in ("alive", "draining")
-        return {"silent_min": self._silences[key], "last_heard_at": None if is_heard else at}
+        row.silent_min = self._silences[key]
+        row.last_heard_at = None if is_heard else at
+        return row
 
 
 def is_present(member: MemberRow) -> bool:
@@ -273,34 +265,37 @@ def _kind_by_gossip(brief: MemberBrief) -> str:
     return "warning" if kind == "good" and brief.unreachable else kind
 
 
-def site_row(member: MemberRow, report: _Report | None, coordinate: Sequence[float] | None) -> Json:
+def site_row(member: MemberRow, report: _Report | None, coordinate: Sequence[float] | None) -> SiteRow:
     """A site as ``SiteViews.sites`` describes it."""
     body: Mapping[str, Any] = (report.body if report is not None and is_present(member) else None) or {}
     kind, state, causes = health(member, body)
     if kind == "good" and (report is None or report.body is None):
         kind, state = "unknown", "no report"
-    return {
-        "site": member.site,
-        "name": member.name,
-        "region": member.region,
-        "tier": member.tier,
-        "jurisdiction": member.jurisdiction,
-        "connection": member.connection,
-        "via": member.via,
-        "address": member.address,
-        "hidden": member.hidden,
-        "homes": member.homes,
-        "is_here": member.self_,
-        "kind": kind,
-        "state": state,
-        "causes": causes[:REASONS_MAX],
-        "rtt_ms": _rounded(member.rtt_ms),
-        "load": round(member.load, 2),
-        "models": len(member.serving),
-        **{key: body.get(key) for key in ("version", "cpu_share", "power_w", "temperature_c")},
-        "coordinate": coordinate,
-        "firmware": None,
-    }
+    return SiteRow(
+        site=member.site,
+        name=member.name,
+        region=member.region,
+        tier=member.tier,
+        jurisdiction=member.jurisdiction,
+        connection=member.connection,
+        via=member.via,
+        address=member.address,
+        hidden=member.hidden,
+        homes=member.homes,
+        is_here=member.self_,
+        kind=kind,
+        state=state,
+        causes=causes[:REASONS_MAX],
+        rtt_ms=_rounded(member.rtt_ms),
+        load=round(member.load, 2),
+        models=len(member.serving),
+        version=body.get("version"),
+        cpu_share=body.get("cpu_share"),
+        power_w=body.get("power_w"),
+        temperature_c=body.get("temperature_c"),
+        coordinate=coordinate,
+        firmware=None,
+    )
 
 
 def health(member: MemberBrief, report: Mapping[str, Any]) -> tuple[str, str, list[str]]:
@@ -331,7 +326,7 @@ def routes(views: SiteViews) -> list[web.RouteDef]:
         return answer(views.sites(SiteFilter.of_query(query), query.get("kind", ""), int(page)))
 
     async def names(_: web.Request) -> web.Response:
-        return answer({"names": views.names()})
+        return answer(SiteNames(names=views.names()))
 
     async def site(request: web.Request) -> web.Response:
         return answer(await views.site(request.match_info["name"]))

@@ -8,7 +8,7 @@ GET     /data/upgrade/release   ``{"release"}``; ``?site=NAME``: the one site to
 ``release`` is that of ``/1/upgrade``, shortened to the listed sites (``site_listing.shortened``).
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from aiohttp import web
 
@@ -17,7 +17,8 @@ from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import SiteFilter, by_attention, shortened
 from agent.features.web_ui.daemon.page.sites import SiteViews
-from agent.wire.answers.upgrades import Upgrade
+from agent.features.web_ui.logic.site_answers import ShownRelease, UpgradeAtSite, UpgradePage
+from agent.wire.answers.upgrades import ReleaseReport, Upgrade
 
 
 def routes(upgrade: Callable[[], Upgrade], views: SiteViews) -> list[web.RouteDef]:
@@ -26,15 +27,18 @@ def routes(upgrade: Callable[[], Upgrade], views: SiteViews) -> list[web.RouteDe
     async def show(request: web.Request) -> web.Response:
         release = upgrade().release
         found = views.sites(SiteFilter.of_query(request.query), first=by_attention(release) if release else ())
-        names = (site["name"] for site in found["sites"])
-        listed = {key: found[key] for key in ("sites", "matching", "total")}
-        return answer({"release": release and shortened(release, names), **listed})
+        shown = _shorten(release, (site.name for site in found.sites))
+        return answer(UpgradePage(release=shown, sites=found.sites, matching=found.matching, total=found.total))
 
     async def at_site(request: web.Request) -> web.Response:
         release = upgrade().release
-        return answer({"release": release and shortened(release, [request.query.get("site", "")])})
+        return answer(UpgradeAtSite(release=_shorten(release, [request.query.get("site", "")])))
 
     return [
         PageRoute("viewer", web.get("/data/upgrade", open_to_members(show))),
         PageRoute("viewer", web.get("/data/upgrade/release", open_to_members(at_site))),
     ]
+
+
+def _shorten(release: ReleaseReport | None, names: Iterable[str]) -> ShownRelease | None:
+    return None if release is None else ShownRelease.merge(shortened(release, names))

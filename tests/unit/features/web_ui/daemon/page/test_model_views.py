@@ -14,7 +14,7 @@ from agent.foundation.fleet_answers import FleetAnswers
 from agent.foundation.json_object import read_as
 from agent.logic.site.site_events_and_effects import BlobStored, LeaveRequested
 from agent.wire.answers.catalog import DocumentRow
-from agent.wire.answers.models import RequestFigures
+from agent.wire.answers.models import ListedVersion, RequestFigures
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
 from agent.wire.documents.kinds import BODIES
 from tests.unit.logic.site.sites_of_one_cluster import World, deployment, model
@@ -36,9 +36,9 @@ class Figures:
 class Models:
     """``AdminModels``, as far as the page needs it."""
 
-    def models(self, name: str) -> list[dict[str, Any]]:
+    def models(self, name: str) -> list[ListedVersion]:
         places = [{"name": "site-1", "state": "ready"}, {"name": "site-2", "state": "ready"}]
-        return [{"version": "1", "sites": places}] if name == "m" else []
+        return [ListedVersion.read({"version": "1", "sites": places})] if name == "m" else []
 
 
 class Catalog:
@@ -48,7 +48,7 @@ class Catalog:
         self.bodies = bodies
 
     async def history(self, _: object) -> list[DocumentRow]:
-        return [DocumentRow(body=base64.b64encode(BODIES.pack(body)).decode()) for body in self.bodies]
+        return [DocumentRow.read({"body": base64.b64encode(BODIES.pack(body)).decode()}) for body in self.bodies]
 
 
 def page_of(world: World, *history: Body) -> tuple[PageModels, Figures]:
