@@ -7,11 +7,11 @@ distributions (PLD) give a nearly exact epsilon, which the ledger's must not be 
 from dp_accounting import GaussianDpEvent, PoissonSampledDpEvent, pld
 from report import Row, row
 
+from agent.drivers.training.job_files import parse_job_file
 from agent.features.privacy.logic.budget.accountant import epsilon_of
 from agent.features.privacy.logic.budget.ledger import Ledger
 from agent.features.privacy.logic.budget.plan import metrics_noise, plan_for
 from agent.foundation.ids import JobId
-from agent.logic.federation.job_spec import parse_job_spec
 from agent.logic.training.privacy_floor import PrivacyFloor
 
 TITLE = "The ledger's epsilon beside dp-accounting's"
@@ -25,7 +25,7 @@ def rows(*, quick: bool) -> list[Row]:
 
 
 def _charged(epsilon: float) -> Row:
-    spec = parse_job_spec({**KEYS, "privacy": {"epsilon": epsilon}})
+    spec = parse_job_file({**KEYS, "privacy": {"epsilon": epsilon}})
     job = spec.job(identifier=JobId("a"), committee=())
     plan, ledger = plan_for(job, ROWS), Ledger("d", {}, PrivacyFloor(), lambda _: True, 0.0)
     for _ in range(job.rounds):

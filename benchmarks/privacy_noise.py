@@ -22,9 +22,9 @@ from training_mnist import MNIST, ROOT, SITES, load, write_idx
 
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.trial_runner import JobTrial
+from agent.drivers.training.job_files import parse_job_file
 from agent.drivers.training.processes import Trainers
 from agent.foundation.ids import JobId
-from agent.logic.federation.job_spec import parse_job_spec
 from agent.logic.federation.state.job_register_transitions import blob_digest
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import NO_PRIVACY, Job, Privacy
@@ -62,7 +62,7 @@ async def _rows(folder: Path, *, quick: bool) -> list[Row]:
 
 
 async def _accuracy(folder: Path, **keys: object) -> float:
-    spec = parse_job_spec(tomllib.loads(EXAMPLE.read_text()))
+    spec = parse_job_file(tomllib.loads(EXAMPLE.read_text()))
     bundle, scratch = make_bundle(spec, EXAMPLE), Path(tempfile.mkdtemp(dir=folder))
     job = spec.with_code(blob_digest(bundle.packed())).job(identifier=JobId("a"), committee=())
     trial = JobTrial(replace(job, **keys), bundle, None, scratch, LocalData(str(MNIST)), SITES, scratch)

@@ -108,6 +108,7 @@ async def _start(
         await wire_mesh(core, network, trust.joining, trust.renewing.answer, enrol, trust.certificate_checks)
     )
     core.add(await wire_jobs(core, audit.log))
+    await add_optional_features(core, "training")
     models = core.add(await wire_models(core, audit.log, network.gateway))
     hardware = core.add(wire_hardware(core))
     placer = models.inference.workers.placer

@@ -19,6 +19,7 @@ from agent.daemon.core.capabilities import capabilities
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.last_run import LastRunFile
+from agent.daemon.core.ledger_interface import Ledgers
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.note_state import load_note_key
 from agent.daemon.core.restrictions_copy import RestrictionsCopy, apply_restrictions, mark_missing_database
@@ -40,8 +41,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.network import tls
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
-from agent.drivers.system.feature_registry import load_all
-from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
+from agent.drivers.system.feature_registry import load_all, load_part
 from agent.foundation.errors import ConfigError
 from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
 from agent.logic.membership.settings import Settings as SwimSettings
@@ -136,7 +136,7 @@ async def open_core(
     gossip = gossip_socket(site, keys, identities, boot_epoch, network.homes, feed)
     lifecycle.close_later(close_gossip)
     datasets = dict(settings.datasets)
-    ledgers = PrivacyLedgers(
+    ledgers = load_part(Ledgers)(
         store,
         site.site_jobs,
         datasets,

@@ -147,7 +147,7 @@ class OnDemand(NamedTuple):
     """A ``Dormant``, which says what wakes it (``agent.daemon.core.dormant_feature``)."""
 
 
-Stage: TypeAlias = Literal["early", "main", "late"]
+Stage: TypeAlias = Literal["training", "early", "main", "late"]
 """When the starting site wires a feature:
 
 - ``early``: before moves and backups, for what keeps data that those must know of;

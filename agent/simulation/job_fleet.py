@@ -14,7 +14,7 @@ from hashlib import sha256
 from itertools import count
 from random import Random
 
-from agent.features.privacy.logic.rounds.sum_contribution import SUM_KEY, StoredSums
+from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
@@ -29,6 +29,7 @@ from agent.logic.federation.state.events import JobEffect, JobEvent
 from agent.logic.federation.state.history import read_back
 from agent.logic.federation.state.job_register_transitions import Contributions, JobValue
 from agent.logic.federation.state.region import regional
+from agent.logic.federation.state.sum_memory import SUM_KEY, StoredSums
 from agent.logic.federation.state.tombstone import TABLE, Tombstone
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.training.parameter_header import header_of
@@ -191,6 +192,7 @@ class Fleet:
             site.barred_because,
             tombstones=self._parts.tombstones(site),
             jobs_kept=self.scenario.jobs_kept,
+            protections=PrivacyProtections(),
         )
         site.site_jobs.open(job, self.network.now, is_new=not self.network.now)
         self._open_again(site)

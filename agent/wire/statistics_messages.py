@@ -135,3 +135,8 @@ class MaskedSums(Struct):
     """A site's row."""
 
     row: Annotated[bytes, AtMost(ROW_BYTES_MAX)]
+
+
+def signed_text(request: str) -> bytes:
+    """What is signed; no other signature in Atoll covers text that begins like this."""
+    return f"atoll-statistics-1\n{request}".encode(errors="replace")

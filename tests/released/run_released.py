@@ -42,6 +42,13 @@ CHOSEN = (
 )
 # Modules are no interface, but one import that fails would keep a whole file of tests from running.
 MOVED_IMPORTS = {
+    "from agent.features.privacy.logic.data_statistics.request import signed_text\n": (
+        "from agent.wire.statistics_messages import signed_text\n"
+    ),
+    "from agent.workers.gate import clipped_noise\nfrom agent.workers.training import trainer\n": (
+        "import agent.features.privacy.workers.clipped_noise as clipped_noise\n"
+        "import agent.features.privacy.workers.training.trainer_steps as trainer\n"
+    ),
     "from agent.logic.bundles.persons import keys_in\n": (
         "from agent.features.learning.logic.request_keys import keys_in\n"
     ),

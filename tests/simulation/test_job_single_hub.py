@@ -7,10 +7,10 @@ from random import Random
 import job_scenarios
 import pytest
 
-from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.foundation.ids import BOOT_EPOCH_JUMP
 from agent.logic.federation import committee_succession, committee_upkeep
 from agent.logic.federation.state.events import RecoverRegister
+from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS
 from agent.simulation.job_checks import secrecy
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site_effects import SimulatedContext

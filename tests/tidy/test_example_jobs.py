@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.drivers.system.training_extensions import load_recipe_keys
-from agent.logic.federation.job_spec import parse_job_spec
+from agent.drivers.training.job_files import parse_job_file
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 JOBS = [path for path in sorted(EXAMPLES.rglob("*.toml")) if not path.with_name("fleet.toml").exists()]
@@ -20,7 +19,7 @@ JOBS = [path for path in sorted(EXAMPLES.rglob("*.toml")) if not path.with_name(
 @pytest.mark.parametrize("path", JOBS, ids=lambda path: str(path.relative_to(EXAMPLES)))
 def test_a_job_can_be_submitted(path: Path) -> None:
     text = path.read_text()
-    spec = parse_job_spec(tomllib.loads(text), text, load_recipe_keys())
+    spec = parse_job_file(tomllib.loads(text), text)
     if spec.code:
         bundle = make_bundle(spec, path)
         is_folder = (path.parent / spec.code).is_dir()

@@ -14,14 +14,14 @@ from agent.cli.parser import build
 from agent.config.read import parse
 from agent.config.settings import SiteSettings
 from agent.daemon.core import site_questions
-from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.drivers.training.job_files import parse_job_file
 from agent.features.language.gateway.openai.document import openai_document
 from agent.features.privacy.logic.job_keys import PrivacyTable
 from agent.features.trees.logic.job_keys import TreesTable
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.gateway.rest.openapi import document
 from agent.logic.catalog.toml_format import read as read_catalog
-from agent.logic.federation.job_spec import JobSpec, parse_job_spec
+from agent.logic.federation.job_spec import JobSpec
 from agent.logic.hardware.machine_type_profiles import parse_profile
 from agent.logic.routing.policy_test_cases import read as read_cases
 from agent.wire.documents.file_tables import golden_question
@@ -75,7 +75,7 @@ def test_commands_are_understood(example: Example, monkeypatch: pytest.MonkeyPat
 
 def read_job(text: str, _: str) -> object:
     given = tomllib.loads(text)
-    return parse_job_spec(given if "code" in given else {**JOB, **given}, recipes=load_recipe_keys())
+    return parse_job_file(given if "code" in given else {**JOB, **given})
 
 
 def reader_of(tables: dict[str, Any]) -> Callable[[str, str], object]:

@@ -10,10 +10,11 @@ from typing import Any, TextIO
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client, settings
 from agent.cli.shared.csv_tables import csv_text
+from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import clean, print_json, print_table, size, utc
 from agent.cli.shared.site_queries import list_members, read_status
 from agent.cli.shared.text_files import create_private, open_text, unreadable, unwritable
-from agent.features.privacy.cli.privacy_tables import print_ledgers
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import AtollError, ConfigError, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
 from agent.wire.answers.audit import (
@@ -218,7 +219,7 @@ def report(args: argparse.Namespace) -> int:
         _print_reviews(reviews)
         _print_commands(answer.commands)
         _print_access(answer.access)
-        print_ledgers(ledgers)
+        load_part(LedgerOutput)().print_ledgers(ledgers)
         print(f"\n{NOT_RECORDED}")
     return 1 if any(row.is_within is False for row in rows) else 0
 
@@ -258,7 +259,7 @@ def _ledgers(args: argparse.Namespace) -> list[dict[str, Any]]:
     """
     try:
         ledgers = admin_client(args).get("/1/privacy")["datasets"]
-    except NotFound:  # the agent is of an older release
+    except NotFound:  # the agent is of an older release, or keeps no ledgers
         return []
 
     def is_within(one: dict[str, Any]) -> bool:

@@ -21,8 +21,9 @@ from agent.cli.jobs.metrics_formatting import (
 from agent.cli.jobs.model_use import about_answers
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import clean, print_json, print_table, print_unanswered
-from agent.features.privacy.cli.privacy_tables import print_accounts_of_job
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import Unreachable
 from agent.wire.catalog_documents import UPDATE_BITS
@@ -100,7 +101,7 @@ def show(args: argparse.Namespace) -> int:
     _print_rounds(answer)
     for line in (*_left_out(answer), *_warnings(answer), *_describe_rows(answer)):
         print(line)
-    print_accounts_of_job(answer.get("privacy"))
+    load_part(LedgerOutput)().print_accounts_of_job(answer.get("privacy"))
     _print_missing(answer)
     _print_participants(answer["participants"])
     print_unanswered(answer, "no state from", key="participants_unanswered")

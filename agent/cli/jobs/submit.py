@@ -15,6 +15,7 @@ from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.detector_jobs import lost_classes
+from agent.cli.jobs.privacy_steps import PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.start_matching import match_start
 from agent.cli.jobs.start_parameters import Start, check_start_fits, prepared_start
@@ -26,13 +27,12 @@ from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.reporting import note, reporting_to
 from agent.cli.shared.text_files import read_text
 from agent.cli.trust.submitters import is_submitter
-from agent.drivers.system.training_extensions import load_recipe_keys
-from agent.features.privacy.cli.noise_cost import WHOLE_SITES
-from agent.features.privacy.cli.statistics_for_code import note_job, with_statistics_of_sites
+from agent.drivers.system.feature_registry import load_part
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError
 from agent.foundation.toml_reading import parse_toml
 from agent.logic.bundles.code_bundle import CodeBundle
-from agent.logic.federation.job_spec import JobSpec, parse_job_spec
+from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.job_spec_code_keys import BUNDLED
 from agent.logic.federation.job_spec_detector_keys import with_detector_code
 from agent.logic.identity.certificates import key_id
@@ -108,9 +108,10 @@ def submit_job(options: SubmitOptions, caller: Caller) -> SubmittedJob:
             draft, job, older = caller.client.at_one_site(lambda: _upload_and_submit(prepared, caller))
         # Only now, so that a refused job cancels nothing.
         _settle_older(caller, older, replaces=options.replace)
-        note_job(prepared.spec, options.file, job.id)
+        privacy = load_part(PrivacySteps)()
+        privacy.note_job(prepared.spec, options.file, job.id)
         # Older agents send no warning.
-        _warn(draft.get("warning"), WHOLE_SITES * (prepared.spec.privacy.unit == "site"))
+        _warn(draft.get("warning"), *privacy.list_warnings(job))
     return SubmittedJob(job.id, tuple(draft["committee"]), job.code.hex())
 
 
@@ -118,7 +119,7 @@ def read_job_file(file: Path) -> tuple[Json, JobSpec]:
     """Return the keys of a job file and what they mean; raises with every mistake in it."""
     text = read_text(file, FILE_BYTES_MAX)
     raw = parse_toml(text, file)
-    return raw, parse_job_spec(raw, text, load_recipe_keys())
+    return raw, parse_job_file(raw, text)
 
 
 def _warn(*warnings: str | None) -> None:
@@ -173,7 +174,8 @@ def _prepare(file: Path, caller: Caller, temporary: ExitStack) -> _PreparedJob:
         deploy_sites = spec.deploy_sites or publisher.sites
         check_result_place(publisher, Deployment(spec.publish, "", deploy_sites))
         raw = {**raw, "deploy_sites": list(deploy_sites)}
-    code = with_statistics_of_sites(code, spec, file, caller)
+    if code is not None and spec.statistics:
+        code = load_part(PrivacySteps)().add_statistics_of_sites(code, spec, file, caller)
     code, base = temporary.enter_context(prepared_base(spec, file, code))
     has_kind = "publish_as" in raw
     if code and (base or spec.publish) and (kind := check_without_data(spec, code, base, has_kind=has_kind)):

@@ -22,6 +22,7 @@ from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import listed, note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
 from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
+from agent.cli.jobs.privacy_steps import NoiseReport, PrivacySteps
 from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.result import ABOUT
 from agent.cli.jobs.start_matching import match_start
@@ -32,10 +33,9 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
+from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.installed_packages import version_of
-from agent.drivers.system.training_extensions import load_recipe_keys
-from agent.features.privacy.cli.noise_cost import WHOLE_SITES, NoiseCost
-from agent.features.privacy.cli.statistics_for_code import with_statistics_of_sample
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.ids import JobId
 from agent.foundation.toml_reading import parse_toml
@@ -43,7 +43,7 @@ from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import caveat_warnings
 from agent.logic.bundles.missing_packages import lacking
 from agent.logic.bundles.notation import parse_notation
-from agent.logic.federation.job_spec import JobSpec, parse_job_spec
+from agent.logic.federation.job_spec import JobSpec
 from agent.logic.federation.state.job_register_transitions import blob_digest
 from agent.logic.federation.state.metric_averaging import measured
 from agent.logic.training.trainer_messages import LocalData
@@ -88,7 +88,7 @@ class _Results:
     rounds: list[TriedRound] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    cost: NoiseCost | None = None
+    cost: NoiseReport | None = None
 
 
 def try_job(args: argparse.Namespace) -> int:
@@ -96,7 +96,7 @@ def try_job(args: argparse.Namespace) -> int:
     file = Path(args.file)
     text = read_text(file, FILE_BYTES_MAX)
     raw = parse_toml(text, args.file)
-    spec = parse_job_spec(raw, text, load_recipe_keys())
+    spec = parse_job_file(raw, text)
     if args.rounds and not spec.evaluate_only:
         spec = replace(spec, rounds=args.rounds)
     if not args.data.exists():
@@ -106,7 +106,7 @@ def try_job(args: argparse.Namespace) -> int:
     notation = int(parse_notation(args.decimal or "", args.dates or ""))
     sample = LocalData(str(args.data.resolve()), args.query, args.holdout, notation=notation)
     if code is not None and spec.statistics:
-        code = with_statistics_of_sample(code, spec, file, sample)
+        code = load_part(PrivacySteps)().add_statistics_of_sample(code, spec, file, sample)
     # The simulated sites have the packages of this machine.
     needs = spec.needs if lacking(spec.needs, version_of) else ()
     with (
@@ -210,11 +210,11 @@ async def _train(
 
 async def _compare_without_noise(trial: JobTrial, results: _Results, job: Job, *, as_json: bool) -> None:
     reached, exact = results.rounds[-1].metrics, await trial.without_noise(len(results.rounds))
-    results.cost = NoiseCost(job, min(results.samples), measured(reached), measured(exact))
+    privacy = load_part(PrivacySteps)()
+    results.cost = privacy.report_noise(job, min(results.samples), measured(reached), measured(exact))
     if not as_json:
         print(*results.cost.lines(), sep="\n")
-    if job.privacy.unit == "site":
-        results.warnings.append(WHOLE_SITES)
+    results.warnings += privacy.list_warnings(job)
 
 
 def _sampling(sites_per_round: int, sites: int) -> str:

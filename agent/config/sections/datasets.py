@@ -13,11 +13,11 @@ from agent.config.field_validators import (
     absolute_path,
 )
 from agent.config.sections.strictness import allows_fewer, allows_less_code, fewer_places
-from agent.features.privacy.logic.data_statistics.request import Columns
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, section, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.logic.bundles.notation import parse_notation
+from agent.logic.training.column_lists import Columns
 from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.data_minimum import Minimum
 from agent.wire.internal.collected_data import CollectionTerms

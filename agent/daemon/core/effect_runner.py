@@ -5,21 +5,22 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
 
 from agent.config.sections.datasets import DatasetPart
+from agent.daemon.core.ledger_interface import Ledgers, Pay
+from agent.daemon.core.sum_effects import Step, SumEffects
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.datasets.labelled_residency import require_current
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.mesh.gossip_transport import GossipSocket
+from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.aggregation_process import WeightedUpdate
 from agent.drivers.training.new_row_counts import NewRowCounts
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
-from agent.features.privacy.daemon.privacy_ledgers import Pay, PrivacyLedgers
-from agent.features.privacy.daemon.secure_sum_effects import SecureSumEffects, Step
 from agent.foundation.errors import AtollError, Corruption, DiskFull, OutcomeUnknown, Unreachable
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId, short
@@ -138,13 +139,12 @@ class EffectRunner:
         trainers: Trainers,
         datasets: dict[str, DatasetPart],
         samples_dir: Path,
-        ledgers: PrivacyLedgers,
+        ledgers: Ledgers,
     ) -> None:
         """``inference`` is set later, because it needs the site's view."""
         self._me, self._gossip, self._mesh = me, gossip, mesh
         self._blobs, self._trainers, self.datasets = blobs, trainers, datasets
         self.ledgers, self._samples_dir = ledgers, samples_dir
-        self._sums = SecureSumEffects(trainers, blobs, self._verified, self._stored)
         self.inference: Serving | None = None
         self.fetches_blobs = True
         """If not, a fetch never ends, so that no rollout takes it for a failure."""
@@ -177,6 +177,11 @@ class EffectRunner:
         self._left_because = ""
         self.has_left = asyncio.Event()
         """Set when this process turns out to be a copy of a site, and must stay out of the mesh."""
+
+    @cached_property
+    def _sums(self) -> SumEffects:
+        """Imported for the first job with secure sums."""
+        return load_part(SumEffects)(self._trainers, self._blobs, self._verified, self._stored)
 
     def connect(self, feed: Feed, spawn: Spawn, held: Container[Digest]) -> None:
         """``feed`` takes the resulting events; ``spawn`` starts a task; ``held``: the site's blobs."""

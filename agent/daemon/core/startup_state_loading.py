@@ -19,8 +19,6 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_opening import FINDING
 from agent.drivers.system.clock import wall, wall_s
-from agent.features.privacy.daemon.privacy_ledgers import FORMER_KEY, LOSS_KEY
-from agent.features.privacy.logic.rounds.sum_contribution import SUM_KEY, StoredSums
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, JobId, SiteId
@@ -35,6 +33,7 @@ from agent.logic.federation.standby import RECOVERY_KEY, RecoveryState
 from agent.logic.federation.state import tombstone
 from agent.logic.federation.state.history import read_back
 from agent.logic.federation.state.job_register_transitions import Contributions, JobValue
+from agent.logic.federation.state.sum_memory import SUM_KEY, StoredSums
 from agent.logic.membership.coordinates import Coordinate
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.logic.site.jobs import TERMS_KEY
@@ -44,6 +43,7 @@ from agent.logic.site.models.spare_files import SPARE_KEY
 from agent.logic.site.models.stand_ins import LAST_SERVED_KEY
 from agent.logic.site.restored_state import COORDINATE_KEY, LOST_AT_KEY, VOTING_BARRED_KEY, StoredState, lost_at
 from agent.logic.site.upgrade import MEMORY_KEY as UPGRADE_KEY
+from agent.logic.training.ledger_rows import FORMER_KEY, LOSS_KEY
 from agent.wire.catalog_documents import RANGES_MAX, Document, Job, Key, ModelVersion, Stamp
 from agent.wire.data_report import DataReport
 from agent.wire.membership_records import Gate, Passport, Signed, Stage

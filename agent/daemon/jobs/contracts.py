@@ -13,9 +13,9 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import name_some
 from agent.daemon.models.served_metadata import list_callers
 from agent.drivers.processes.gateway_client import GatewayClient
-from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import AtollError
-from agent.logic.federation.job_spec import JobSpec, parse_job_spec
+from agent.logic.federation.job_spec import JobSpec
 from agent.logic.serving.inheritance.probing import PATTERNS, Probe
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_signature import signature_of_metadata
@@ -33,7 +33,7 @@ async def answer_contract(core: Core, request: web.Request) -> web.Response:
 
     Keys: as ``find_contract``, target, has_older_sites and older_sites (a text); none outside a learning loop.
     """
-    spec = parse_job_spec(dict(await read_object(request)), recipes=load_recipe_keys())
+    spec = parse_job_file(dict(await read_object(request)))
     return answer(await _served(core, spec))
 
 

@@ -1,4 +1,4 @@
-"""Wires the operator's routes for training jobs and the statistics of data sets."""
+"""Wires the operator's routes for training jobs."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -10,11 +10,12 @@ from aiohttp import web
 from agent.config.data_origins import dataset_origin
 from agent.config.holding_kinds import BUDGETS, TRAINING, VOTES, HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import answer_with, itemized, open_to_members
+from agent.daemon.api.derived import answer_with, itemized
 from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.core.holdings import Finder
+from agent.daemon.core.ledger_interface import Ledgers
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_note import code_part
@@ -27,30 +28,17 @@ from agent.daemon.jobs.output import AdminJobLog
 from agent.daemon.jobs.results import AdminJobResults
 from agent.daemon.jobs.review_log import ReviewLog
 from agent.daemon.jobs.trainer_settings import limit_trainers
+from agent.daemon.jobs.unread_totals import keep_unread_totals
 from agent.drivers.database.audit_log import AuditLog
-from agent.features.privacy.daemon.budget_note import BudgetNote
-from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
-from agent.features.privacy.daemon.privacy_report import AdminPrivacy
-from agent.features.privacy.daemon.row_trials import RowTrials
-from agent.features.privacy.daemon.statistics_collection import AdminStatistics
-from agent.features.privacy.daemon.statistics_contribution import StatisticsContribution
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.wire.answers.status import JobBrief, JobsStatus
 from agent.wire.origin import Origin
 from agent.wire.question_types import DatasetNames, JobReadiness
-from agent.wire.questions import (
-    CODE_WAITING,
-    DATASET_NAMES,
-    JOB_READINESS,
-    PRIVACY_ACCOUNT,
-    PRIVACY_SPENDING,
-    PRIVACY_SUCCESSION,
-)
+from agent.wire.questions import CODE_WAITING, DATASET_NAMES, JOB_READINESS
 
 JOBS_AGE_S = 10.0
 """A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
 VIEWS = [
-    View("datasets", "Datasets", "datasets.js", position=40, group="Train"),
     View("training", "Training", "training.js", "viewer", position=50, group="Train"),
     View("code", "Code", "code.js", "viewer", position=60, group="Security"),
 ]
@@ -62,6 +50,7 @@ class JobsFeature(Feature):
 
     jobs: AdminJobs
     results: AdminJobResults
+    code: AdminCode
 
 
 async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
@@ -70,23 +59,13 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     machines = site.site_jobs.machines
     code = AdminCode(driver, core.effect_runner, blobs, core.mesh, core.settings.state_dir, core.notes)
     core.notes.add(code_part(code, store))
-    row_trials = RowTrials(core, code)
-    site.job_context.notice_refusal = row_trials.notice_refusal
+    if type(core.effect_runner.ledgers) is Ledgers:
+        core.notes.add(keep_unread_totals(store))
     site.job_context.machines = machines
     await core.trainers.tidy([job for job, machine in machines.items() if not machine.is_over])
     datasets = core.effect_runner.datasets
     results = AdminJobResults(driver, blobs, core.mesh, core.trainers, datasets)
-    witnesses = BudgetWitnesses(site, store, core.effect_runner.ledgers, core.questions)
-    await witnesses.load()
-    await BudgetNote(
-        site, store, core.effect_runner.ledgers, witnesses, core.notes, lambda: site.settings.makes_backups
-    ).attach()
-    privacy = AdminPrivacy(site, core.effect_runner.ledgers, core.questions, witnesses)
-    jobs = AdminJobs(
-        site, driver, store, blobs, core.mesh, results, core.obstacles, privacy, core.questions, row_trials.describe
-    )
-    sums = StatisticsContribution(core.settings, driver, audit, core.effect_runner.ledgers)
-    statistics = AdminStatistics(site, core.mesh, sums, lambda: (identity for identity, _ in core.away()))
+    jobs = AdminJobs(site, driver, store, blobs, core.mesh, results, core.obstacles, core.questions)
     reviews, review_log = AdminReviews(site, code, core.questions), ReviewLog(site, store, audit)
     await review_log.open()
     core.effect_runner.on_reviews = review_log.changed
@@ -95,7 +74,6 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         results.stop_using({name for name, dataset in datasets.items() if dataset != settings.datasets.get(name)})
         datasets.clear()
         datasets.update(settings.datasets)
-        core.effect_runner.ledgers.changed.set()  # so that a new budget is noted at once
         core.notes.changed()
         limit_trainers(core.trainers, settings.training)
 
@@ -120,7 +98,6 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *jobs.routes(),
             _contract_route(core),
             *code.routes(),
-            *row_trials.routes(),
             *reviews.routes(),
             *AdminCommittees(
                 driver,
@@ -131,25 +108,19 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *AdminInclusionAudit(driver, store, blobs).routes(),
             *AdminJobLog(driver, core.trainers.logs).routes(),
             *result_routes.routes(results),
-            *statistics.routes(),
-            *privacy.routes(),
         ],
         questions=[
             answer_with(CODE_WAITING, reviews.answer),
             answer_with(DATASET_NAMES, dataset_names),
             answer_with(JOB_READINESS, job_readiness),
-            answer_with(PRIVACY_ACCOUNT, privacy.answer),
-            answer_with(PRIVACY_SPENDING, witnesses.answer),
-            answer_with(PRIVACY_SUCCESSION, witnesses.settle),
         ],
-        checks=[itemized(partial(_checks, core), origins), itemized(row_trials.check)],
-        slow_checks=[open_to_members(lambda: [privacy.check(), *witnesses.check()])],
+        checks=[itemized(partial(_checks, core), origins)],
         status=itemized(status),
-        tasks=[review_log.run, witnesses.run, row_trials.run],
-        calls=[sums.wrap],
-        reconfigure=[reconfigure, sums.reconfigure],
+        tasks=[review_log.run],
+        reconfigure=[reconfigure],
         jobs=jobs,
         results=results,
+        code=code,
     )
 
 

@@ -25,6 +25,7 @@ from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.jobs.election import election
 from agent.daemon.jobs.error_texts import without_error_texts
+from agent.daemon.jobs.job_privacy import JobPrivacy
 from agent.daemon.jobs.metrics import (
     by_site,
     final_sites,
@@ -42,8 +43,6 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.drivers.system.training_extensions import load_recipe_keys
-from agent.features.privacy.daemon.privacy_report import AdminPrivacy
 from agent.foundation.errors import Busy, NotFound, Refused
 from agent.foundation.fleet_answers import merge_unanswered
 from agent.foundation.ids import JobId, SiteId
@@ -92,16 +91,16 @@ class AdminJobs:
         mesh: MeshClient,
         results: AdminJobResults,
         obstacles: Callable[[], Mapping[SiteId, str]],
-        privacy: AdminPrivacy,
         questions: SiteQuestions,
-        describe_rows: Callable[[Job], Json | None] = lambda _: None,
     ) -> None:
         """``obstacles`` returns why living members cannot be called from here."""
         self._site, self._driver, self._mesh = site, driver, mesh
         self._store, self._blobs, self._results = store, blobs, results
-        self._name, self._privacy = partial(name_of, site), privacy
+        self._name = partial(name_of, site)
         self._questions = questions
-        self._describe_rows = describe_rows
+        self.privacy = JobPrivacy()
+        self.describe_rows: Callable[[Job], Json | None] = lambda _: None
+        """These two are set by the feature ``privacy``."""
         self._cohorts = JobCohorts(site, mesh, obstacles)
 
     async def jobs(self, age_s: float = LIST_AGE_S) -> list[Json]:
@@ -218,7 +217,7 @@ class AdminJobs:
             self._cohorts.participants(machine),
             self._election(machine),
             self._region(machine, rounds_max),
-            self._privacy.of_job(machine, self._store),
+            self.privacy.of_job(machine, self._store),
         )
         rows = (await read_rows(self._store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value
@@ -233,8 +232,8 @@ class AdminJobs:
             "committee_trouble": machine.committee_change.trouble,
             "election": vacancy,
             "region": region,
-            "privacy": privacy,
-            "rows_here": self._describe_rows(machine.job),
+            "privacy": privacy or None,
+            "rows_here": self.describe_rows(machine.job),
             "barred_deploy_sites": self._list_barred_deploy_sites(machine.job),
             "changes_took_s": list(machine.register.took_s),
             "recoveries": 0 if value is None else value.recoveries,
@@ -467,7 +466,7 @@ class AdminJobs:
         found = [without_data(job.dataset, self._site.settings.datasets, this_site()), unserved_result(self._site, job)]
         if job.dataset in self._site.settings.datasets and not self._site.settings.can_train:
             found.append(f"{this_site()} takes no part: {self._site.settings.why_not}")
-        found.append(await self._privacy.warning(job))
+        found.append(await self.privacy.warning(job))
         bound = self._site.settings.dataset_floors.get(job.dataset)
         person = self._site.settings.dataset_persons.get(job.dataset, "")
         if bound is not None and (why := floor_refusal(job, bound, person)):
@@ -546,11 +545,11 @@ class AdminJobs:
             return await stream_json(request, self.watch_job(request.match_info["job"]))
 
         async def draft(request: web.Request) -> web.Response:
-            from agent.logic.federation.job_spec import parse_job_spec  # noqa: PLC0415 - loaded on first use
+            from agent.drivers.training.job_files import parse_job_file  # noqa: PLC0415 - loaded on first use
 
             raw = dict(await read_object(request))
             start_job = str(raw.pop("start_job", ""))
-            spec = parse_job_spec(raw, recipes=load_recipe_keys())
+            spec = parse_job_file(raw)
             needs = Capability.PUBLISHERS if request.query.get("by_publisher") else Capability.BASE
             job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "", needs)
             moved: Json = {}

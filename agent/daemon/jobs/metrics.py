@@ -6,7 +6,6 @@ from math import sqrt
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.jobs.model_checks import list_checks
-from agent.features.privacy.logic.budget.plan import metrics_noise
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import SiteId
 from agent.logic.federation.job_state_machine import JobMachine
@@ -34,6 +33,7 @@ def outcome(machine: JobMachine) -> Json:
         {"cycle": machine.cycle.number, "completed_cycle": value.completed_cycle if value else 0} if job.repeat else {}
     )
     result = value and (value.final or value.best)
+    noise = _noise(machine)
     settings = {
         "patience": job.patience or None,
         "evaluate_only": job.evaluate_only,
@@ -43,11 +43,11 @@ def outcome(machine: JobMachine) -> Json:
         "rule": job.robust_rule or "mean",
         "bad_sites_max": job.bad_sites_max or None,
         "update_bits": job.update_bits,
-        "metrics_noise": _noise(job),
-        "unreliable_metrics": unreliable(job, dict(result.all_metrics)) if result else [],
+        "metrics_noise": noise and round(noise, 2),
+        "unreliable_metrics": unreliable(job, dict(result.all_metrics), noise) if result else [],
         "repeat": job.repeat and {**asdict(job.repeat), **cycles, "versions": versions},
         "deploy_sites": [*job.deploy_sites],
-        "checks": list_checks(job, value),
+        "checks": list_checks(job, value, noise),
         "is_held_back": value is not None and value.is_held_back,
     }
     if value is None:
@@ -63,12 +63,16 @@ def outcome(machine: JobMachine) -> Json:
     }
 
 
-def _noise(job: Job) -> float | None:
-    """The deviation of the noise on each count of a site; 0 if no metrics leave, and None without ``epsilon``."""
-    if not job.privacy.epsilon:
+def _noise(machine: JobMachine) -> float | None:
+    """The deviation of the noise on each count of a site.
+
+    It is 0 if no metrics leave, and None without ``epsilon`` or if this program cannot tell.
+    """
+    job = machine.job
+    if not job.privacy.epsilon or machine.protections.refusal(job):
         return None
     try:
-        return round(metrics_noise(job), 2)
+        return machine.protections.metrics_noise(job)
     except UsageError:  # it has no plan, so nothing leaves for it
         return 0.0
 
@@ -223,17 +227,17 @@ def newest_unreliable(machine: JobMachine) -> list[str]:
         last_round = rounds[max(rounds)]
         if last_round.round_metrics:
             metrics = dict(last_round.round_metrics.metrics)
-    return unreliable(machine.job, metrics)
+    return unreliable(machine.job, metrics, _noise(machine))
 
 
-def unreliable(job: Job, metrics: dict[str, float]) -> list[str]:
+def unreliable(job: Job, metrics: dict[str, float], noise: float | None) -> list[str]:
     """Return the metrics of the second class, if the rows that have or get it are fewer than twice their noise.
 
     Noise alone would then give a recall of about 0.5 to a model that never predicts a rare class.
     """
-    if not {"accuracy", "f1", "holdout"} <= metrics.keys() or metrics["f1"] >= 1 or not (noise := _noise(job)):
+    if not {"accuracy", "f1", "holdout"} <= metrics.keys() or metrics["f1"] >= 1 or not noise:
         return []
     wrong, f1 = (1 - metrics["accuracy"]) * metrics["holdout"], metrics["f1"]
     true_positives = wrong * f1 / (2 - 2 * f1)
-    is_noise = wrong + true_positives < 2 * noise * sqrt(SECOND_CLASS_CELLS * job.sites_min)
+    is_noise = wrong + true_positives < 2 * round(noise, 2) * sqrt(SECOND_CLASS_CELLS * job.sites_min)
     return [name for name in OF_SECOND_CLASS if is_noise and name in metrics]

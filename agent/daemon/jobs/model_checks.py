@@ -25,11 +25,14 @@ from agent.wire.catalog_documents import Job
 NO_METRICS = ModelCheck(CheckResult.NOT_MEASURED, "no metrics of the result are known here")
 
 
-def list_checks(job: Job, value: JobValue | None) -> list[Json]:
-    """Return name, result and reason of each check that applies; none until the job or cycle has a result."""
+def list_checks(job: Job, value: JobValue | None, noise: float | None = None) -> list[Json]:
+    """Return name, result and reason of each check that applies; none until the job or cycle has a result.
+
+    ``noise``: the ``metrics_noise`` of a job with ``epsilon``, if it is known.
+    """
     if value is None or not _has_result(value):
         return []
-    checks = {"learning": _check_learning(job, value)}
+    checks = {"learning": _check_learning(job, value, noise)}
     if job.publish:
         findings = value.final.findings if value.final else NO_FINDINGS
         if has_trained_start(job, value.cycle.number):
@@ -48,7 +51,7 @@ def _has_result(value: JobValue) -> bool:
     return value.state == "finished" or value.final is not None or value.is_unpublished
 
 
-def _check_learning(job: Job, value: JobValue) -> ModelCheck:
+def _check_learning(job: Job, value: JobValue, noise: float | None) -> ModelCheck:
     for why in (ONLY_NOISE, IGNORES_INPUT):
         if why in value.reason:
             return ModelCheck(CheckResult.FAILED, why)
@@ -57,7 +60,7 @@ def _check_learning(job: Job, value: JobValue) -> ModelCheck:
         return NO_METRICS
     metrics = dict(result.all_metrics)
     if job.privacy.epsilon:
-        return _check_noisy_learning(job, metrics)
+        return _check_noisy_learning(job, metrics, noise)
     return _check_exact_learning(job, metrics, is_at_chance=result.is_at_chance)
 
 
@@ -65,18 +68,18 @@ def _check_exact_learning(job: Job, metrics: dict[str, float], *, is_at_chance: 
     if "accuracy" not in metrics or metrics.get("chance", 1.0) >= 1:
         return ModelCheck(CheckResult.NOT_MEASURED, "only a classifier's built-in metrics tell what guessing reaches")
     figures = f"accuracy is {metrics['accuracy']:.4g}, and guessing reaches {metrics['chance']:.4g}"
-    if is_at_chance and ranks_well(job, metrics):  # with a rare class, accuracy hardly moves
+    if is_at_chance and ranks_well(job, metrics, 0.0):  # with a rare class, accuracy hardly moves
         return ModelCheck(CheckResult.PASSED, f"auc is {metrics['auc']:.4g}, although {figures}")
     if is_at_chance and metrics["accuracy"] - metrics["chance"] > SKILL_LEAST * (1 - metrics["chance"]):
         return ModelCheck(CheckResult.NOT_MEASURED, f"{figures}, on too few held-out rows to tell")
     return ModelCheck(CheckResult.FAILED if is_at_chance else CheckResult.PASSED, figures)
 
 
-def _check_noisy_learning(job: Job, metrics: dict[str, float]) -> ModelCheck:
+def _check_noisy_learning(job: Job, metrics: dict[str, float], noise: float | None) -> ModelCheck:
     if "auc" not in metrics:
         return ModelCheck(CheckResult.NOT_MEASURED, "these noisy counts do not tell what guessing reaches")
     figure = f"auc is {metrics['auc']:.4g}"
-    if ranks_well(job, metrics):
+    if noise is not None and ranks_well(job, metrics, noise):
         return ModelCheck(CheckResult.PASSED, f"{figure}, and guessing reaches {AUC_OF_GUESSES}")
     return ModelCheck(CheckResult.NOT_MEASURED, f"{figure}, which noise alone may explain; test the model before use")
 

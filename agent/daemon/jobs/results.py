@@ -17,7 +17,6 @@ from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.system.link_timeouts import link_timeout
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
-from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, JobId, short
 from agent.logic.bundles.code_bundle import parse_bundle
@@ -27,6 +26,7 @@ from agent.logic.federation.rounds.evaluation import PERSONAL, SiteEvaluation, S
 from agent.logic.federation.state.effect_queue import sources
 from agent.logic.federation.state.events import Observed
 from agent.logic.federation.state.job_register_transitions import NO_FINDINGS, JobValue
+from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS
 from agent.logic.site.site_events_and_effects import BlobDamaged, BlobStored
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job

@@ -22,6 +22,7 @@ def import_features() -> None:
 
 def _list_references(manifest: Manifest) -> list[Reference]:
     references = [*manifest.machines, *manifest.daemon.capabilities]
+    references += (part.subclass for part in manifest.parts if part.subclass.startswith(("daemon.", "drivers.")))
     for wiring in manifest.daemon.wirings:
         references += wiring if isinstance(wiring, OnDemand) else [wiring]
     return references

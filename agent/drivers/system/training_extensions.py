@@ -16,11 +16,6 @@ def load_recipes(part_of: Callable[[Recipe], Reference]) -> dict[str, Any]:
     }
 
 
-def load_recipe_keys() -> dict[str, Any]:
-    """Return the ``recipes`` for ``parse_job_spec``."""
-    return load_recipes(lambda recipe: recipe.keys)
-
-
 def has_launcher() -> bool:
     """Whether this program can do what ``[training.launcher]`` asks for."""
     return any(feature.manifest.training.launchers for feature in list_features())

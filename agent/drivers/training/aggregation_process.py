@@ -8,8 +8,8 @@ from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.foundation.frozen_struct import Struct
+from agent.logic.training.masking_messages import AddWords, UnmaskSum
 from agent.logic.training.trainer_messages import (
     AttemptFailed,
     Averaged,

@@ -23,11 +23,13 @@ from pathlib import Path
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
+from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.aggregation_process import AggregationProcess
 from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.gate_process import Gate
 from agent.drivers.training.launcher_interface import RoundLauncher
+from agent.drivers.training.private_round import READER, WEIGHT, PrivateRound
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.trainer_client import (
     PREPARE_S_MAX,
@@ -40,10 +42,6 @@ from agent.drivers.training.trainer_client import (
 )
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.features.privacy.drivers.isolated_training import READER, WEIGHT, IsolatedRound
-from agent.features.privacy.drivers.secure_sums import SecureSums
-from agent.features.privacy.drivers.sum_secrets import SumSecrets
-from agent.features.privacy.logic.budget.plan import Plan, plan_for
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId
@@ -73,6 +71,7 @@ from agent.logic.training.trainer_messages import (
     LoadReply,
     LocalData,
     OutOfMemory,
+    Plan,
     Rank,
     RowCheckRequest,
     RowTrialReply,
@@ -177,7 +176,7 @@ class Trainers:
 
         ``kept_warm_s``: how long the fork server stays after the last job. ``code_limits``: for jobs' own code.
         ``gpu``: the one that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in
-        ``jobs_dir``. ``secret``: the site's, for the jobs' random numbers. ``is_trial``: as in ``IsolatedRound``.
+        ``jobs_dir``. ``secret``: the site's, for the jobs' random numbers. ``is_trial``: as in ``PrivateRound``.
         ``is_at_site``: others may read the errors, so the text of those about data goes only to the job's log.
         ``launcher``: trains the rounds of own code on the site's hosts, unless the job has ``epsilon``.
         """
@@ -200,9 +199,8 @@ class Trainers:
             device=device,
         )
         self._slots: dict[str, _Slot] = {}
-        self.aggregation = AggregationProcess(self._start_aggregation, self._folder)
-        self.gate = Gate(self._start_gate, self._path)
-        self.sums = SecureSums(self.gate, self.aggregation, SumSecrets(self._path), self._folder)
+        self.aggregation = AggregationProcess(self._start_aggregation, self.make_folder)
+        self.gate = Gate(self._start_gate, self.locate_folder)
         self._single_use: dict[WorkerProcess, str] = {}
         """Trainers for a single request, with their job."""
         self._starting: dict[object, str] = {}
@@ -212,7 +210,7 @@ class Trainers:
         self._row_trials: dict[str, Job] = {}
         """The job of each running ``try_rows``, by the id of the trial."""
         self.on_failed_parts: Callable[[Job, int], object] = lambda _job, _failed: None
-        """See ``IsolatedRound.note_failed``."""
+        """See ``PrivateRound.note_failed``."""
         self.find_alarms: Callable[[Job], Awaitable[bytes]] = no_alarms
         """See ``JobTrainer.prepare``; set by the feature ``learning``."""
         self._uses = 0
@@ -270,7 +268,7 @@ class Trainers:
         async def make_plan(rows: int) -> None:
             nonlocal plan
             if job.privacy.epsilon:
-                plan = await asyncio.to_thread(plan_for, job, rows)
+                plan = await asyncio.to_thread(load_part(PrivateRound).make_plan, job, rows)
                 await pay(plan)
 
         async with self._warm_trainer(job, data, code, make_plan) as trainer:
@@ -330,20 +328,17 @@ class Trainers:
         base: Path,
         advanced: Callable[[TrainProgress], object],
     ) -> TrainingResult:
-        from agent.features.privacy.logic.budget.noise_shares import range_problem  # noqa: PLC0415 - only for isolated shards
-
-        if problem := range_problem(job):
-            raise AttemptFailed(problem, summary=problem, cause="code")
         code = None if reader.code is None else reader.code.files
-        isolated = IsolatedRound(
+        isolated = load_part(PrivateRound)(
             job,
             reader,
-            self._path(job.id),
+            self.locate_folder(job.id),
             lambda data, folder: self._single_use_trainer(job, data, code, folder=folder),
             partial(self._result, job),
             self._is_trial,
             partial(self.on_failed_parts, job),
         )
+        isolated.check_range()
         await self.end_row_trials(lambda tried: tried.code == job.code)  # it could signal other rows to a shard
         async with _time_for_round(job):
             parts = await isolated.train(request, base, advanced)
@@ -479,7 +474,7 @@ class Trainers:
                 return await trainer.ask(RowTrialRequest(rows_max), expect=RowTrialReply, timeout_s=PREPARE_S_MAX)
         finally:
             del self._row_trials[trial.id]
-            await asyncio.to_thread(shutil.rmtree, self._path(trial.id), ignore_errors=True)
+            await asyncio.to_thread(shutil.rmtree, self.locate_folder(trial.id), ignore_errors=True)
 
     async def end_row_trials(self, is_meant: Callable[[Job], bool]) -> None:
         """End ``try_rows`` for these jobs, and delete its files."""
@@ -619,7 +614,7 @@ class Trainers:
 
     async def release(self, job_id: str, *, is_paused: bool = False) -> None:
         """End the job's trainers; delete its folder unless the job is paused."""
-        folder = self._path(job_id)
+        folder = self.locate_folder(job_id)
         self._starting = {token: job for token, job in self._starting.items() if job != job_id}
         workers = [worker for worker, job in self._single_use.items() if job == job_id]
         if (slot := self._slots.pop(job_id, None)) is not None and slot.trainer is not None:
@@ -649,7 +644,7 @@ class Trainers:
             await self.release(job_id, is_paused=True)
             # An interrupted round holds the lock while it fetches checkpoints and output from the hosts.
             async with asyncio.timeout(ERASE_S_MAX), slot.lock:
-                await asyncio.to_thread(erase_work, self._path(job_id))
+                await asyncio.to_thread(erase_work, self.locate_folder(job_id))
                 if launcher is not None:
                     await launcher.wait_until_deleted(job_id)
         except TimeoutError:
@@ -702,7 +697,7 @@ class Trainers:
         """Lock the job's trainer, start it if necessary and prepare it; ``before_use``: see ``JobTrainer.prepare``."""
         self._check_open()
         self.memory.check(job.id)
-        self._folder(job.id)
+        self.make_folder(job.id)
         slot = self._slots.setdefault(job.id, _Slot())
         async with self._locked(slot), self._withholding(job, data):
             self._check_open()
@@ -762,7 +757,7 @@ class Trainers:
             yield
         except AttemptFailed as error:
             if self._is_at_site and data is not None and not error.withheld:
-                log, line = (self._path(job.id) / folder).with_suffix(".log"), f"error: {error}"
+                log, line = (self.locate_folder(job.id) / folder).with_suffix(".log"), f"error: {error}"
                 withhold(error)
                 await asyncio.to_thread(append, log, line)
             raise
@@ -851,7 +846,7 @@ class Trainers:
             )
         if job.id in self._erasing:
             raise Interrupted
-        folder = self._folder(job.id, name) / name
+        folder = self.make_folder(job.id, name) / name
         processes = self._count_processes(job, code, is_alone=is_alone)
         has_room_for_optimizers = self._memory_bytes is None or self._memory_bytes >= OPTIMIZERS_BYTES_LEAST
         start = partial(
@@ -869,7 +864,7 @@ class Trainers:
             threads=0 if code is None else max(1, code.threads // processes),
             uses_optimizers=_loads_compiler(job, code, processes) and has_room_for_optimizers,
         )
-        rows = RowFiles(self._path(job.id), may_change=not is_alone) if self._keeps_rows(data) else None
+        rows = RowFiles(self.locate_folder(job.id), may_change=not is_alone) if self._keeps_rows(data) else None
         workers = [await start()] if processes == 1 else await _start_together(start, processes)
         return JobTrainer(workers, data, code, folder, rows)
 
@@ -897,7 +892,7 @@ class Trainers:
     async def _start_gate(self, job: Job) -> WorkerProcess:
         self._check_open()
         return await self._fork_server.fork(
-            "gate", folder=self._folder(job.id) / "gate", dataset=None, memory_bytes=self._memory_bytes
+            "gate", folder=self.make_folder(job.id) / "gate", dataset=None, memory_bytes=self._memory_bytes
         )
 
     async def _make_room(self) -> None:
@@ -920,13 +915,15 @@ class Trainers:
         if self._is_closed:
             raise AttemptFailed("this site is stopping")
 
-    def _path(self, job_id: str) -> Path:
+    def locate_folder(self, job_id: str) -> Path:
+        """Return the path of a job's folder."""
         if not JOB_ID.fullmatch(job_id):
             raise AttemptFailed(f"{job_id!r} is not a job id", why="it is used as the name of a directory")
         return self._jobs_dir / job_id
 
-    def _folder(self, job_id: str, name: str = WORK) -> Path:
-        folder = self._path(job_id)
+    def make_folder(self, job_id: str, name: str = WORK) -> Path:
+        """Create a job's folder with this subfolder, and return the former."""
+        folder = self.locate_folder(job_id)
         try:
             (folder / name).mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
@@ -935,7 +932,7 @@ class Trainers:
 
     def _result(self, job: Job, file: str, folder: str = WORK) -> Path:
         """Return the path of a trainer's result, which must be a regular file."""
-        path = self._path(job.id) / folder / Path(file).name
+        path = self.locate_folder(job.id) / folder / Path(file).name
         try:
             found = path.lstat()
         except OSError as error:
@@ -946,7 +943,7 @@ class Trainers:
 
     def _clean(self, job: Job, round_: int) -> None:
         """Delete updates and means that are two rounds old: each is as large as the model."""
-        folder = self._path(job.id)
+        folder = self.locate_folder(job.id)
         recent = {round_ - 1, round_}
         for path in (*folder.glob("mean-*"), *(folder / WORK).glob("update-*")):
             number = path.name.split("-")[1].split(".")[0]

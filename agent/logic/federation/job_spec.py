@@ -11,15 +11,6 @@ from dataclasses import dataclass, field, fields, replace
 from types import MappingProxyType
 from typing import Annotated, Any, Literal, Protocol
 
-from agent.features.privacy.logic.budget.noise_shares import range_problem
-from agent.features.privacy.logic.data_statistics.request import Columns
-from agent.features.privacy.logic.job_keys import (
-    PrivacyTable,
-    fewest_sites,
-    is_update_bits,
-    problems_of_privacy,
-    without_regions,
-)
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.toml_reading import (
@@ -47,6 +38,15 @@ from agent.logic.federation.job_spec_code_keys import (
     with_classes_as_text,
 )
 from agent.logic.federation.job_spec_detector_keys import DETECTOR_CODE, problems_of_detector, with_detector_code
+from agent.logic.federation.job_spec_update_keys import (
+    NO_PRIVACY_KEYS,
+    PrivacyKeys,
+    PrivacyTable,
+    fewest_sites,
+    is_update_bits,
+    problems_of_updates,
+)
+from agent.logic.training.column_lists import Columns
 from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.wire import messagepack_codec
 from agent.wire.catalog_documents import (
@@ -378,13 +378,19 @@ _KEYS = _keys()
 _RECIPE_TABLES = tuple(name for name, key in _KEYS.items() if key.kind is RecipeTable)
 
 
-def parse_job_spec(raw: Mapping[str, Any], text: str = "", recipes: Mapping[str, RecipeKeys] = NO_RECIPES) -> JobSpec:
+def parse_job_spec(
+    raw: Mapping[str, Any],
+    text: str = "",
+    recipes: Mapping[str, RecipeKeys] = NO_RECIPES,
+    privacy: PrivacyKeys = NO_PRIVACY_KEYS,
+) -> JobSpec:
     """Check every key of a job file.
 
     Args:
         raw: the keys, from TOML or JSON.
         text: the file, if there is one: errors name the line.
         recipes: those that features bring, by name.
+        privacy: checks ``[privacy]``.
 
     Raises:
         UsageError: with all problems, one a line.
@@ -392,23 +398,25 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "", recipes: Mapping[str,
     for name in _RECIPE_TABLES:
         if name not in recipes and (name in raw or raw.get("recipe") == name):
             raise UsageError(describe_missing_recipe(name), mend="use a program that has it, or another recipe")
+    privacy.require_support(raw)
     keys = _KEYS | {name: replace(_KEYS[name], kind=recipe.table) for name, recipe in recipes.items()}
     chosen = next((recipe for name, recipe in recipes.items() if raw.get("recipe") == name), None)
     raw = with_classes_as_text(raw)
     of_detector, raw = [*problems_of_detector(raw)], with_detector_code(raw)
-    raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
-    raw = {**(chosen.defaults if chosen else {}), **raw, **without_regions(raw)}
+    raw = {**{key: least for key, (least, _) in fewest_sites(raw, privacy).items()}, **raw}
+    raw = {**(chosen.defaults if chosen else {}), **raw, **privacy.replaced_keys(raw)}
     if "repeat" in raw:  # waiting for data is what it is for
         raw = {"begin_within_days": DAYS_MAX, **raw}
     spec, problems = read_table(keys, JobSpec, raw)
     problems += [*of_detector, *problems_of_code(raw, chosen.keys_of_code if chosen else None)]
     for recipe in recipes.values():
         problems += recipe.find_problems(raw)
+    problems += problems_of_updates(raw, privacy)
     problems += _problems_together(raw)
     if spec is not None and not problems and spec.trees:
         problems += spec.trees.find_problems(spec)
     if spec is not None and not problems:
-        problems += _problems_of_noise(spec)
+        problems += privacy.find_noise_problems(_job_of_one_sum(spec))
         problems += _problems_of_repeat(spec)
     if spec is None or problems:
         raise UsageError(
@@ -428,11 +436,10 @@ def _unique(names: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(names))
 
 
-def _problems_of_noise(spec: JobSpec) -> Iterator[Problem]:
+def _job_of_one_sum(spec: JobSpec) -> Job:
     least = spec.region_sites_min if spec.regions else spec.sites_min
     summed = replace(spec, code="", base="", wheels="", start="", sites_min=least)
-    if text := range_problem(summed.job(identifier=JobId(spec.name), committee=())):
-        yield Problem(("privacy", "change_max"), text)
+    return summed.job(identifier=JobId(spec.name), committee=())
 
 
 def _problems_of_repeat(spec: JobSpec) -> Iterator[Problem]:
@@ -479,7 +486,6 @@ def _problems_of_evaluation(raw: Mapping[str, Any]) -> Iterator[Problem]:
 
 def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     """Problems of keys that do not fit together."""
-    yield from problems_of_privacy(raw)
     if raw.get("outer", "none") == "none" and (idle := sorted(raw.keys() & _OF_OUTER)):
         yield Problem((idle[0],), f"{idle[0]} does nothing without outer, e.g. outer = 'momentum'")
     if not raw.get("regions") and (idle := sorted(raw.keys() & _OF_REGIONS)):

@@ -16,7 +16,6 @@ from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, assert_never
 
-from agent.features.privacy.logic.rounds.sum_contribution import StoredSums, SumContribution
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.frozen_struct import Struct
@@ -41,6 +40,7 @@ from agent.logic.federation.rounds.aggregator_watch import (
 )
 from agent.logic.federation.rounds.early_stopping import result_of
 from agent.logic.federation.rounds.evaluation import Evaluator
+from agent.logic.federation.rounds.job_protections import NO_PROTECTIONS, JobProtections, SumLinks
 from agent.logic.federation.rounds.metered_aggregation import HandOver
 from agent.logic.federation.rounds.participant import Participant, Update
 from agent.logic.federation.rounds.region_job_bridge import RegionDelegate, WholeJobLink
@@ -102,6 +102,7 @@ from agent.logic.federation.state.job_register_transitions import (
     encode_value,
 )
 from agent.logic.federation.state.region import RegionPlace, region_of, regional
+from agent.logic.federation.state.sum_memory import StoredSums
 from agent.logic.federation.state.tombstone import ended
 from agent.logic.federation.state.tombstone import of as tombstone_of
 from agent.logic.federation.submitted_file_fetch import BaseCopy, CodeCopy, StartCopy, WheelsCopy
@@ -162,6 +163,7 @@ class JobMachine:
         place: RegionPlace | None = None,
         *,
         is_new: bool = False,
+        protections: JobProtections = NO_PROTECTIONS,
     ) -> None:
         """``outbox`` is this job's own; ``restored`` is empty for a job never seen here.
 
@@ -194,7 +196,8 @@ class JobMachine:
         """What a region's machine knows of the whole job; None for the whole job's machine."""
         self._early_withdrawal: mesh_calls.Withdraw | None = None
         """This site has withdrawn after it won an epoch, but before its aggregation began."""
-        self.sums = SumContribution(env, boot_epoch, self._sources, self._refresh, self._gave_up_on)
+        self.protections = protections
+        self.sums = protections.make_sums(env, SumLinks(boot_epoch, self._sources, self._refresh, self._gave_up_on))
         sums = self.sums if job.privacy.secure_sum else None
         self.participant: Participant | RegionDelegate
         if region is not None:
@@ -216,6 +219,7 @@ class JobMachine:
             self.range_worker,
             self._evaluator,
             self.sums,
+            protections,
             self.whole,
             self.participant.invited,
         )

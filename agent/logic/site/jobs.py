@@ -11,7 +11,6 @@ from fnmatch import fnmatchcase
 from random import Random
 from types import MappingProxyType
 
-from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS, SUM_KEY
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest, JobId, SiteId, short
@@ -23,6 +22,7 @@ from agent.logic.election.committee_selection import Seat, choose_substitute
 from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.rounds.aggregator_takeover import STILL_READING
 from agent.logic.federation.rounds.early_stopping import evaluation_of_result
+from agent.logic.federation.rounds.job_protections import NO_PROTECTIONS, JobProtections
 from agent.logic.federation.rounds.publication_gate import find_published_form
 from agent.logic.federation.standby import RECOVERY_KEY
 from agent.logic.federation.state import effect_queue, tombstone
@@ -30,6 +30,7 @@ from agent.logic.federation.state import events as job_events
 from agent.logic.federation.state.effect_queue import LivingSites
 from agent.logic.federation.state.events import JobEffect, JobEvent, Metrics
 from agent.logic.federation.state.region import RegionContext, RegionPlace, region_of, regional
+from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS, SUM_KEY
 from agent.logic.federation.state.tombstone import Tombstone
 from agent.logic.identity.certificates import Identity
 from agent.logic.identity.known_identities import KnownIdentities
@@ -108,12 +109,14 @@ class SiteJobContext:
         signer: Signer,
         catalog: Catalog,
         lost_s: float,
+        protections: JobProtections,
     ) -> None:
         """``held`` is the site's own set of complete blobs, which it keeps up to date.
 
         ``lost_s``: see ``StoredState``.
         """
         self._catalog, self.lost_s = catalog, lost_s
+        self._protections = protections
         self.code, self._signer = code, signer
         self._unix_s = unix_s
         self._me, self._identity = identity.site, identity
@@ -127,7 +130,7 @@ class SiteJobContext:
         self.machines: Mapping[JobId, JobMachine] = {}
         """Those of ``SiteJobs``, which is made later."""
         self.notice_refusal: Callable[[Job], str] = lambda _: ""
-        """Why a job waits so that the operator can stop it (``agent.features.privacy.daemon.row_trials``)."""
+        """Why a job waits so that the operator can stop it; set by the feature ``privacy``."""
         self.is_behind = False
         """True while the catalog may have stricter settings than this site runs with."""
 
@@ -193,6 +196,9 @@ class SiteJobContext:
         return {name for name, is_allowed in allowed.items() if is_allowed}
 
     def _access_refusal(self, job: Job) -> str:
+        return self._protections.refusal(job) or self._operator_refusal(job)
+
+    def _operator_refusal(self, job: Job) -> str:
         if not self.settings.can_train:
             return self.settings.why_not
         if not self.may_hold(job, self._me):
@@ -282,8 +288,11 @@ class SiteJobContext:
         return self.resting_because
 
     def may_run(self, job: Job) -> bool:
-        """Whether the operator allows the job's code here; a site without the data set requires approval."""
-        return not self.code.refusal(job, self._code_allowed(job, "approved"))
+        """Whether the program has the job's protections, and the operator allows the job's code here.
+
+        A site without the data set requires approval.
+        """
+        return not (self._protections.refusal(job) or self.code.refusal(job, self._code_allowed(job, "approved")))
 
     def needed(self, job: Job) -> tuple[Digest, ...]:
         """See ``JobContext``."""
@@ -401,6 +410,7 @@ class SiteJobs:
         *,
         tombstones: Mapping[bytes, Tombstone] = MappingProxyType({}),
         jobs_kept: int = JOBS_KEPT,
+        protections: JobProtections = NO_PROTECTIONS,
     ) -> None:
         """Start without machines; ``open`` adds them.
 
@@ -415,7 +425,9 @@ class SiteJobs:
             barred_because: see ``StoredState``.
             tombstones: of deleted jobs, see ``StoredState``.
             jobs_kept: number of ended jobs that are not deleted.
+            protections: what the machines can give their jobs.
         """
+        self._protections = protections
         self._tombstones, self._jobs_kept = dict(tombstones), jobs_kept
         self._ended: dict[JobId, None] = {}
         self._stored = dict(stored)
@@ -513,6 +525,7 @@ class SiteJobs:
             restored,
             place,
             is_new=is_new,
+            protections=self._protections,
         )
         self.machines[job.id], self._contexts[job.id] = machine, context
         self._wakes[job.id] = machine.wake_at()

@@ -23,6 +23,7 @@ from agent.logic.catalog.immutable_versions import require_same_content
 from agent.logic.catalog.own_versions import OWN_VERSION_KEY
 from agent.logic.catalog.rollout import TABLE as ROLLOUTS
 from agent.logic.distribution.retention import Retention
+from agent.logic.federation.rounds.job_protections import JobProtections
 from agent.logic.federation.state import events as job
 from agent.logic.federation.state.events import JobEffect
 from agent.logic.federation.state.metric_averaging import measured
@@ -251,6 +252,7 @@ class Site:
             advice=settings.package_advice,
         )
         self.signer = signer
+        protections = choose_machine(JobProtections, machines)()
         self._job_context = SiteJobContext(
             identity,
             self.swim,
@@ -263,6 +265,7 @@ class Site:
             signer,
             self.catalog,
             stored.lost_s,
+            protections,
         )
         self.site_jobs = SiteJobs(
             me,
@@ -274,6 +277,7 @@ class Site:
             stored.barred_because,
             tombstones=stored.tombstones,
             jobs_kept=settings.jobs_kept,
+            protections=protections,
         )
         self.transfers = transfers = TransferHours(
             settings.transfer_hours,

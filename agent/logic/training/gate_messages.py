@@ -1,7 +1,7 @@
 """Messages between the control process and a gate (``agent.workers.gate``), in the manner of ``trainer_messages``."""
 
-from agent.features.privacy.logic.secure_sums.worker_messages import MaskUpdate
 from agent.foundation.frozen_struct import Struct
+from agent.logic.training.masking_messages import MaskUpdate
 from agent.logic.training.trainer_messages import RequestFailed, TrainerReady
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Counter

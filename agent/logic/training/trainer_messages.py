@@ -8,8 +8,6 @@ needs no paths; a trainer writes its results under the given name in its job's f
 from dataclasses import field
 from typing import Annotated, Literal
 
-from agent.features.privacy.logic.budget.plan import Plan
-from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, UnmaskSum
 from agent.foundation.errors import UsageError
 from agent.foundation.frozen_struct import Struct
 from agent.logic.bundles.answer_checks import AnswerForm, CheckedRows, Reaction
@@ -18,6 +16,7 @@ from agent.logic.bundles.code_failure_location import CodeFault
 from agent.logic.bundles.column_kinds import GpuState
 from agent.logic.bundles.error_summary import Cause
 from agent.logic.bundles.process_limits import RANKS_MAX
+from agent.logic.training.masking_messages import AddWords, UnmaskSum
 from agent.wire.catalog_documents import RANGES_MAX, SHARDS_MAX, Job
 from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns, NotationBits
@@ -46,6 +45,8 @@ AllColumns = Annotated[tuple[ColumnInfo, ...], AtMost(COLUMNS_KNOWN_MAX)]
 Shape = Annotated[tuple[Counter, ...], AtMost(16)]
 PublishedKind = Literal["", "language", "pipeline"]
 """As ``Job.publish_as``."""
+RENYI_ORDERS = 69
+"""A privacy cost has a number for each order of the Renyi divergence."""
 SILENCE_S_MIN = 60.0
 """Shortest time-out of a trainer: it loads and evaluates the parameters before its first progress report."""
 
@@ -207,6 +208,21 @@ class InitialiseRequest(Struct):
     input from.
     """
     cycle: Counter = omitted(0)
+
+
+class Plan(Struct):
+    """What one round of a job with ``epsilon`` does at one site."""
+
+    noise: float
+    """The deviation of the noise, divided by the sensitivity."""
+    rate: float
+    """Probability with which a row is in a step's batch."""
+    steps: Counter
+    """The largest number of noisy sums in a round."""
+    deviation: float
+    """The standard deviation of the noise on each value of a sum of clipped parts."""
+    cost: Annotated[tuple[float, ...], AtMost(RENYI_ORDERS)]
+    """What a round's update costs one record, or one person in a job with ``group_column``."""
 
 
 class TrainRequest(Struct):

@@ -8,6 +8,7 @@ from random import Random
 from typing import Final
 
 from agent.features.demand.logic.dormant import DormantPlacement
+from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.state import events as job
@@ -37,7 +38,7 @@ LOAD_S, DIAL_TIMEOUT_S = 0.3, 4.0
 """Time to load a model, and to find that a port is closed."""
 RETURN_S: Final = 30.0
 """A site that has just come back may still be declared dead by suspicions from its absence."""
-MACHINES = (DormantPlacement,)
+MACHINES = (DormantPlacement, PrivacyProtections)
 """Those in the manifests of the features. The simulator is pure, so it cannot look them up."""
 
 

@@ -4,10 +4,11 @@ from collections import deque
 from itertools import count
 from typing import Any
 
-from agent.features.privacy.logic.rounds.sum_contribution import SUM_KEY, terms_of
-from agent.features.privacy.logic.secure_sums.agreement import OwnVector, SumMember, SumMemory, signers
+from agent.features.privacy.logic.rounds.sum_contribution import terms_of
+from agent.features.privacy.logic.secure_sums.agreement import SumMember, signers
 from agent.foundation.ids import BOOT_EPOCH_JUMP, JobId, SiteId
 from agent.logic.federation.state import events as job_events
+from agent.logic.federation.state.sum_memory import SUM_KEY, OwnVector, SumMemory
 from agent.simulation.job_site import JOB, FleetAccess, JobSite
 from agent.simulation.job_site_effects import SimulatedContext
 from agent.wire.secure_sum_messages import (

@@ -12,10 +12,10 @@ from typing import Final
 import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
+from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.training_extensions import load_recipes
-from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, UnmaskSum
-from agent.features.privacy.workers.masked_files import add_words, unmask_sum
 from agent.foundation.errors import UsageError
+from agent.logic.training.masking_messages import AddWords, UnmaskSum
 from agent.logic.training.parameter_header import CONTROL
 from agent.logic.training.recipe_permission import describe_missing_recipe
 from agent.logic.training.trainer_messages import (
@@ -52,6 +52,7 @@ from agent.workers.aggregation.parameter_files import (
 from agent.workers.aggregation.quantized_updates import is_quantized
 from agent.workers.aggregation.rule import Rule
 from agent.workers.aggregation.training_request_loop import serve_requests
+from agent.workers.aggregation.update_protection import UpdateProtection
 from agent.workers.aggregation.updates import InvalidUpdates, Updates
 from agent.workers.sandbox.sandbox import confine
 
@@ -66,6 +67,8 @@ It takes the job, the parameters that the round began with, the mean, and the to
 """
 RECIPES: Final[Mapping[str, FinishRound]] = load_recipes(lambda recipe: recipe.finish_round)
 """Those of features, imported before the process is confined."""
+PROTECTION: Final = load_part(UpdateProtection)()
+"""Imported before the process is confined."""
 
 
 class AggregationWorker:
@@ -90,6 +93,7 @@ class AggregationWorker:
     def _answer(self, message: object, descriptors: list[int]) -> object:
         match message, descriptors:
             case BeginMean() as begin, base:
+                PROTECTION.require(begin.job)
                 self._round = _Round(begin, read(base[0]) if base else None, self._threads)
             case IncludeUpdate(samples=samples), [update, *older]:
                 self._current().include(update, samples, read(older[0]) if older else None)
@@ -101,10 +105,10 @@ class AggregationWorker:
                 return Averaged(self._take_round().finish_range(out))
             case JoinRanges(), [out, *state]:
                 return Averaged(self._take_round().join(out, state))
-            case AddWords(), [out, *parts]:
-                add_words(out, *parts)
-            case UnmaskSum() as request, [words, wide, base_file, out]:
-                unmask_sum(request, words, wide, base_file, out)
+            case AddWords(), [_, *_]:
+                PROTECTION.add_words(descriptors)
+            case UnmaskSum() as request, [_, _, _, _]:
+                PROTECTION.unmask_sum(request, descriptors)
             case _:
                 raise AssertionError(f"{type(message).__name__} with {len(descriptors)} descriptors")
         return Included()

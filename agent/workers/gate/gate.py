@@ -3,12 +3,11 @@
 import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
-from agent.features.privacy.logic.secure_sums.worker_messages import MaskUpdate
-from agent.features.privacy.workers.masked_files import mask_update
 from agent.logic.training.gate_messages import FROM_GATE, TO_GATE, Released, ReleaseUpdate
+from agent.logic.training.masking_messages import MaskUpdate
 from agent.logic.training.trainer_messages import ForkRequest, TrainerReady
 from agent.workers.aggregation.training_request_loop import serve_requests
-from agent.workers.gate.release import release
+from agent.workers.gate.release import PROTECTION, release
 from agent.workers.sandbox.sandbox import confine
 
 
@@ -23,7 +22,7 @@ def answer(message: object, descriptors: list[int]) -> object:
             release(message, *descriptors)
             return Released()
         case MaskUpdate():
-            mask_update(message, *descriptors)
+            PROTECTION.mask_update(message, descriptors)
             return Released()
         case _:
             raise AssertionError(type(message).__name__)

@@ -4,14 +4,14 @@ The job's code wrote that file. So no byte of it is passed on: the update has th
 values that were copied before they were checked.
 """
 
+from typing import Final
+
 import numpy as np
 
-from agent.features.privacy.workers.clipped_noise import noised
-from agent.features.privacy.workers.masking import check_range
+from agent.drivers.system.feature_registry import load_part
 from agent.foundation.errors import Malformed
 from agent.logic.training.gate_messages import ReleaseUpdate
 from agent.logic.training.trainer_messages import AttemptFailed
-from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import (
     Parameters,
     Stored,
@@ -24,8 +24,11 @@ from agent.workers.aggregation.parameter_files import (
     with_controls,
 )
 from agent.workers.aggregation.quantized_updates import write_quantized
+from agent.workers.aggregation.update_protection import UpdateProtection
 
 NOT_FINITE = "the update is not finite: training diverged"
+PROTECTION: Final = load_part(UpdateProtection)()
+"""Imported before the process is confined."""
 
 
 def release(request: ReleaseUpdate, trained: int, base: int, out: int, left: int = -1, left_before: int = -1) -> None:
@@ -36,20 +39,22 @@ def release(request: ReleaseUpdate, trained: int, base: int, out: int, left: int
         AttemptFailed: it is not finite, or too large for a secure sum.
     """
     job, start = request.job, read(base)
-    update = _protected(job, start, mapped(trained), is_noiseless=request.is_noiseless)
+    PROTECTION.require(job)
+    update = _protected(request, start, mapped(trained))
     if not job.is_quantized:
         copy = _checked_copy(update, out)
         if job.privacy.secure_sum:  # now, so that the site does not join a cohort and then drop out
-            check_range(copy, start, job.privacy.change_max)
+            PROTECTION.check_range(copy, start, job.privacy.change_max)
         return
     before = None if left_before < 0 else _remainder(left_before, start)
     write_quantized(_checked_copy(update, left), start, before, job.update_bits, request.round, out)
 
 
-def _protected(job: Job, base: Stored, trained: memoryview, *, is_noiseless: bool) -> Parameters:
+def _protected(request: ReleaseUpdate, base: Stored, trained: memoryview) -> Parameters:
     """Return the site's parameters, clipped and with noise if that is the gate's task."""
+    job = request.job
     if job.privacy.is_enforced:
-        return noised(job, base, trained, is_noiseless=is_noiseless)
+        return PROTECTION.add_noise(request, base, trained)
     update = parse(trained)
     check_like(update, base if job.correction == "none" else with_controls(base))
     return update

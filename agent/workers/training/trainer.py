@@ -26,16 +26,9 @@ from torch.nn.parameter import is_lazy
 
 from agent.drivers.datasets.data_format_detection import paths_read
 from agent.drivers.processes.blocking_channel import BlockingChannel
+from agent.drivers.system.feature_registry import load_part
 from agent.drivers.system.library_threads import POOL_VARIABLES, with_stacks
 from agent.drivers.system.training_extensions import load_recipes
-from agent.features.privacy.workers.training.clipped_gradients import unchanged
-from agent.features.privacy.workers.training.dp_sgd import PrivateData, train_privately
-from agent.features.privacy.workers.training.made_up_tables import made_up_tables
-from agent.features.privacy.workers.training.model_check import check_model
-from agent.features.privacy.workers.training.row_counts import count_predicted_rows, count_rows
-from agent.features.privacy.workers.training.row_samples import RowSamples
-from agent.features.privacy.workers.training.row_trial import RowTrial
-from agent.features.privacy.workers.training.shard_files import read_shard, rows_of_shard, write_shard
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
 from agent.logic.hardware.visible_gpus import training_gpus
@@ -100,7 +93,7 @@ from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.bundles.package_path import add_packages
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
-from agent.workers.data.persons import count_units, require_minimum, rows_by_person
+from agent.workers.data.persons import count_units, require_minimum
 from agent.workers.data.samples import count_samples
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX
 from agent.workers.sandbox.device_opening import OpenDevices
@@ -112,7 +105,7 @@ from agent.workers.sandbox.sandbox import confine, confine_further
 from agent.workers.sandbox.system_call_filter import DENIED, UNCOUNTED
 from agent.workers.training import checkpoints, gpu_start, scaffold
 from agent.workers.training.answers.answer_numbers import unpacked
-from agent.workers.training.answers.predict_evaluation import Predictor, evaluate_with_predict
+from agent.workers.training.answers.predict_evaluation import evaluate_with_predict
 from agent.workers.training.answers.verdict import Judge, names_to_check
 from agent.workers.training.bad_rows import require_good_rows
 from agent.workers.training.base_model import BaseModel
@@ -132,7 +125,8 @@ from agent.workers.training.metrics_validation import compared, differing, resul
 from agent.workers.training.moved_classes import move_classes
 from agent.workers.training.naming.made_up_data import check_same, image_size, made_up_inputs, made_up_table, specs_of
 from agent.workers.training.naming.preprocessing import Preprocessing
-from agent.workers.training.naming.row_tables import Sample, column_of, kept_rows, made_up_sample, real_sample, table_of
+from agent.workers.training.naming.row_tables import Sample, column_of, kept_rows, made_up_sample, real_sample
+from agent.workers.training.private_steps import PrivateSteps
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.optional import RecipeTrainer, RecipeTraining
 from agent.workers.training.seeding import seed_everything, seed_secretly
@@ -164,6 +158,7 @@ CODE_PREFIX = "code-"
 """Start of the name of the source files' folder; the process id follows, since an export is a second process."""
 OPTIONAL_RECIPES: dict[str, RecipeTraining] = load_recipes(lambda recipe: recipe.trainer)
 """Those of features. The fork server imports them once for all trainers."""
+PRIVATE_STEPS = load_part(PrivateSteps)
 
 
 class Trainer:
@@ -217,8 +212,8 @@ class Trainer:
         self._use = DataUse()
         self._loaded: tuple[Any, Any] = (None, None)
         """What the job's code has made of the tables."""
-        self._samples: Sequence[RowSamples] = ()
-        """Used instead of ``_loaded`` with DP-SGD, where the code never gets more than one row."""
+        self._private = PRIVATE_STEPS()
+        """With DP-SGD it has the samples, instead of ``_loaded``."""
 
     def answer(self, message: object, descriptors: list[int]) -> object:
         """Return the reply to ``message``.
@@ -262,8 +257,8 @@ class Trainer:
                 return self._try_rows(rows_max)
             case InputOrderRequest() as request, [parameters, *earlier]:
                 return self._probe_inputs(request, bytes(mapped(parameters)), earlier)
-            case ShardRequest(number, key, file), []:
-                return self._write_shard(number, key, file)
+            case ShardRequest() as shard, []:
+                return self._write_shard(shard)
             case InitialiseRequest(file, needs_example), [*start]:
                 if needs_example and not self._loaded_code().function("example"):
                     raise AttemptFailed(NO_EXAMPLE_HERE, summary=NO_EXAMPLE_HERE)
@@ -285,6 +280,7 @@ class Trainer:
 
     def _prepare(self, prepare: PrepareRequest, files: list[int]) -> PrepareReply:
         self._job = self._code = self._base = self._recipe_trainer = None
+        self._private.require(prepare.job)
         files, row_files = files[: (own := len(files) - prepare.row_files)], files[own:]
         if recipe := None if files else _find_optional_recipe(prepare.job):
             self._bundle = recipe.bundle_of(prepare.job)
@@ -300,7 +296,7 @@ class Trainer:
             if self._bundle.has_base_folder:
                 write_vocabularies(self._source, self._base.files)
         if prepare.data is not None and prepare.data.is_shard:
-            self._data, self._tables = prepare.data, read_shard(Path(prepare.data.path))
+            self._data, self._tables = prepare.data, self._private.read_shard(Path(prepare.data.path))
         elif prepare.data is not None and prepare.data != self._data:
             with overwritten():  # the code must not find in memory what a query leaves out
                 self._tables = read_for_job(
@@ -360,7 +356,7 @@ class Trainer:
         if job.correction == "scaffold" and code.function("train"):
             raise AttemptFailed(OWN_LOOP, mend="leave out correction, or train", summary=OWN_LOOP)
         if self._tables is not None and job.privacy.is_dp_sgd:
-            self._samples = self._row_samples(code, self._tables, self._bundle)
+            self._load_rows(code, self._tables, self._bundle)
         elif self._tables is not None:
             table = self._with_alarms(self._tables[0], self._bundle)
             if (load := code.function("load")) is None:
@@ -393,15 +389,13 @@ class Trainer:
         """Code that orders or groups its rows may combine neighbours, among which a made-up reading has no place."""
         return table if bundle.time_column or bundle.group_column else with_alarms(table, self._alarms, bundle)
 
-    def _row_samples(self, code: JobCode, tables: Sequence[ColumnTable], bundle: CodeBundle) -> list[RowSamples]:
+    def _load_rows(self, code: JobCode, tables: Sequence[ColumnTable], bundle: CodeBundle) -> None:
         load = code.function("load")
         if load is None and self._has_predict and self._prepared_job().evaluate_only:
-            return []
+            return
         try:
             with code.reported():
-                return [
-                    RowSamples(load or (lambda table: table), rows, made_up_tables(rows, bundle)) for rows in tables
-                ]
+                self._private.load_rows(load or (lambda table: table), tables, bundle)
         except AttemptFailed:
             _explain_classes(tables[0], [class_list.column for class_list in bundle.classes])
             raise
@@ -418,21 +412,16 @@ class Trainer:
                 raise AttemptFailed(BUILT_WITHOUT_DATA, summary=BUILT_WITHOUT_DATA) from None
             raise
         if not job.evaluate_only:
-            check_model(model, self._share, job.privacy)
+            self._private.check_model(model, self._share, job.privacy)
         if job.code and job.publish and not job.publish_as and not code.function("example"):
             raise AttemptFailed(EXPORTED_WITHOUT_DATA, summary=EXPORTED_WITHOUT_DATA)
         return model
 
-    def _write_shard(self, number: int, key: bytes, file: str) -> PrepareReply:
+    def _write_shard(self, request: ShardRequest) -> PrepareReply:
         if self._tables is None:
             raise UsageError("this trainer was given no data")
-        table = self._tables[0]
-        rows = rows_of_shard(count_units(table), self._prepared_job().privacy.shards, number, key)
-        if table.is_by_person:
-            persons = rows_by_person(table)
-            rows = sorted(row for drawn in rows for row in persons[drawn])
-        write_shard(table.take(rows), self._place(file))
-        return PrepareReply(len(rows), 0)
+        shards = self._prepared_job().privacy.shards
+        return PrepareReply(self._private.write_shard(self._tables[0], shards, request, self._place(request.file)), 0)
 
     def _describe_model(self, model: nn.Module) -> LoadReply:
         """Tell what kind of model it is; fail now if the job could not publish it in the end."""
@@ -496,7 +485,7 @@ class Trainer:
             raise UsageError("this trainer was given no data")
         self._seal(self._linked_images())
         table = self._tables[0]
-        table = made_up_tables(table, self._bundle)[0] if is_made_up else table
+        table = self._private.make_up_table(table, self._bundle) if is_made_up else table
         return check_load(self._bundle, self._source, table)
 
     def _check_rows(self) -> Written:
@@ -509,7 +498,9 @@ class Trainer:
         code, model, tables = self._build_without_load()
         freeze_statistics(model, self._share)
         with code.reported():
-            return RowTrial(self._prepared_job(), code, model, tables[0], self._place("checkpoint")).run(rows_max)
+            return self._private.try_rows(
+                self._prepared_job(), code, model, tables[0], self._place("checkpoint"), rows_max
+            )
 
     def _build_without_load(self) -> tuple[JobCode, nn.Module, Sequence[ColumnTable]]:
         if self._bundle is None or self._tables is None:
@@ -681,18 +672,18 @@ class Trainer:
         return TrainReply(found.metrics, train_s, found.counts)
 
     def _train_with_dp_sgd(self, model: nn.Module, train: TrainRequest, checkpoint: Path) -> None:
-        job, code = self._prepared_job(), self._loaded_code()
-        plan = train.plan
-        assert plan is not None, "a job with epsilon has one"
-        plan = replace(plan, deviation=0.0) if train.is_noiseless else plan
-        data = PrivateData(model, self._samples[0], job, plan, self._report_progress, is_strict=train.is_trial)
-        if (own := code.function("train")) is None:
-            train_privately(model, data, job.learning_rate)
+        job = self._prepared_job()
+        if (own := self._loaded_code().function("train")) is None:
+            self._private.train(job, model, train, self._report_progress, None)
             return
-        # The steps of an interrupted attempt would come on top of those that the round pays for.
-        checkpoints.remove(self._folder.glob(f"{checkpoint.name}*"))
-        self._train_with(own, model, data, train, checkpoint)
-        check_model(model, self._share, job.privacy)  # it may have unfrozen a layer that stays here
+
+        def run_own_loop(data: object) -> None:
+            # The steps of an interrupted attempt would come on top of those that the round pays for.
+            checkpoints.remove(self._folder.glob(f"{checkpoint.name}*"))
+            self._train_with(own, model, data, train, checkpoint)
+
+        self._private.train(job, model, train, self._report_progress, run_own_loop)
+        self._private.check_model(model, self._share, job.privacy)  # it may have unfrozen a layer that stays here
 
     def _train_with(
         self, own: Callable[..., Any], model: nn.Module, data: object, train: TrainRequest, checkpoint: Path
@@ -720,16 +711,12 @@ class Trainer:
     def _count_privately(self, model: nn.Module) -> MetricCounts | None:
         code, bundle = self._loaded_code(), self._bundle
         if bundle is None or self._held_out is None:
-            own, example = code.function("evaluate"), code.function("example")
-            return count_rows(model, self._samples[1], own, example)
-        predictor, made_up = None, ColumnTable({}, 0)
-        with unchanged(model), suppress(Exception):
-            sample = made_up_sample(self._use.columns, bundle, self._exporter(model).input_shape())
-            made_up = table_of(sample.columns, sample.rows)
-            predictor = Predictor(code.predict, bundle, model, made_up)
-        if predictor is None:
-            return None
-        return count_predicted_rows(model, predictor, self._held_out, made_up)
+            return self._private.count_rows(model, code)
+
+        def make_sample() -> Sample:
+            return made_up_sample(self._use.columns, bundle, self._exporter(model).input_shape())
+
+        return self._private.count_predicted_rows(model, code, bundle, self._held_out, make_sample)
 
     def _evaluate_result(self, parameters: Parameters) -> EvaluateReply:
         """Evaluate parameters, and find out whether others would get the same without what stays here."""

@@ -1,10 +1,9 @@
 """Files for ``atoll job submit``."""
 
-from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import ConfigError, UsageError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import parse_toml
-from agent.logic.federation.job_spec import parse_job_spec
 from tests.fuzz.harness import ROOT
 from tests.fuzz.mutations import mutate_text
 from tests.fuzz.samples import accepted, manual_toml
@@ -21,4 +20,4 @@ def seeds():
 
 def run(data, _folder):
     text = decode_text(data, "job.toml")
-    parse_job_spec(parse_toml(text, "job.toml"), text, load_recipe_keys())
+    parse_job_file(parse_toml(text, "job.toml"), text)

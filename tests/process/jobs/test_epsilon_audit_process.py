@@ -30,10 +30,10 @@ import sys
 from dataclasses import replace
 from agent.cli.main import main
 from agent.features.privacy.workers import clipped_noise
-from agent.workers.training import trainer
+from agent.features.privacy.workers.training import trainer_steps
 from agent.features.privacy.workers.training.saved_state import SavedState
 
-deviation, data = clipped_noise.site_deviation, trainer.PrivateData
+deviation, data = clipped_noise.site_deviation, trainer_steps.PrivateData
 
 def private_data(model, samples, job, plan, *more, **keys):
     if job.id.startswith("tenth"):
@@ -43,7 +43,7 @@ def private_data(model, samples, job, plan, *more, **keys):
     return data(model, samples, job, plan, *more, **keys)
 
 clipped_noise.site_deviation = lambda job: deviation(job) / (10 if job.id.startswith("tenth") else 1)
-trainer.PrivateData = private_data
+trainer_steps.PrivateData = private_data
 sys.exit(main(sys.argv[1:]))
 """
 """The agent, with a fault in the jobs that are named after it."""

@@ -22,9 +22,9 @@ from safetensors.numpy import load_file
 
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall_s
-from agent.features.privacy.logic.data_statistics.request import signed_text
 from agent.foundation.errors import Refused
 from agent.logic.identity.certificates import key_id
+from agent.wire.statistics_messages import signed_text
 from tests.table_files import write_csv
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]

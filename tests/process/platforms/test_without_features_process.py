@@ -3,8 +3,10 @@
 import json
 import re
 import shutil
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 
 import httpx
 import pytest
@@ -21,9 +23,12 @@ from daemon_cluster import (
     scratch,
     submit_job,
     wait_for,
+    write_digits,
 )
 
 from agent.drivers.system.feature_registry import list_features
+from agent.foundation.state_entries import StateFile
+from agent.logic.training.missing_protection import NO_PRIVACY_FEATURE
 
 pytestmark = pytest.mark.process
 
@@ -31,6 +36,7 @@ FEATURES = {feature.name: feature.manifest for feature in list_features()}
 UPGRADE_CHECK = (
     "import asyncio; from agent.daemon.upgrades.import_check import require_features; asyncio.run(require_features())"
 )
+PRIVATE_JOB = 'name = "a"\ndataset = "digits"\nrecipe = "mnist-2nn"\nrounds = 1\n[privacy]\n'
 
 
 def with_dependents(name):
@@ -177,3 +183,50 @@ def test_a_site_without_language_models_refuses_what_needs_them_and_stores_their
             assert push("llama3", "--upstream", "ollama", "--no-check", "--no-deploy").returncode == 0
             wait_for(lambda: "llama" in hub.cli("model", "list").stdout, of=[hub, shop])
             assert "Traceback" not in shop.log()
+
+
+def read_ledger_rows(site):
+    with closing(sqlite3.connect(f"file:{site.state_dir / StateFile.DATABASE}?mode=ro", uri=True)) as database:
+        return database.execute("SELECT key, value FROM meta WHERE key GLOB 'privacy_account *'").fetchall()
+
+
+def test_a_site_without_privacy_runs_no_protected_job_and_keeps_its_ledger():
+    with scratch() as folder:
+        hub, shop = found(folder, "hub"), ReducedSite(folder, "shop")
+        whole, reduced = shop.program, copy_without(folder / "program", with_dependents("privacy"))
+        digits(samples=200)(hub)
+        data = write_digits(shop.folder / "data", part=1, samples=200)
+        shop.configure(f'[datasets.digits]\npath = "{data}"\n[datasets.digits.privacy]\nepsilon_total = 10.0')
+        with running(hub, shop):
+            join(hub.start().wait_ready(), shop)
+            shop.start().wait_ready()
+            shop.cli("dataset", "confirm", "digits", "--spent", "2.5")
+            shop.stop()
+            ledger = read_ledger_rows(shop)
+            assert ledger
+
+            shop.program = reduced
+            shop.start().wait_ready()
+            wait_for(lambda: "shop" in hub.alive() and "hub" in shop.alive(), what="they meet", of=[hub, shop])
+            file = folder / "job.toml"
+            for key in ("secure_sum = true", "epsilon = 3.0"):
+                file.write_text(f"{PRIVATE_JOB}{key}")
+                assert NO_PRIVACY_FEATURE in shop.cli("job", "submit", str(file), ok=False).stderr
+            # The whole program's command, at the site that lacks the feature.
+            assert NO_PRIVACY_FEATURE in Daemon.cli(shop, "job", "submit", str(file), ok=False).stderr
+
+            file.write_text(f"sites_min = 1\n{PRIVATE_JOB}epsilon = 3.0")
+            job = hub.json("job", "submit", str(file))["id"]
+            wait_for(lambda: has_finished(shop.listed_job(job)), 120, "the job ends", [hub, shop])
+            for site in (hub, shop):
+                shown = site.json("job", "show", job)
+                assert [[part["name"] for part in done["counted"]] for done in shown["rounds_done"]] == [["hub"]]
+            assert "digits" in shop.cli("job", "show", job).stdout
+            assert "left this site" in shop.cli("audit", "report").stdout
+            assert "Traceback" not in shop.log()
+            shop.stop()
+            assert read_ledger_rows(shop) == ledger
+
+            shop.program = whole
+            shop.start().wait_ready()
+            assert [row["spent"] for row in shop.json("audit", "report")["datasets"]] == [2.5]

@@ -9,10 +9,11 @@ from datetime import datetime
 from agent.cli.shared.browser_link import open_page
 from agent.cli.shared.client import UPLOAD_TIMEOUT_S, Json
 from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_unanswered
+from agent.drivers.system.feature_registry import load_part
 from agent.features.learning.logic.answers import DatasetSites, Forgotten, OwnData
-from agent.features.privacy.cli.privacy_tables import budget_lines
-from agent.foundation.errors import AtollError
+from agent.foundation.errors import AtollError, NotFound
 from agent.wire.answers.page_links import PageLink
 from agent.wire.answers.status import Status
 
@@ -73,7 +74,10 @@ def forget(args: argparse.Namespace) -> int:
         print(f"atoll: WARNING: {clean(warning)}", file=sys.stderr)
     has_matched = done.forgotten != 0 or any((done.waiting, done.in_memory, done.forgotten_elsewhere, done.events))
     if done.published is not None:  # a person is named, and the agent is not of an older release
-        ledgers = admin_client(args).get("/1/privacy")["datasets"]
+        try:
+            ledgers = admin_client(args).get("/1/privacy")["datasets"]
+        except NotFound:  # its program keeps no ledgers
+            ledgers = []
         done.ledger = next((ledger for ledger in ledgers if ledger["dataset"] == args.dataset), None)
         # The erasure is done, so it is reported even if the agent is too old for this question, or has stopped.
         with suppress(AtollError):
@@ -164,7 +168,7 @@ def _print_earlier_uses(ledger: Json, published: Mapping[str, str]) -> None:
         model = published.get(account["name"].split()[0])  # the account of a cycle has more words than the job's id
         bound = "no noise" if account["epsilon"] is None else f"epsilon {account['epsilon']} for a {account['unit']}"
         print(f"  - {clean(account['name'])}{f', for model {model}' if model else ''}: {bound}")
-    print(*budget_lines(ledger), sep="\n")
+    load_part(LedgerOutput)().print_budget(ledger)
 
 
 def _print_left(args: argparse.Namespace, done: Forgotten) -> None:

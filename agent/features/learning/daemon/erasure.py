@@ -13,6 +13,7 @@ from agent.config.sections.datasets import DatasetPart
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.printed_data import empty_logs
+from agent.drivers.datasets.reader_process import run_reader
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.features.learning.daemon.supervisor import LearningSupervisor
@@ -20,7 +21,6 @@ from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash
 from agent.features.learning.drivers.erasure_record import ErasureRecord
 from agent.features.learning.logic.answers import Forgotten, OwnData, Remains, WorkerForgotten
 from agent.features.learning.logic.learning_routes import SampleRoute
-from agent.features.privacy.drivers.dataset_sums_process import run_reader
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.state_entries import StateFolder
 from agent.logic.bundles.column_kinds import column_name

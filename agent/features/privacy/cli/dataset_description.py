@@ -13,11 +13,13 @@ from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.client import Json
 from agent.cli.shared.output import abridged, clean, print_json, print_table
 from agent.drivers.system.clock import wall_s
-from agent.features.privacy.logic.data_statistics.request import ALL, parse_request, signed_text
+from agent.features.privacy.logic.data_statistics.request import parse_request
 from agent.features.privacy.logic.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import CLASSES, DATES, TEXT, column_name
 from agent.logic.identity.certificates import key_id
+from agent.logic.training.column_lists import ALL
+from agent.wire.statistics_messages import signed_text
 
 NAMES_SHOWN = 8
 HIDDEN = "hidden"

@@ -3,29 +3,57 @@
 from collections.abc import Iterator, Sequence
 
 from agent.cli.shared.client import Json
+from agent.cli.shared.ledger_output import LedgerOutput
 from agent.cli.shared.output import clean, print_table, print_unanswered, utc
 
 
-def print_ledgers(ledgers: Sequence[Json]) -> None:
-    """Print this site's ledgers, without those that have nothing to say."""
-    for ledger in ledgers:
-        if not (ledger["accounts"] or ledger["epsilon_total"] or ledger["unknown_jobs"]):
-            continue
-        print("", *budget_lines(ledger), sep="\n")
+class LedgerTables(LedgerOutput):
+    """The ledgers in ``atoll audit report`` and ``atoll job show``."""
+
+    def print_ledgers(self, ledgers: Sequence[Json]) -> None:
+        """Print this site's ledgers, without those that have nothing to say."""
+        for ledger in ledgers:
+            if not (ledger["accounts"] or ledger["epsilon_total"] or ledger["unknown_jobs"]):
+                continue
+            print("", *budget_lines(ledger), sep="\n")
+            rows = [
+                (
+                    row["name"],
+                    row["protection"],
+                    row["updates"],
+                    row["evaluations"],
+                    row["answers"],
+                    _epsilon_with_unit(row),
+                    utc(row["last_at"]),
+                )
+                for row in ledger["accounts"]
+            ]
+            columns = ("job", "protection", "updates", "evaluations", "statistics", "epsilon", "last")
+            print_table(columns, rows, nothing="Its ledger has no release to show.")
+
+    def print_budget(self, ledger: Json) -> None:
+        """See ``budget_lines``."""
+        print(*budget_lines(ledger), sep="\n")
+
+    def print_accounts_of_job(self, privacy: Json | None) -> None:
+        """Print what each site has given a protected job; agents of older versions report nothing."""
+        if privacy is None or not (privacy["epsilon"] or privacy["secure_sum"]):
+            return
         rows = [
             (
-                row["name"],
-                row["protection"],
-                row["updates"],
-                row["evaluations"],
-                row["answers"],
-                _epsilon_with_unit(row),
-                utc(row["last_at"]),
+                site["name"],
+                site["updates"],
+                site["evaluations"],
+                _epsilon_with_unit(site) if privacy["epsilon"] else "no noise",
+                *_budget(site),
             )
-            for row in ledger["accounts"]
+            for site in privacy["sites"]
         ]
-        columns = ("job", "protection", "updates", "evaluations", "statistics", "epsilon", "last")
-        print_table(columns, rows, nothing="Its ledger has no release to show.")
+        columns = ("sent by", "updates", "evaluations", "epsilon", "dataset's budget", "room for")
+        print_table(columns, rows, nothing="No site with the dataset has reported its ledger.")
+        print_unanswered(privacy, "INCOMPLETE: no ledger from")
+        if rows and privacy["epsilon"] and privacy["unit"] == "site":
+            print("These epsilons are for one row or person, which costs more than the job's epsilon for a whole site.")
 
 
 def budget_lines(ledger: Json) -> Iterator[str]:
@@ -73,27 +101,6 @@ def _predecessor_lines(ledger: Json, name: str) -> Iterator[str]:
             yield f"  to say whether they are: atoll dataset confirm {name} --continues SITE, or --other-data"
     if ledger.get("waits_for_witness"):
         yield "  no site responds that knows what former machines have spent; this wait ends when one does"
-
-
-def print_accounts_of_job(privacy: Json | None) -> None:
-    """Print what each site has given a protected job; agents of older versions report nothing."""
-    if privacy is None or not (privacy["epsilon"] or privacy["secure_sum"]):
-        return
-    rows = [
-        (
-            site["name"],
-            site["updates"],
-            site["evaluations"],
-            _epsilon_with_unit(site) if privacy["epsilon"] else "no noise",
-            *_budget(site),
-        )
-        for site in privacy["sites"]
-    ]
-    columns = ("sent by", "updates", "evaluations", "epsilon", "dataset's budget", "room for")
-    print_table(columns, rows, nothing="No site with the dataset has reported its ledger.")
-    print_unanswered(privacy, "INCOMPLETE: no ledger from")
-    if rows and privacy["epsilon"] and privacy["unit"] == "site":
-        print("These epsilons are for one row or person, which costs more than the job's epsilon for a whole site.")
 
 
 def _budget(site: Json) -> tuple[str, str]:

@@ -25,12 +25,13 @@ from agent.drivers.system.clock import wall_s
 from agent.features.privacy.cli.dataset_description import NAMES_SHOWN, absent_columns, ask_statistics, notes
 from agent.features.privacy.drivers.dataset_sums_process import read_sums
 from agent.features.privacy.logic.data_statistics.disclosure import describe
-from agent.features.privacy.logic.data_statistics.request import ALL, parse_request
+from agent.features.privacy.logic.data_statistics.request import parse_request
 from agent.features.privacy.logic.data_statistics.sums import CELL_ROWS_MIN, Totals
 from agent.features.privacy.logic.data_statistics.worker_messages import SumsFailed, SumsRequest
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, SourceFile, parse_bundle
 from agent.logic.federation.job_spec import JobSpec
+from agent.logic.training.column_lists import ALL
 from agent.logic.training.trainer_messages import LocalData
 
 FILE = "statistics.json"
@@ -38,18 +39,14 @@ JOBS_MAX = 500
 """Job ids that the kept copy lists: as many as the jobs whose results a site keeps by default."""
 
 
-def with_statistics_of_sites(
-    bundle: CodeBundle | None, spec: JobSpec, job_file: Path, caller: Caller
-) -> CodeBundle | None:
-    """Add the statistics of all sites if the job asks for them.
+def with_statistics_of_sites(bundle: CodeBundle, spec: JobSpec, job_file: Path, caller: Caller) -> CodeBundle:
+    """Add the statistics of all sites.
 
     Statistics that were kept for the same request are reused; otherwise new statistics are collected.
 
     Raises:
         UsageError: no site contributes, or a column that the job names is not described.
     """
-    if bundle is None or not spec.statistics:
-        return bundle
     if (of_start := _with_those_of_start(bundle, spec, job_file)) is not None:
         return of_start
     path = _kept_path(spec, job_file)

@@ -6,23 +6,25 @@ backups makes the promise. It holds until a witness has a note without it.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Annotated, Final
 
 from agent.config.sections.datasets import DATASETS_MAX
 from agent.daemon.core.sealed_notes import NotePart, SealedNotes
-from agent.daemon.core.store_queries import read_meta
+from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.database.store import Store
 from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.features.privacy.logic.budget.ledger import NotWitnessed
 from agent.features.privacy.logic.budget.summary import LedgerSummary
-from agent.foundation.database_write_requests import Put
+from agent.foundation.database_write_requests import Delete, Put
+from agent.foundation.errors import AtollError
 from agent.foundation.frozen_struct import Struct
 from agent.logic.site.site import Site
+from agent.logic.training.ledger_rows import NOTE_PART, UNREAD_NOTE_KEY
 from agent.wire import membership_records
 from agent.wire.messagepack_codec import AtMost, pack, unpack
 
-PART: Final = "budgets"
 BOUND_KEY: Final = "privacy_bound"
 """The ``meta`` row that says whether a witness may have a binding note."""
 WITNESS_S: Final = 20.0
@@ -60,10 +62,18 @@ class BudgetNote:
     async def attach(self) -> None:
         """Add the part to the note, and have the ledgers report to it."""
         self._is_bound = bool(await read_meta(self._store, BOUND_KEY))
-        self._notes.add(NotePart(PART, self._read, self._merge, on_latest=self._resume, on_findable=self._unbind))
+        self._notes.add(NotePart(NOTE_PART, self._read, self._merge, on_latest=self._resume, on_findable=self._unbind))
         self._ledgers.on_change = self._notes.changed
         self._ledgers.before_charge = self._require_witness
         self._ledgers.after_charge = self._await_witness
+        await self._merge_unread()
+
+    async def _merge_unread(self) -> None:
+        """Take the totals that a program without ledgers has kept (``agent.daemon.jobs.unread_totals``)."""
+        for row in await read_rows(self._store, "SELECT * FROM meta WHERE key GLOB ?", f"{UNREAD_NOTE_KEY}*"):
+            with suppress(AtollError):  # the row stays for the next start
+                await self._merge(row["value"])
+                await self._store.commit([Delete("meta", (row["key"],))])
 
     def _require_witness(self) -> None:
         """Waste no budget on a release that cannot be witnessed."""
@@ -71,7 +81,7 @@ class BudgetNote:
             raise NotWitnessed
 
     async def _await_witness(self) -> None:
-        if (self._is_bound or self._wants_binding()) and not await self._notes.make_findable(PART, WITNESS_S):
+        if (self._is_bound or self._wants_binding()) and not await self._notes.make_findable(NOTE_PART, WITNESS_S):
             raise NotWitnessed
 
     async def _read(self) -> bytes:

@@ -17,6 +17,7 @@ from typing import Any
 import orjson
 
 from agent.config.sections.datasets import DatasetPart
+from agent.daemon.core.ledger_interface import Ledgers, Pay
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
@@ -24,7 +25,7 @@ from agent.drivers.training.processes import TrainingResult
 from agent.features.privacy.logic.budget.accountant import Curve, add, epsilon_of, gaussian, noise_for
 from agent.features.privacy.logic.budget.ledger import COLUMN_CHARS_MAX, CYCLE, Account, Ledger, OverBudget
 from agent.features.privacy.logic.budget.noisy_counts import has_counts, noisy_evaluation, noisy_sums
-from agent.features.privacy.logic.budget.plan import Plan, metrics_noise
+from agent.features.privacy.logic.budget.plan import metrics_noise
 from agent.features.privacy.logic.budget.summary import RELATED_MAX, LedgerSummary, Spending
 from agent.features.privacy.logic.data_statistics.request import StatisticsRequest
 from agent.foundation.database_write_requests import Delete, Put, Write
@@ -33,16 +34,13 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import JobId, SiteId
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.restored_state import VOTING_BARRED_KEY
+from agent.logic.training.ledger_rows import ACCOUNT_KEY, FORMER_KEY, LOSS_KEY
 from agent.logic.training.privacy_floor import PrivacyFloor
-from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
+from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted, Plan
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.statistics_messages import DataSums
 
-ACCOUNT_KEY = "privacy_account "
-"""Start of the key of each ``meta`` row with an ``Account``; the data set, a blank and the account's name follow."""
-LOSS_KEY = "privacy_loss"
-"""The ``meta`` row that gets a new value whenever the database may have lost rows."""
 CONFIRMED_KEY = "privacy_confirmed "
 """Start of the key of the row that says for which loss the operator has confirmed a ledger; the data set follows."""
 CLOSED_KEY = "privacy_closed "
@@ -53,10 +51,7 @@ SOURCE_KEY = "privacy_source "
 """Start of the key of the row with the path and the query that a ledger was last charged for; the data set follows."""
 LOWER_BUDGET_KEY = "privacy_lower_budget "
 """Start of the key of the row with the ``epsilon_total`` that restored settings have exceeded; the data set follows."""
-FORMER_KEY = "privacy_former"
-"""The row with the identity whose ledgers a recovered site has taken over, until its first start has noted that."""
 
-Pay = Callable[[Plan], Awaitable[None]]
 
 _log = logging.getLogger("atoll.privacy")
 
@@ -95,7 +90,7 @@ def machine_of(site: SiteId) -> str:
     return site[:8].hex()
 
 
-class PrivacyLedgers:
+class PrivacyLedgers(Ledgers):
     """The ledgers of all data sets, by their names in the settings."""
 
     def __init__(
@@ -108,13 +103,8 @@ class PrivacyLedgers:
         *,
         has_joined_again: bool = False,
     ) -> None:
-        """``datasets`` is kept up to date by its owner. ``rng`` draws noise, so it must be the system's.
-
-        ``submitted_s``: the Unix time of a job's submission. ``has_joined_again``: the site replaces one of its name,
-        whose ledgers it does not have.
-        """
-        self._store, self._jobs, self._datasets, self._rng = store, jobs, datasets, rng
-        self._submitted_s, self.has_joined_again = submitted_s, has_joined_again
+        """See ``Ledgers``."""
+        super().__init__(store, jobs, datasets, rng, submitted_s, has_joined_again=has_joined_again)
         self._closed_s: dict[str, float] = {}
         self._accounts: defaultdict[str, dict[str, Account]] = defaultdict(dict)
         self._stored_loss, self._barred_because = "", jobs.barred_because

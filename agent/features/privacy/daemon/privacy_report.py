@@ -24,6 +24,7 @@ from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.store_queries import read_rows
+from agent.daemon.jobs.job_privacy import JobPrivacy
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import monotonic_s
 from agent.features.privacy.daemon.budget_witnesses import SPENT_MAX, BudgetWitnesses
@@ -57,7 +58,7 @@ _NUMBERS = ("updates", "evaluations", "epsilon", "epsilon_total", "spent", "room
 _UNITS = ("unit", "spent_unit")
 
 
-class AdminPrivacy:
+class AdminPrivacy(JobPrivacy):
     """Reports this site's ledgers, and asks other sites for theirs."""
 
     def __init__(

@@ -16,6 +16,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, Reader, for_each
 from agent.daemon.jobs.code_approval import AdminCode, checked_digest
 from agent.drivers.system.clock import monotonic_s
+from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.features.privacy.logic.budget.ledger import CYCLE
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError
@@ -80,9 +81,10 @@ def judge_rows(reply: RowTrialReply) -> tuple[CheckResult, str]:
 class RowTrials:
     """The trials of all jobs with ``epsilon`` and their own code."""
 
-    def __init__(self, core: Core, code: AdminCode) -> None:
+    def __init__(self, core: Core, code: AdminCode, ledgers: PrivacyLedgers) -> None:
         self._core = core
         self._code = code
+        self._ledgers = ledgers
         self._machines = core.site.site_jobs.machines
         self._context = core.site.job_context
         self._reports: dict[JobId, _Report] = {}
@@ -110,7 +112,7 @@ class RowTrials:
         return "" if self._has_spent(job) else NOTICE
 
     def _has_spent(self, job: Job) -> bool:
-        accounts = self._core.effect_runner.ledgers.ledger(job.dataset).accounts
+        accounts = self._ledgers.ledger(job.dataset).accounts
         return any(name.partition(CYCLE)[0] == job.id for name in accounts)
 
     def _head_start_left_s(self, job: Job) -> float:

@@ -8,8 +8,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import assert_never
 
+from agent.daemon.core.sum_effects import Step, SumEffects
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.training.processes import Trainers, TrainingResult
+from agent.features.privacy.drivers.secure_sums import SecureSums
+from agent.features.privacy.drivers.sum_secrets import SumSecrets
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import Digest
 from agent.logic.bundles.error_summary import cause_of, summary_of
@@ -19,12 +22,10 @@ from agent.logic.training.update_ranges import cut, parts_of
 from agent.wire.data_report import DataReport
 from agent.wire.secure_sum_messages import MaskedVector
 
-Step = job.Mask | job.SumWork | job.OpenShares | job.Unmask
-
 _log = logging.getLogger("atoll.jobs")
 
 
-class SecureSumEffects:
+class SecureSumEffects(SumEffects):
     """The part of ``EffectRunner`` for jobs with secure sums."""
 
     def __init__(
@@ -34,22 +35,18 @@ class SecureSumEffects:
         verified: Callable[[Digest], Awaitable[Path]],
         stored: Callable[..., None],
     ) -> None:
-        """``verified`` returns the path of a blob; ``stored`` tells the site of new ones."""
-        self._trainers, self._blobs = trainers, blobs
-        self._verified, self._stored = verified, stored
+        """See ``SumEffects``."""
+        super().__init__(trainers, blobs, verified, stored)
+        self._sums = SecureSums(
+            trainers.gate, trainers.aggregation, SumSecrets(trainers.locate_folder), trainers.make_folder
+        )
 
     async def kept_update(self, effect: job.Train, trained: TrainingResult, report: DataReport | None) -> job.Trained:
         """Store the update and its metrics as a secret, outside the blob store; the job's machine gets only a key."""
         # A job that only evaluates sums no parameters, and its aggregator refuses any.
         update = None if effect.job.evaluate_only else trained.update
         key = await asyncio.to_thread(
-            self._trainers.sums.secrets.keep,
-            effect.job,
-            effect.round,
-            effect.base,
-            trained.metrics,
-            trained.counts,
-            update,
+            self._sums.secrets.keep, effect.job, effect.round, effect.base, trained.metrics, trained.counts, update
         )
         timing = tuple(metric for metric in trained.metrics if metric[0] == "train_s")
         return job.Trained(effect.round, effect.base, effect.base, trained.samples, timing, data=report, key=key)
@@ -59,20 +56,14 @@ class SecureSumEffects:
         if not found.metrics and found.counts is None:
             return found
         key = await asyncio.to_thread(
-            self._trainers.sums.secrets.keep,
-            effect.job,
-            effect.round,
-            effect.parameters,
-            found.metrics,
-            found.counts,
-            None,
+            self._sums.secrets.keep, effect.job, effect.round, effect.parameters, found.metrics, found.counts, None
         )
         return replace(found, metrics=(), counts=None, key=key)
 
     async def forget(self, effect: job.ForgetSecrets) -> None:
         """Delete the secrets of rounds that are over."""
         try:
-            await asyncio.to_thread(self._trainers.sums.secrets.forget, effect.job.id, effect.until)
+            await asyncio.to_thread(self._sums.secrets.forget, effect.job.id, effect.until)
         except (AtollError, OSError) as error:
             _log.warning("job %s: the keys of a secure aggregation were not deleted: %s", effect.job.id, error)
 
@@ -92,7 +83,7 @@ class SecureSumEffects:
 
     async def _done(self, effect: Step, files: ExitStack) -> tuple[job.JobEvent, Sequence[Digest]]:
         """Return the event and the new blobs; temporary files are deleted when ``files`` is left."""
-        sums, the_job = self._trainers.sums, effect.job
+        sums, the_job = self._sums, effect.job
         match effect:
             case job.Mask():
                 return await self._mask(effect, files)
@@ -118,7 +109,7 @@ class SecureSumEffects:
     async def _mask(self, effect: job.Mask, files: ExitStack) -> tuple[job.Masked, list[Digest]]:
         base = Digest(effect.cohort.base)
         path = await self._verified(base) if self._blobs.is_held(base) else None
-        made = await self._trainers.sums.mask(effect.job, effect.cohort, effect.key, path)
+        made = await self._sums.mask(effect.job, effect.cohort, effect.key, path)
         parts = []
         if made.words is not None:
             files.callback(made.words.unlink, missing_ok=True)
@@ -133,7 +124,7 @@ class SecureSumEffects:
             None if blob is None else await self._verified(blob)
             for blob in (effect.masked, base, effect.carried if base else None)
         ]
-        opened = await self._trainers.sums.unmask(
+        opened = await self._sums.unmask(
             effect.job,
             effect.cohort,
             effect.survivors,

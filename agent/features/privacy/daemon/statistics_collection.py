@@ -19,10 +19,9 @@ from agent.daemon.api.json_bodies import Json, read_hex, read_object
 from agent.daemon.api.logins import this_site
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.response_keepalive import answer_slowly
-from agent.daemon.api.roles import PageRoute
+from agent.drivers.datasets.reader_process import READ_S_MAX
 from agent.drivers.mesh.client import MeshClient
 from agent.features.privacy.daemon.statistics_contribution import WAIT_S, StatisticsContribution
-from agent.features.privacy.drivers.dataset_sums_process import READ_S_MAX
 from agent.features.privacy.logic.data_statistics.masked_sums import CohortTotal, check_offer
 from agent.features.privacy.logic.data_statistics.request import StatisticsRequest
 from agent.features.privacy.logic.data_statistics.sums import ADDED_COLUMNS_MAX, Totals
@@ -60,19 +59,15 @@ class AdminStatistics:
         self._site, self._mesh, self._own, self._away = site, mesh, own, away
         self._under_way = 0
 
-    def routes(self) -> list[web.RouteDef]:
-        """Routes of the admin API, for ``AdminServer.start``."""
-
-        async def statistics(request: web.Request) -> web.StreamResponse:
-            body = await read_object(request, ("request", "author", "signature"))
-            if not isinstance(text := body.get("request"), str):
-                raise UsageError("request: expected the text of a JSON object")
-            author = read_hex(body.get("author"), ID_BYTES, "author")
-            signature = read_hex(body.get("signature"), 64, "signature")
-            wanted = StatisticsWanted(text, author, signature)
-            return await answer_slowly(request, self.statistics(wanted))
-
-        return [PageRoute("admin", web.post("/1/statistics", statistics), logins="submitter")]
+    async def answer_request(self, request: web.Request) -> web.StreamResponse:
+        """Answer ``POST /1/statistics``."""
+        body = await read_object(request, ("request", "author", "signature"))
+        if not isinstance(text := body.get("request"), str):
+            raise UsageError("request: expected the text of a JSON object")
+        author = read_hex(body.get("author"), ID_BYTES, "author")
+        signature = read_hex(body.get("signature"), 64, "signature")
+        wanted = StatisticsWanted(text, author, signature)
+        return await answer_slowly(request, self.statistics(wanted))
 
     async def statistics(self, wanted: StatisticsWanted) -> Json:
         """Return what may be shown of the total, and which sites are in it.

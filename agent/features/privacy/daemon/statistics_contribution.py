@@ -13,12 +13,11 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.datasets.labelled_residency import OUTDATED, is_outdated
-from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import wall_s
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.features.privacy.drivers.dataset_sums_process import read_sums
 from agent.features.privacy.logic.data_statistics.masked_sums import SECURE_SITES_MIN, SPANS, OwnSums, request_digest
-from agent.features.privacy.logic.data_statistics.request import ALL, StatisticsRequest, parse_request, signed_text
+from agent.features.privacy.logic.data_statistics.request import StatisticsRequest, parse_request
 from agent.features.privacy.logic.data_statistics.sums import CELL_ROWS_MIN
 from agent.features.privacy.logic.data_statistics.worker_messages import SumsFailed, SumsRequest
 from agent.features.privacy.logic.secure_sums.site_secret import SECRET_BYTES
@@ -34,11 +33,19 @@ from agent.logic.identity.certificates import is_signed_with
 from agent.logic.identity.publisher_scope import check_kind
 from agent.logic.identity.publishers import holder_of
 from agent.logic.identity.submitters import author_of, key_of_submitter
+from agent.logic.training.column_lists import ALL
 from agent.logic.training.privacy_floor import grouping_refusal
 from agent.wire.catalog_documents import Submitter
-from agent.wire.mesh_calls import REPLIES, Call, Declined, Reply
+from agent.wire.mesh_calls import REPLIES, Declined, Reply
 from agent.wire.residency_matching import is_within, stays_within
-from agent.wire.statistics_messages import DataSums, MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsWanted
+from agent.wire.statistics_messages import (
+    DataSums,
+    MaskedSums,
+    MaskedSumsWanted,
+    NoSumsYet,
+    StatisticsWanted,
+    signed_text,
+)
 
 SIGNED_S_MAX = 3600.0
 """How far a request's time may be from this site's: a large fleet takes minutes, and clocks differ."""
@@ -71,8 +78,10 @@ class _Offered(Struct):
 class StatisticsContribution:
     """Answers ``StatisticsWanted`` and ``MaskedSumsWanted``."""
 
-    def __init__(self, settings: SiteSettings, driver: Driver, audit: AuditLog, ledgers: PrivacyLedgers) -> None:
-        """No process starts before a request needs one."""
+    def __init__(
+        self, settings: SiteSettings, driver: Driver, audit: AuditLog, ledgers: PrivacyLedgers, started_s: float
+    ) -> None:
+        """``started_s``: the Unix time of the site's start. No process starts before a request needs one."""
         self._settings, self._driver, self._site, self._audit = settings, driver, driver.site, audit
         self._ledgers = ledgers
         self._reading = asyncio.Lock()
@@ -81,7 +90,7 @@ class StatisticsContribution:
         self._offered: dict[bytes, _Offered] = {}
         self._answered: set[bytes] = set()
         """Digests of the requests that this site has answered, kept for as long as their signatures may be valid."""
-        self._started_s = wall_s()
+        self._started_s = started_s
         self._masking = asyncio.Lock()
 
     def reconfigure(self, settings: SiteSettings) -> None:
@@ -91,16 +100,6 @@ class StatisticsContribution:
                 reading.cancel()
             self._sums.clear()
         self._settings = settings
-
-    def wrap(self, others: Handle) -> Handle:
-        """Handle the calls for statistics; pass all others to ``others``."""
-
-        async def handle(sender: SiteId, message: Call) -> Reply:
-            if isinstance(message, StatisticsWanted | MaskedSumsWanted):
-                return await self.answer(sender, message)
-            return await others(sender, message)
-
-        return handle
 
     def checked(self, sender: SiteId, wanted: StatisticsWanted) -> tuple[StatisticsRequest, str]:
         """Return the request, and who has signed it.

@@ -11,19 +11,22 @@ import itertools
 import secrets
 import shutil
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import end_of, shorten
-from agent.drivers.training.trainer_client import PREPARE_S_MAX, JobTrainer
-from agent.foundation.frozen_struct import Struct
+from agent.drivers.training.private_round import READER, WEIGHT, PrivateRound
+from agent.drivers.training.trainer_client import PREPARE_S_MAX
+from agent.features.privacy.logic.budget.noise_shares import range_problem
+from agent.features.privacy.logic.budget.plan import plan_for
 from agent.logic.training.parameter_header import LENGTH_BYTES
 from agent.logic.training.trainer_messages import (
     SILENCE_S_MIN,
     AttemptFailed,
     LocalData,
+    Plan,
     PrepareReply,
     ShardRequest,
     TrainProgress,
@@ -32,8 +35,6 @@ from agent.logic.training.trainer_messages import (
 )
 from agent.wire.catalog_documents import Job
 
-READER = "work.reader"
-"""The reader's folder, in which no code of the job may leave a module for it to import. Its log is ``work.log``."""
 SHARD = "shard"
 """The single file that holds the current shard's rows. With a file per shard, sizes would reveal other rows."""
 JOINED = "parts"
@@ -45,25 +46,20 @@ LOG_BYTES = 4000
 The sandbox does not hide a file's size, so one shard could otherwise use the size to signal to later shards.
 """
 HALF_DONE_S = 60
-WEIGHT = 1
-"""The weight of each site's update, because the noise is calibrated for equal weights."""
 
 
-class IsolatedRound(Struct):
+class IsolatedRound(PrivateRound):
     """One round at this site."""
 
-    job: Job
-    reader: JobTrainer
-    folder: Path
-    """The job's folder."""
-    start: Callable[[LocalData, str], AbstractAsyncContextManager[JobTrainer]]
-    """Gives a new trainer with these data, in the job's subfolder of this name."""
-    result: Callable[[str, str], Path]
-    """Gives a plain file by its name and subfolder."""
-    is_trial: bool = False
-    """The data are the author's own, so a failure is raised."""
-    note_failed: Callable[[int], object] = lambda _: None
-    """Gets the number of parts that have failed, for this site's operator alone."""
+    @staticmethod
+    def make_plan(job: Job, rows: int) -> Plan:
+        """See ``PrivateRound``."""
+        return plan_for(job, rows)
+
+    def check_range(self) -> None:
+        """See ``PrivateRound``."""
+        if problem := range_problem(self.job):
+            raise AttemptFailed(problem, summary=problem, cause="code")
 
     async def train(self, request: TrainRequest, base: Path, advanced: Callable[[TrainProgress], object]) -> Path:
         """Train from ``base``; return a file with the values of each part's parameters in turn, for the gate alone.

@@ -30,11 +30,11 @@ from agent.features.privacy.logic.secure_sums.envelopes import (
 from agent.features.privacy.logic.secure_sums.figures import Figures, RoundKey
 from agent.features.privacy.logic.secure_sums.masks import Stream, masked
 from agent.features.privacy.logic.secure_sums.site_secret import SiteSecret, usable_keys
-from agent.features.privacy.logic.secure_sums.worker_messages import AddWords, Mask, MaskUpdate, UnmaskSum
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.training.gate_messages import Released
+from agent.logic.training.masking_messages import AddWords, Mask, MaskUpdate, UnmaskSum
 from agent.logic.training.trainer_messages import AttemptFailed, Metrics, UpdatesRejected
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import MetricCounts

@@ -23,13 +23,14 @@ from numpy.typing import NDArray
 
 from agent.drivers.datasets.data_format_detection import LABEL, LABELS, Format, format_of, paths_read
 from agent.features.privacy.logic.data_statistics.buckets import BUCKET, edges
-from agent.features.privacy.logic.data_statistics.request import ALL, NO_CLASSES, StatisticsRequest, parse_request
+from agent.features.privacy.logic.data_statistics.request import NO_CLASSES, StatisticsRequest, parse_request
 from agent.features.privacy.logic.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, VALUE_MAX, packed_moments
 from agent.features.privacy.logic.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
 from agent.foundation.errors import AtollError, Refused
 from agent.logic.bundles.cell_values import MISSING, TRUTH
 from agent.logic.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS, TEXT, column_name
 from agent.logic.bundles.error_summary import summary_of
+from agent.logic.training.column_lists import ALL
 from agent.logic.training.egress_policy import EgressPolicy
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.data_minimum import NO_MINIMUM, Minimum

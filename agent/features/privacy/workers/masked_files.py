@@ -5,9 +5,9 @@ import os
 import numpy as np
 
 from agent.features.privacy.logic.secure_sums.envelopes import ROW_BYTES_MAX
-from agent.features.privacy.logic.secure_sums.worker_messages import MaskUpdate, UnmaskSum
 from agent.features.privacy.workers import masking
 from agent.foundation.errors import Malformed
+from agent.logic.training.masking_messages import MaskUpdate, UnmaskSum
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import (
     Parameters,

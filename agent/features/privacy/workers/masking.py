@@ -15,8 +15,8 @@ from numpy.typing import NDArray
 
 from agent.features.privacy.logic.secure_sums.envelopes import ROW_BYTES_MAX
 from agent.features.privacy.logic.secure_sums.masks import Stream, key_stream, masked, numbers_of, row_of
-from agent.features.privacy.logic.secure_sums.worker_messages import Mask
 from agent.foundation.errors import Malformed
+from agent.logic.training.masking_messages import Mask
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.outer_optimizer import STATISTICS, places_of
 from agent.workers.aggregation.parameter_files import Parameters, Stored, max_magnitude, name_at, not_finite

@@ -1,8 +1,8 @@
 """Reads ``trees`` in each ``[datasets.NAME]``."""
 
 from agent.config.settings import SiteSettings
-from agent.features.privacy.logic.data_statistics.request import ALL
 from agent.features.trees.logic.permission import TreesPermission
+from agent.logic.training.column_lists import ALL
 from agent.logic.training.recipe_permission import RecipePermission
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
-from agent.features.privacy.logic.data_statistics.request import ALL
 from agent.logic.bundles.column_kinds import column_name, listed_columns
+from agent.logic.training.column_lists import ALL
 from agent.wire.catalog_documents import Job
 
 SUBTRACTED = "all cycles begin with the same forest, so the difference of two sums would show one site's rows"

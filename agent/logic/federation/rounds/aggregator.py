@@ -38,10 +38,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Literal
 
-from agent.features.privacy.logic.rounds.participant_count import ParticipantCount
-from agent.features.privacy.logic.rounds.sum_collection import SumCollection
-from agent.features.privacy.logic.rounds.sum_contribution import terms_of
-from agent.features.privacy.logic.rounds.sum_outcome import Stall, SumOutcome
 from agent.foundation.backoff import Backoff
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, TRANSFER_ROUND_TRIPS, link_limit_s
@@ -128,6 +124,7 @@ from agent.logic.federation.state.job_register_transitions import (
     under,
 )
 from agent.logic.federation.state.metric_averaging import metrics_of_round, pooled_counts
+from agent.logic.federation.state.sum_results import Stall, SumOutcome
 from agent.logic.training.built_in_metrics import metrics_from
 from agent.wire import mesh_calls
 from agent.wire.catalog_documents import SUM_SITES_MAX
@@ -192,15 +189,19 @@ class Aggregator:
         self._job, self._me, self._outbox, self._context = env
         self._register, self._blob_pins = parts.register, parts.blob_pins
         self._adopt, self._history, self._whole_job = adopt, parts.history, parts.whole_job
-        self._sampled = parts.sampled
-        self._cohort = Cohort(env, parts.blob_pins, parts.history.content)
+        self._sampled, self._protections = parts.sampled, parts.protections
+        self._cohort_min = parts.sums.cohort_min
+        self._cohort = Cohort(env, parts.blob_pins, parts.history.content, parts.sums)
         self._range_coordinator = RangeCoordinator(env, parts.range_worker, parts.blob_pins.borrow, self._ranges_ended)
         self._replication = Replication(env, parts.register, self._secured)
         self._evaluation = EvaluationRequests(env, parts.evaluator, self._evaluated)
-        self.sum = SumCollection(env, parts.register, parts.blob_pins, parts.range_worker, parts.sums, self)
-        self._participants = ParticipantCount(env, parts.sums.gave_up_on, self._consider)
+        self.sum = parts.protections.make_collector(
+            env, parts.register, parts.blob_pins, parts.range_worker, parts.sums, self
+        )
         self._export_check = EvaluationRequests(env, parts.evaluator, self._finish)
-        self._row_poll = RowPoll(env, parts.evaluator.row_counter, parts.history.content, self._rested)
+        self._row_poll = RowPoll(
+            env, parts.evaluator.row_counter, parts.history.content, self._rested, self._cohort_min
+        )
         self.epoch = value.epoch
         self.phase: Phase = "collecting"
         self._waiting_for = ""
@@ -254,6 +255,10 @@ class Aggregator:
     def entries(self) -> Mapping[SiteId, CohortMember]:
         """Each site and region of this round."""
         return self._cohort.entries
+
+    @property
+    def _metrics_noise(self) -> float:
+        return self._protections.metrics_noise(self._job)
 
     @property
     def _is_fresh(self) -> bool:
@@ -315,7 +320,7 @@ class Aggregator:
             return
         if ends_because:
             self._fail_job(ends_because, now)
-        elif restart := find_restart(self._job, self._value):
+        elif restart := find_restart(self._job, self._value, self._metrics_noise):
             self._restart_from(restart, now)
         else:
             number, is_fresh = self._value.cycle.number + 1, self._job.trees is not None
@@ -378,7 +383,7 @@ class Aggregator:
         metrics.
         """
         keys = self._evaluation.keys() if self._job.privacy.secure_sum else []
-        if self.phase == "exporting" and len(keys) >= terms_of(self._job).cohort_min:
+        if self.phase == "exporting" and keys and len(keys) >= self._cohort_min:
             _, findings = self._evaluation.combined()
             self.sum.open(self._value, keys, now, is_personal=findings.is_personal)
         else:
@@ -430,7 +435,7 @@ class Aggregator:
         if self._value.cycle.versions:  # the cycle has started from a model of this job
             job = replace(job, is_start_altered=False)
         earlier = self._context.metrics_of_start(job) if job.is_start_altered else ()
-        return check_start(job, measure_base(self._history.opening), result, earlier)
+        return check_start(job, measure_base(self._history.opening), result, earlier, self._metrics_noise)
 
     def _commit_result(self, start_check: ModelCheck | None, now: float) -> None:
         """End the job or its cycle, with the exported model unless a check speaks against it."""
@@ -443,7 +448,7 @@ class Aggregator:
             findings, why = judged(self._export_check.replies.values(), findings)
             of_cycle = (known for known in self._history.rounds.values() if known.round > self._value.cycle.after)
             rounds = [known.round_metrics for known in of_cycle if known.round_metrics]
-            is_noise = is_only_noise(self._job, Measurement(metrics, evaluation.by_site), rounds)
+            is_noise = is_only_noise(self._job, Measurement(metrics, evaluation.by_site), rounds, self._metrics_noise)
             replaces = bool(self._value.cycle.versions) or self._context.would_replace(self._job)
             loses_names = findings.answers == TENSORS and self._context.serves_named_rows(self._job)
             held_because = explain_hold(
@@ -451,7 +456,7 @@ class Aggregator:
                 start_check if replaces else None,
                 is_noise=is_noise,
                 loses_names=loses_names,
-                is_constant=replaces and ignores_input(self._job, self._reaction, metrics),
+                is_constant=replaces and ignores_input(self._job, self._reaction, metrics, self._metrics_noise),
             )
             reason = UNPUBLISHED + why if why else held_because
             if reason:
@@ -713,9 +718,9 @@ class Aggregator:
         cohort = sum_order(self._job, round_, sites)[:SUM_SITES_MAX]
         here = len(cohort)
         assert base is not None, "a round has parameters to start from"
-        least = self._participants.survivors_min(cohort, round_, base, here, now)
+        least = self.sum.survivors_min(cohort, round_, base, now)
         if least is not None and least > here:
-            self._cohort.give_seats_back(self._participants.passed_over(), now, partial(self._notify, now))
+            self._cohort.give_seats_back(self.sum.passed_over(), now, partial(self._notify, now))
             why = "a secure aggregation holds most of the sites that take part"
             self._waiting_for = f"at least {least} updates ({why}), {here} here so far"
             self._timers["invite"] = now + INVITE_TIMEOUT_S
@@ -1062,6 +1067,10 @@ class Aggregator:
         self._start(self._work, now)
 
     # --- secure sums (``SumListener``) -----------------------------------------------------------
+    def participants_counted(self, now: float) -> None:
+        """Decide again whether the round has enough sites."""
+        self._consider(now)
+
     def sum_advanced(self, blobs: tuple[Digest, ...], change: Change, now: float) -> None:
         """Commit the next step of the sum; ``begin`` goes on from it."""
         self._waiting_for = ""

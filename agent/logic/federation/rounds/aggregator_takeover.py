@@ -34,6 +34,7 @@ from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.job_register import Committed, Outcome, Register
 from agent.logic.federation.state.job_register_transitions import JobValue, claim
 from agent.logic.training.code_report_filter import NEEDS_DATA, NO_PYTORCH
+from agent.logic.training.missing_protection import NO_PRIVACY_FEATURE
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
 
 NOMINATION_TURNS = 6
@@ -140,6 +141,8 @@ class AggregatorClaim:
         context, job = self._context, self._job
         if not (context.can_aggregate() and context.may_hold(job, self._me)):
             return context.why_not_aggregate()[:400] or CANNOT_AGGREGATE
+        if context.refusal(job) == NO_PRIVACY_FEATURE:
+            return NO_PRIVACY_FEATURE
         # The asking site remembers the answer, so files are the reason only if nothing else is.
         if context.awaits_code(job):
             return STILL_READING if context.is_held(Digest(job.code)) else STILL_FETCHING

@@ -14,15 +14,13 @@ from dataclasses import replace
 from heapq import heappop, heappush
 from typing import Annotated
 
-from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
-from agent.features.privacy.logic.rounds.sum_outcome import SumOutcome
-from agent.features.privacy.logic.secure_sums.agreement import OwnVector, is_signed_key
 from agent.foundation.backoff import Backoff
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.answer_checks import FALLBACKS, checked_together
 from agent.logic.federation.rounds.new_rows import RowCounter
+from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import (
     Check,
@@ -36,6 +34,8 @@ from agent.logic.federation.state.events import (
 )
 from agent.logic.federation.state.job_register_transitions import Contributions, Findings
 from agent.logic.federation.state.metric_averaging import combine_metrics, finite, metrics_of_round, pooled_counts
+from agent.logic.federation.state.sum_memory import OwnVector
+from agent.logic.federation.state.sum_results import SumOutcome
 from agent.logic.training.built_in_metrics import CountsPool, metrics_from
 from agent.logic.training.export_verdict import OTHER_ANSWERS
 from agent.wire.catalog_documents import Job
@@ -111,7 +111,7 @@ class Evaluator:
         env: JobEnv,
         sources: Callable[[], tuple[SiteId, ...]],
         regional: Job | None = None,
-        sums: SumContribution | None = None,
+        sums: SiteSums | None = None,
     ) -> None:
         """``sources`` returns the sites that may have the blobs. ``regional``: see ``Evaluate``.
 
@@ -147,6 +147,10 @@ class Evaluator:
             self._outbox.emit(*(FetchBlob(digest, self._sources()) for digest in sorted(self._missing)))
             self._start_if_here()
         return self._reply
+
+    def is_signed(self, round_: int, base: Digest, key: SumKey) -> bool:
+        """See ``SiteSums``."""
+        return self._sums is not None and self._sums.is_signed(round_, base, key)
 
     def _start_if_here(self) -> None:
         if self._asked is None or self._missing:
@@ -261,9 +265,9 @@ class EvaluationRequests:
         notice = self._notice
         assert notice is not None, "begun"
         assert notice.evaluate is not None, "asked about parameters"
-        job, round_, base = self._job.id, notice.round + 1, notice.evaluate
+        round_, base = notice.round + 1, notice.evaluate
         offered = (reply.key for site, reply in self.replies.items() if reply.key and reply.key.site == site)
-        return [key for key in offered if is_signed_key(self._context, job, round_, base, key)]
+        return [key for key in offered if self._own.is_signed(round_, base, key)]
 
     def summed(self, outcome: SumOutcome) -> None:
         """Take the metrics from a secure sum, as if its sites had replied."""

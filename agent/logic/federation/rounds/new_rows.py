@@ -8,7 +8,6 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 
-from agent.features.privacy.logic.rounds.sum_contribution import terms_of
 from agent.foundation.backoff import Backoff
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -69,8 +68,13 @@ class RowPoll:
         own: RowCounter,
         known: Callable[[int], Contributions | None],
         done: Callable[[str, float], None],
+        cohort_min: int = 0,
     ) -> None:
-        """``known``: what a round has counted. ``done`` gets why the job ends, or nothing if its next cycle begins."""
+        """``known``: what a round has counted. ``done`` gets why the job ends, or nothing if its next cycle begins.
+
+        ``cohort_min``: see ``SiteSums``.
+        """
+        self._cohort_min = cohort_min
         self._job, self._me, self._outbox, self._context = env
         self._own, self._known, self._done = own, known, done
         self._notice: Notice | None = None
@@ -147,7 +151,7 @@ class RowPoll:
         replies = self._replies.values()
         able = [reply for reply in replies if reply.participates]
         spent = [reply for reply in replies if reply.is_spent]
-        least = terms_of(job).cohort_min if job.privacy.secure_sum else job.sites_min
+        least = self._cohort_min or job.sites_min
         rows = sum(reply.new_rows for reply in able)
         last = self._known(notice.round)
         if len(able) >= least and rows >= self._rows_wanted:

@@ -10,14 +10,13 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
 
-from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
-from agent.features.privacy.logic.secure_sums.agreement import OwnVector
 from agent.foundation.backoff import Backoff
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.bundles.error_summary import DISK_FULL
+from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.rounds.update_submission import OFFER_TIMEOUT_S, RETRY, OfferListener, UpdateOffer
 from agent.logic.federation.rounds.update_weighting import is_counted
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -37,6 +36,7 @@ from agent.logic.federation.state.events import (
 )
 from agent.logic.federation.state.job_register_transitions import Contributions, JobValue, blob_digest
 from agent.logic.federation.state.metric_averaging import finite
+from agent.logic.federation.state.sum_memory import OwnVector
 from agent.logic.training.update_ranges import parts_of
 from agent.wire.data_report import DataReport
 from agent.wire.mesh_calls import Done, MetricCounts, Offer, Reply, Withdraw
@@ -89,7 +89,7 @@ class Participant:
         listener: OfferListener,
         withdraw: Callable[[SiteId, Withdraw, float], None],
         known: Callable[[int], Contributions | None],
-        sums: SumContribution | None = None,
+        sums: SiteSums | None = None,
     ) -> None:
         """``withdraw`` tells this site's own aggregation that no update will come, if it is the aggregator.
 

@@ -3,6 +3,8 @@
 A model is held back only on clear evidence: it is worse than the one that it started from, it refuses the requests
 that the served one takes, it ignores its input, or a job with ``epsilon`` has used next to no rows. Only figures that
 have left the sites already are read, so this costs no privacy.
+
+``noise`` is always the job's ``JobProtections.metrics_noise``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,7 +12,6 @@ from dataclasses import field, replace
 from math import sqrt
 from typing import Final
 
-from agent.features.privacy.logic.budget.plan import metrics_noise
 from agent.foundation.check_result import CheckResult
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
@@ -95,31 +96,31 @@ def has_trained_start(job: Job, cycle: int) -> bool:
     return bool(job.start or job.base or cycle > 1)
 
 
-def check_start(job: Job, start: Measurement, result: Measurement, earlier: Metrics) -> ModelCheck:
+def check_start(job: Job, start: Measurement, result: Measurement, earlier: Metrics, noise: float) -> ModelCheck:
     """Compare the result with the first parameters of the job or cycle.
 
     ``earlier``: what the job of ``start`` has reported; it counts with ``Job.is_start_altered``.
     """
     if job.repeat and job.trees:
         return ModelCheck(CheckResult.NOT_MEASURED, "each cycle grows its trees anew; use a rollout with better_on")
-    check = _compare_on_same_rows(job, start, result)
+    check = _compare_on_same_rows(job, start, result, noise)
     if check.result == CheckResult.FAILED or not job.is_start_altered:
         return check
     if not earlier:
         why = "start may predict otherwise than in its own job, whose metrics are unknown or of other data"
         return ModelCheck(CheckResult.NOT_MEASURED, why)
-    return compare(job, earlier, result.metrics, "in the job of start")
+    return compare(job, earlier, result.metrics, noise, "in the job of start")
 
 
-def _compare_on_same_rows(job: Job, start: Measurement, result: Measurement) -> ModelCheck:
+def _compare_on_same_rows(job: Job, start: Measurement, result: Measurement, noise: float) -> ModelCheck:
     common = sorted(start.by_site.keys() & result.by_site.keys())
     if common and start.by_site.keys() != result.by_site.keys():
-        return compare(job, _average(start, common), _average(result, common))
+        return compare(job, _average(start, common), _average(result, common), noise)
     sizes = [dict(measured.metrics).get(job.coverage_by, 0.0) for measured in (start, result)]
     if common or (job.coverage_by and are_same_rows(*sizes)):
-        return compare(job, start.metrics, result.metrics)
+        return compare(job, start.metrics, result.metrics, noise)
     # Other sites may have harder rows, so only a far worse result is clear.
-    check = compare(job, start.metrics, result.metrics, widening=3.0)
+    check = compare(job, start.metrics, result.metrics, noise, widening=3.0)
     if check.result == CheckResult.PASSED:
         return ModelCheck(CheckResult.NOT_MEASURED, f"{check.reason}, but at other sites")
     return check
@@ -131,22 +132,24 @@ def _average(measured: Measurement, sites: list[SiteId]) -> Metrics:
 
 
 def compare(
-    job: Job, start: Metrics, result: Metrics, when: str = "before training", widening: float = 1.0
+    job: Job, start: Metrics, result: Metrics, noise: float, when: str = "before training", widening: float = 1.0
 ) -> ModelCheck:
     """Fail if a deciding metric is clearly worse and none is clearly better; ``widening`` multiplies the margins."""
     before = dict(start)
     after = dict(result)
     if not (before.get("holdout") and after.get("holdout")):
         return ModelCheck(CheckResult.NOT_MEASURED, "the sites have not reported metrics of both start and result")
-    changes = [_measure_change(job, metric, before, after) for metric in _choose_metrics(job, {*before} & {*after})]
+    changes = [
+        _measure_change(job, metric, before, after, noise) for metric in _choose_metrics(job, {*before} & {*after})
+    ]
     if not changes:
         return ModelCheck(CheckResult.NOT_MEASURED, "no metric is known to decide; name one as best in the job file")
     doubtful = [change for change in changes if change.is_far_worse and -change.gain <= widening * change.margin]
     for change in changes:
         if change.gain > widening * change.margin:
             return _pass_unless_doubtful(change, doubtful, when)
-    if _has_collapsed(job, before, after, widening):
-        changes = [replace(_measure_change(job, "auc", before, after), margin=0.0)]
+    if _has_collapsed(job, before, after, noise, widening):
+        changes = [replace(_measure_change(job, "auc", before, after, noise), margin=0.0)]
     for change in changes:
         if -change.gain > widening * change.margin:
             return ModelCheck(CheckResult.FAILED, f"{change.text} {when}")
@@ -161,13 +164,13 @@ def _pass_unless_doubtful(change: _Change, doubtful: Sequence[_Change], when: st
     return ModelCheck(CheckResult.PASSED, f"{change.text} {when}")
 
 
-def _has_collapsed(job: Job, before: dict[str, float], after: dict[str, float], widening: float) -> bool:
+def _has_collapsed(job: Job, before: dict[str, float], after: dict[str, float], noise: float, widening: float) -> bool:
     """A constant model names hardly any row as rare, which widens its own margins beyond any fall."""
     if not all(
         name in before and name in after and before[name] - after[name] >= fall for name, fall in COLLAPSE.items()
     ):
         return False
-    error = sqrt(2 * share_variance(job, "auc", before))
+    error = sqrt(2 * share_variance(job, "auc", before, noise))
     return bool(job.privacy.epsilon) and before["auc"] - after["auc"] > widening * COLLAPSE_DEVIATIONS * error
 
 
@@ -179,12 +182,12 @@ def _choose_metrics(job: Job, known: set[str]) -> list[str]:
     return shares or [name for name in ERRORS if name.removeprefix("-") in known][:1]
 
 
-def _measure_change(job: Job, metric: str, before: dict[str, float], after: dict[str, float]) -> _Change:
+def _measure_change(job: Job, metric: str, before: dict[str, float], after: dict[str, float], noise: float) -> _Change:
     name = metric.removeprefix("-")
     text = f"{name} is {after[name]:.4g}, and was {before[name]:.4g}"
     gain = after[name] - before[name]
     if metric == name and 0 <= before[name] <= 1 and 0 <= after[name] <= 1:
-        error = sqrt(share_variance(job, name, before) + share_variance(job, name, after))
+        error = sqrt(share_variance(job, name, before, noise) + share_variance(job, name, after, noise))
         margin = max(SHARE_MARGIN_MIN, DEVIATIONS * error)
         return _Change(text, gain, margin, margin <= SHARE_MARGIN_MAX, -gain > FAR_SHARE)
     # Sites report no spread. That of a mean of squared Gaussian errors is sqrt(2 / rows) of itself, and there are two.
@@ -198,7 +201,7 @@ def _measure_change(job: Job, metric: str, before: dict[str, float], after: dict
     return _Change(text, gain, margin, rows >= ROWS_MIN, -gain > far)
 
 
-def share_variance(job: Job, name: str, metrics: Mapping[str, float]) -> float:
+def share_variance(job: Job, name: str, metrics: Mapping[str, float], noise: float) -> float:
     """Estimate the variance of a metric between 0 and 1, from sampling (Agresti and Coull 1998) and from noise."""
     rows = metrics.get("holdout", 0.0)
     if name in OF_RARE_CLASS:
@@ -206,7 +209,7 @@ def share_variance(job: Job, name: str, metrics: Mapping[str, float]) -> float:
     rows = max(1.0, rows)
     share = (min(max(metrics[name], 0.0), 1.0) * rows + 2) / (rows + 4)
     sites = max(1.0, metrics.get("sites", job.sites_min))
-    return share * (1 - share) / rows + sites * (_site_noise(job, metrics) / rows) ** 2 / 2
+    return share * (1 - share) / rows + sites * (_site_noise(metrics, noise) / rows) ** 2 / 2
 
 
 def _rare_share(metrics: Mapping[str, float]) -> float:
@@ -218,15 +221,13 @@ def _rare_share(metrics: Mapping[str, float]) -> float:
     return 0.5
 
 
-def _site_noise(job: Job, metrics: Mapping[str, float]) -> float:
+def _site_noise(metrics: Mapping[str, float], noise: float) -> float:
     """Return the deviation of the noise on the number of rows that one site has evaluated."""
-    if not job.privacy.epsilon:
-        return 0.0
     has_many_classes = "accuracy" in metrics and "f1" not in metrics
-    return metrics_noise(job) * sqrt(OTHER_CELLS if has_many_classes else BINARY_CELLS)
+    return noise * sqrt(OTHER_CELLS if has_many_classes else BINARY_CELLS)
 
 
-def is_only_noise(job: Job, result: Measurement, rounds: Sequence[RoundMetrics]) -> bool:
+def is_only_noise(job: Job, result: Measurement, rounds: Sequence[RoundMetrics], noise: float) -> bool:
     """Whether noise explains all rows that were evaluated, and cannot explain that they are so few.
 
     A row on which the code fails is in no count. All ``rounds`` of the job or cycle are added, so that noise evens out.
@@ -235,10 +236,10 @@ def is_only_noise(job: Job, result: Measurement, rounds: Sequence[RoundMetrics])
     if not job.privacy.is_dp_sgd or not (counted or result.by_site):  # the model is no classifier
         return False
     final = dict(result.metrics)
-    noise = _site_noise(job, next(iter(counted), final))
+    site_noise = _site_noise(next(iter(counted), final), noise)
 
     def rows_from_noise(reports: float) -> float:
-        return noise * (CLIPPED_MEAN * reports + DEVIATIONS * sqrt(reports))
+        return site_noise * (CLIPPED_MEAN * reports + DEVIATIONS * sqrt(reports))
 
     if final.get("holdout", 0.0) > 2 * rows_from_noise(final.get("sites", 1.0)):
         return False
@@ -250,24 +251,24 @@ def is_only_noise(job: Job, result: Measurement, rounds: Sequence[RoundMetrics])
         expected += USUAL_HOLDOUT * rounds[-1].samples * (len(result.by_site) >= rounds[-1].participants)
         found += final.get("holdout", 0.0)
     # A count is cut off at the number of held-out rows too, so noise takes from a full count what it adds to none.
-    hidden_by_noise = min(rows_from_noise(reports), 2 * DEVIATIONS * noise * sqrt(reports))
+    hidden_by_noise = min(rows_from_noise(reports), 2 * DEVIATIONS * site_noise * sqrt(reports))
     return found <= rows_from_noise(reports) and found < expected - hidden_by_noise
 
 
-def ranks_well(job: Job, metrics: Mapping[str, float]) -> bool:
+def ranks_well(job: Job, metrics: Mapping[str, float], noise: float) -> bool:
     """Whether the AUC is clearly better than that of guesses."""
     if "auc" not in metrics:
         return False
-    return metrics["auc"] - AUC_OF_GUESSES > DEVIATIONS * sqrt(share_variance(job, "auc", metrics))
+    return metrics["auc"] - AUC_OF_GUESSES > DEVIATIONS * sqrt(share_variance(job, "auc", metrics, noise))
 
 
-def ignores_input(job: Job, reaction: str, result: Metrics) -> bool:
+def ignores_input(job: Job, reaction: str, result: Metrics, noise: float) -> bool:
     """Whether the export has found a constant model, and the metrics of real rows do not contradict that.
 
     Generated inputs cannot tell a faded model from one that takes raw prices, so a faint one also needs a poor AUC.
     """
     metrics = dict(result)
-    if ranks_well(job, metrics) or metrics.get("accuracy", 0.0) > metrics.get("chance", 1.0) + SHARE_MARGIN_MIN:
+    if ranks_well(job, metrics, noise) or metrics.get("accuracy", 0.0) > metrics.get("chance", 1.0) + SHARE_MARGIN_MIN:
         return False
     return reaction == CONSTANT or (reaction == FAINT and metrics.get("auc", 1.0) < USEFUL_AUC)
 
@@ -307,7 +308,7 @@ def explain_hold(
     )
 
 
-def find_restart(job: Job, value: JobValue) -> Digest | None:
+def find_restart(job: Job, value: JobValue, noise: float) -> Digest | None:
     """Return the parameters from which the next cycle starts instead of the last ones, because those are worse.
 
     Otherwise the next model would be compared with a bad start, and would replace the good version after all.
@@ -319,7 +320,7 @@ def find_restart(job: Job, value: JobValue) -> Digest | None:
     if value.is_held_back or (is_worse and value.is_unpublished):
         return value.cycle.fallback
     if job.publish and job.patience and value.best and value.final:
-        check = compare(job, value.best.all_metrics, value.final.all_metrics)
+        check = compare(job, value.best.all_metrics, value.final.all_metrics, noise)
         if check.result == CheckResult.FAILED:
             return value.best.parameters
     return None

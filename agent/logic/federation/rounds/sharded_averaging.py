@@ -34,6 +34,7 @@ from agent.logic.federation.rounds.update_weighting import CountedUpdate
 from agent.logic.federation.state.effect_queue import SOURCES_MAX, JobEnv
 from agent.logic.federation.state.events import AddMasked, AggregateRange, FetchBlob, ForgetBlob, Label, SendReply
 from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.logic.training.missing_protection import NO_PRIVACY_FEATURE
 from agent.wire.catalog_documents import RANGES_MAX
 from agent.wire.mesh_calls import Declined, RangeNotSummed, RangeSummed, Reply, Summand, SumRange
 
@@ -136,7 +137,8 @@ class RangeWorker:
             return "there is no such part"
         if not self._context.may_hold(self._job, self._me):
             return "the job's residency does not allow it here"
-        return "" if self._context.can_aggregate() else "this site does not aggregate"
+        has_protections = self._context.refusal(self._job) != NO_PRIVACY_FEATURE
+        return "" if has_protections and self._context.can_aggregate() else "this site does not aggregate"
 
     def _begin(self, work: _Work, sender: SiteId, now: float) -> None:
         summands = work.wanted.summands

@@ -2,11 +2,12 @@
 
 from collections.abc import Callable
 
-from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
 from agent.foundation.frozen_struct import Struct
 from agent.logic.federation.rounds.evaluation import Evaluator
+from agent.logic.federation.rounds.job_protections import JobProtections
 from agent.logic.federation.rounds.region_job_bridge import WholeJobLink
 from agent.logic.federation.rounds.sharded_averaging import RangeWorker
+from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.history import RoundHistory
 from agent.logic.federation.state.job_register import Register
@@ -20,7 +21,8 @@ class SharedParts(Struct):
     history: RoundHistory
     range_worker: RangeWorker
     evaluator: Evaluator
-    sums: SumContribution
+    sums: SiteSums
+    protections: JobProtections
     whole_job: WholeJobLink | None = None
     """None if this is not a region's part of a job."""
     sampled: Callable[[int, float], None] = lambda _round, _now: None

@@ -14,8 +14,6 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Literal
 
-from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS, terms_of
-from agent.features.privacy.logic.secure_sums.agreement import OTHER_TERMS, is_signed_key
 from agent.foundation.backoff import Backoff
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, SiteId
@@ -25,6 +23,7 @@ from agent.logic.federation.rounds.data_comparison import DataComparison
 from agent.logic.federation.rounds.deadline import ASKED_MAX, SitePaces, TrainingProgress, patience_s
 from agent.logic.federation.rounds.sampling import Seats
 from agent.logic.federation.rounds.sharded_averaging import UPDATES_AT_ONE_SITE
+from agent.logic.federation.rounds.sum_interfaces import SiteSums
 from agent.logic.federation.rounds.update_weighting import CountedUpdate, late_by
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -38,6 +37,7 @@ from agent.logic.federation.state.job_register_transitions import (
 )
 from agent.logic.federation.state.region import late_by as region_late_by
 from agent.logic.federation.state.region import region_id
+from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS, OTHER_TERMS
 from agent.logic.training.built_in_metrics import CountsPool
 from agent.logic.training.update_ranges import parts_of
 from agent.wire.data_report import ColumnInfo, DataCheck, DataReport
@@ -125,10 +125,19 @@ class CohortStatus(Struct):
 class Cohort:
     """Collects the updates of one round after the other."""
 
-    def __init__(self, env: JobEnv, blob_pins: BlobPins, known: Callable[[int], Contributions | None]) -> None:
-        """``known`` returns what a committed round counted, or None if this site has not read it."""
+    def __init__(
+        self,
+        env: JobEnv,
+        blob_pins: BlobPins,
+        known: Callable[[int], Contributions | None],
+        sums: SiteSums | None = None,
+    ) -> None:
+        """``known`` returns what a committed round counted, or None if this site has not read it.
+
+        ``sums`` checks the keys of secure sums; without it, none is taken.
+        """
         self._job, self._me, self._outbox, self._context = env
-        self._blob_pins, self._known, self._terms = blob_pins, known, terms_of(env.job)
+        self._blob_pins, self._known, self._sums = blob_pins, known, sums or SiteSums()
         self._regions = {region.name: region_id(region.name) for region in env.job.regions}
         self.entries: dict[SiteId, CohortMember] = {}
         """By site; by ``region.region_id`` for a region."""
@@ -487,9 +496,7 @@ class Cohort:
         key = offer.key
         if key is None or offer.parts or offer.until or offer.update != blob_digest(key.key):
             return False
-        return (key.site, key.weight) == (sender, offer.samples) and is_signed_key(
-            self._context, self._job.id, offer.round, offer.base, key
-        )
+        return (key.site, key.weight) == (sender, offer.samples) and self._sums.is_signed(offer.round, offer.base, key)
 
     def _is_cut_right(self, offer: Offer) -> bool:
         most = parts_of(self._job)
@@ -501,7 +508,7 @@ class Cohort:
         entry.state, entry.offer, entry.late_by, entry.fetches = "offered", offer, late, 0
         entry.reason = entry.objection = ""
         entry.is_remote = bool(offer.parts) or offer.key is not None or self._is_large()
-        entry.has_other_terms = offer.key is not None and not self._terms.are_those_of(offer.key)
+        entry.has_other_terms = offer.key is not None and not self._sums.has_same_terms(offer.key)
         self._comparison.add(place, offer.data, offer.samples, entry.region)
         self.pool.put(entry.site, offer.counts)
         # Also for this site's own update, as it may make a newer one meanwhile.

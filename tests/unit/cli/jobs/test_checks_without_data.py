@@ -7,8 +7,8 @@ import pytest
 
 from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError
-from agent.logic.federation.job_spec import parse_job_spec
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("forks")]
 
@@ -18,7 +18,7 @@ MODEL = "import torch\ndef model():\n    return torch.nn.Linear(2, 2)\n"
 def check(folder, source, more=""):
     text = f'name = "a"\ncode = "a.py"\ndataset = "d"\npublish = "a"\n{more}'
     (folder / "a.py").write_text(source)
-    spec = parse_job_spec(tomllib.loads(text), text)
+    spec = parse_job_file(tomllib.loads(text), text)
     return check_without_data(spec, make_bundle(spec, folder / "job.toml"), None)
 
 
@@ -40,7 +40,7 @@ def test_a_package_that_only_the_sites_have_is_left_to_them(tmp_path) -> None:
 
 def test_submit_says_what_it_needs_to_foresee_an_inheritance(tmp_path) -> None:
     (tmp_path / "a.py").write_text(MODEL)
-    spec = parse_job_spec({"name": "a", "code": "a.py", "dataset": "d", "publish": "a"})
+    spec = parse_job_file({"name": "a", "code": "a.py", "dataset": "d", "publish": "a"})
     served = Mock(contract="{}", columns=lambda _: (), warnings=lambda _: [])
     (warning,) = foreseen_differences(spec, make_bundle(spec, tmp_path / "job.toml"), None, served, "")
     assert "submit reads no dataset; define example" in warning

@@ -29,7 +29,7 @@ async def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypa
     monkeypatch.setattr(jobs, "underway", lambda *_: {"trained": None})
     monkeypatch.setattr(jobs, "observe", AsyncMock())
     driver, now = Driver(), {"round": 0, "reason": "", "activity": ""}
-    operations = AdminJobs(driver.site, driver, None, None, None, None, dict, None, None)  # type: ignore[arg-type]
+    operations = AdminJobs(driver.site, driver, None, None, None, None, dict, None)  # type: ignore[arg-type]
     monkeypatch.setattr(operations, "_watched_state", lambda *_: dict(now))
 
     async def run() -> list[Any]:
@@ -63,7 +63,7 @@ async def test_the_list_asks_the_aggregator_why_a_job_rests(reply, withheld, rea
     site, machine = Mock(), Mock(aggregation=None, is_over=False, job=Mock(is_paused=False))
     site.site_jobs.machines = {"job": machine}
     site.swim.members.return_value = {machine.value.aggregator: Mock(state="alive")}
-    admin = AdminJobs(site, None, None, None, Mock(call=AsyncMock(return_value=(None, reply))), None, dict, None, None)
+    admin = AdminJobs(site, None, None, None, Mock(call=AsyncMock(return_value=(None, reply))), None, dict, None)
     admin.jobs = AsyncMock(return_value=[{"id": "job", "state": "resting", "reason": "", "withheld": withheld}])
     (application := web.Application()).add_routes(admin.routes())
     async with TestClient(TestServer(application)) as client:

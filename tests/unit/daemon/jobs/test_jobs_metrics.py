@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from agent.daemon.jobs.metrics import by_site, newest, newest_unreliable, of_round, outcome, underway, unreliable
+from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.federation.state.history import CommittedRound
 from agent.logic.federation.state.job_register_transitions import Contribution, Contributions, JobValue, evaluation
@@ -75,7 +76,9 @@ def test_a_recall_that_noise_alone_explains_is_called_unreliable(epsilon, held_o
     pooled = {"accuracy": 0.9215, "precision": 0.5745, "recall": 0.6429, "f1": 0.6067, "auc": 0.8121}
     shown = of_round(job, None, 1, [], (*pooled.items(), ("holdout", held_out)))["metrics"]
     assert [*shown] == [*pooled]
-    assert unreliable(job, pooled | {"holdout": held_out}) == ([] if is_sound else [*pooled][1:])
+    assert unreliable(job, pooled | {"holdout": held_out}, PrivacyProtections().metrics_noise(job)) == (
+        [] if is_sound else [*pooled][1:]
+    )
     finished = machine("", final=evaluation(3, PARAMETERS, (*pooled.items(), ("holdout", held_out))))
     finished.job = job
     assert ("auc" in newest_unreliable(finished)) != is_sound

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from agent.daemon.jobs.model_checks import list_checks
+from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.logic.bundles.answer_checks import TENSORS
 from agent.logic.federation.state.job_register_transitions import Findings, ModelCheck, evaluation, unbegun
 from agent.wire.catalog_documents import Job, Privacy
@@ -14,7 +15,9 @@ JOB = Job("risk-00000001", "code", "visits", (), 5, 1, 32, 0.1, 0, 1, 120.0, "ri
 
 def results(final, job=JOB):
     value = replace(unbegun(job, b"me"), state="finished", round=5, final=final)
-    return {check["name"]: check["result"] for check in list_checks(job, value)}
+    return {
+        check["name"]: check["result"] for check in list_checks(job, value, PrivacyProtections().metrics_noise(job))
+    }
 
 
 def measured(**metrics):

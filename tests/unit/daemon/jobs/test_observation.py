@@ -47,7 +47,7 @@ def test_the_list_has_the_last_metrics_of_a_job_that_has_ended_early(
         catalog=SimpleNamespace(of_kind=lambda _: ()),
     )
     driver = SimpleNamespace(site=site, feed=feed)
-    operations = AdminJobs(site, driver, None, None, None, None, dict, None, None)  # type: ignore[arg-type]
+    operations = AdminJobs(site, driver, None, None, None, None, dict, None)  # type: ignore[arg-type]
     monkeypatch.setattr(operations, "_brief", lambda _: {})
     (row,) = asyncio.run(operations.jobs())
     assert row["metrics"] == {"accuracy": 0.5}

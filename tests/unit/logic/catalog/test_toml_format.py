@@ -6,11 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import ConfigError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.catalog.toml_format import changes, read, table_of, write
-from agent.logic.federation.job_spec import parse_job_spec
 from agent.wire.catalog_documents import Deployment, Job, ModelVersion, Policy, Region, Rollout, Scope, Submitter
 from agent.wire.documents.kinds import key_of
 
@@ -145,7 +144,7 @@ def test_a_job_with_trees_and_privacy_is_written_as_toml_and_json() -> None:
         "trees": {"target": "ill", "features": ["age"]},
         "privacy": {"secure_sum": True},
     }
-    job = parse_job_spec(raw, recipes=load_recipe_keys()).job(identifier=JobId("a-00000001"), committee=())
+    job = parse_job_file(raw).job(identifier=JobId("a-00000001"), committee=())
     told = tomllib.loads(write(job))["job"]["a-00000001"]
     assert (told["trees"]["features"], told["privacy"]["secure_sum"]) == (["age"], True)
     assert json.loads(json.dumps(table_of(job)))["trees"] == told["trees"]

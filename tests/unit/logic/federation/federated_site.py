@@ -6,6 +6,7 @@ from itertools import count
 from random import Random
 from typing import Any, TypeVar
 
+from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.logic.election.committee_selection import Seat
@@ -185,7 +186,17 @@ class Bench:
         self.effects: list[JobEffect] = []
 
     def start(self) -> "Bench":
-        self.machine = JobMachine(self.the_job, ME, 1, new_outbox(), self.around, Random(1), self.now, self.restored)
+        self.machine = JobMachine(
+            self.the_job,
+            ME,
+            1,
+            new_outbox(),
+            self.around,
+            Random(1),
+            self.now,
+            self.restored,
+            protections=PrivacyProtections(),
+        )
         return self
 
     def step(self, event: JobEvent) -> list[JobEffect]:

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.federation.job_spec import JobSpec, parse_job_spec
@@ -209,4 +210,4 @@ def test_a_sample_that_cannot_work_is_refused(keys: dict[str, object], said: str
 )
 def test_a_repeat_that_cannot_work_is_refused(keys, saying):
     with pytest.raises(UsageError, match=saying):
-        parse_job_spec({"name": "a", "dataset": "d", "recipe": "mnist-2nn", **keys})
+        parse_job_file({"name": "a", "dataset": "d", "recipe": "mnist-2nn", **keys})

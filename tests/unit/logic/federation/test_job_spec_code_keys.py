@@ -2,8 +2,8 @@ import tomllib
 
 import pytest
 
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError
-from agent.logic.federation.job_spec import parse_job_spec
 
 JOB = """\
 name = "cancer"
@@ -23,17 +23,17 @@ betas = [0.9, 0.99]
 
 def problems(text):
     with pytest.raises(UsageError) as caught:
-        parse_job_spec(tomllib.loads(text), text)
+        parse_job_file(tomllib.loads(text), text)
     return caught.value.why.splitlines()
 
 
 @pytest.mark.parametrize(("written", "names"), [("0, 1", ["0", "1"]), ('false, true, ""', ["false", "true", ""])])
 def test_classes_that_are_whole_numbers_or_booleans_need_no_quotes(written, names):
-    assert parse_job_spec(tomllib.loads(JOB.replace('"benign", "malignant"', written))).classes == {"diagnosis": names}
+    assert parse_job_file(tomllib.loads(JOB.replace('"benign", "malignant"', written))).classes == {"diagnosis": names}
 
 
 def test_code_comes_with_packages_classes_and_arguments():
-    bundle = parse_job_spec(tomllib.loads(JOB), JOB).bundle("cancer.py", ())
+    bundle = parse_job_file(tomllib.loads(JOB), JOB).bundle("cancer.py", ())
     assert bundle.needs == ("scikit-learn>=1.6", "numpy")
     assert [(classes.column, classes.names) for classes in bundle.classes] == [("diagnosis", ("benign", "malignant"))]
     assert bundle.arguments == '{"betas": [0.9, 0.99], "epochs": 5}'

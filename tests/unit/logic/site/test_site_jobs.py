@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
-from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.state import events as job
 from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS
 from agent.logic.federation.state.tombstone import Tombstone, key_of
 from agent.logic.identity.trust_log_entries import SetGroup
 from agent.logic.identity.trust_log_signing import sign_entry

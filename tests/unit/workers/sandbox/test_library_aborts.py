@@ -12,10 +12,10 @@ from pyarrow import parquet
 
 from agent.cli.doctor.datasets import dataset_finding
 from agent.config.sections.datasets import DatasetPart
+from agent.drivers.training.job_files import parse_job_file
 from agent.drivers.training.processes import Trainers
 from agent.features.privacy.drivers.dataset_sums_process import read_sums
 from agent.features.privacy.logic.data_statistics.worker_messages import SumsRequest
-from agent.logic.federation.job_spec import parse_job_spec
 from agent.logic.training.trainer_messages import AttemptFailed, LocalData
 
 pytestmark = pytest.mark.process
@@ -42,7 +42,7 @@ def test_doctor_names_a_damaged_parquet_file(damaged: Path) -> None:
 
 @pytest.mark.usefixtures("forks")
 async def test_a_trainer_refuses_a_damaged_parquet_file(damaged: Path, tmp_path: Path) -> None:
-    job = parse_job_spec({"name": "a", "dataset": "d", "recipe": "mnist-2nn"}).job(identifier="a", committee=())
+    job = parse_job_file({"name": "a", "dataset": "d", "recipe": "mnist-2nn"}).job(identifier="a", committee=())
     trainers = Trainers(jobs_dir=tmp_path / "jobs")
     try:
         with pytest.raises(AttemptFailed, match=r"(?s)visits\.parquet.*it is damaged") as raised:

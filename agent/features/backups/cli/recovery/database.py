@@ -15,17 +15,16 @@ from agent.drivers.database.store_schema import TABLES
 from agent.drivers.system.clock import wall
 from agent.features.backups.cli.recovery.sources import Source, choose_secret
 from agent.features.backups.daemon.dormant import MEMORY_KEY as BACKUPS_KEY
-from agent.features.privacy.daemon.privacy_ledgers import ACCOUNT_KEY
-from agent.features.privacy.logic.budget.ledger import CORRECTION, RECOVERED
-from agent.features.privacy.logic.rounds.sum_contribution import SUM_KEY
 from agent.foundation.database_write_requests import Put, Write
 from agent.foundation.errors import AtollError
 from agent.logic.federation.standby import RECOVERY_KEY
+from agent.logic.federation.state.sum_memory import SUM_KEY
 from agent.logic.identity.expired_certificate_instructions import may_keep_state
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.logic.site.mesh.state_sync import TRUST_DOUBTED
 from agent.logic.site.upgrade import MEMORY_KEY as UPGRADE_KEY
+from agent.logic.training.ledger_rows import ACCOUNT_KEY, CORRECTION, RECOVERED
 from agent.wire.catalog_documents import Document, ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.messagepack_codec import unpack

@@ -26,19 +26,18 @@ from agent.features.privacy.logic.budget.accountant import (
     noise_for,
     times,
 )
-from agent.features.privacy.logic.budget.plan import Plan, evaluations_of, metrics_cost, rounds_of
+from agent.features.privacy.logic.budget.plan import evaluations_of, metrics_cost, rounds_of
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
+from agent.logic.training.ledger_rows import CORRECTION, RECOVERED
 from agent.logic.training.privacy_floor import PrivacyFloor
-from agent.logic.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed, Plan
 from agent.wire.catalog_documents import Job, Privacy
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost, omitted
 
 STATISTICS, EXACT_STATISTICS = "(statistics)", "(exact statistics)"
 EARLIER, EARLIER_EXACT = "(earlier jobs)", "(earlier jobs without noise)"
-RECOVERED: Final = "(recovered from witnesses)"
-CORRECTION: Final = "(operator's correction)"
 """The names of accounts that belong to no job. They cannot collide with a job's id, which has no brackets."""
 CYCLE: Final = " cycle "
 """Each cycle of a standing job has an account: the job's id, this word, and the cycle's number."""

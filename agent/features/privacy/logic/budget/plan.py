@@ -3,41 +3,15 @@
 The trainer, the gate and the ledger all follow this plan.
 """
 
-from dataclasses import dataclass
 from math import ceil, log
-from typing import Annotated, Final
+from typing import Final
 
-from agent.features.privacy.logic.budget.accountant import (
-    NOTHING,
-    ORDERS,
-    Curve,
-    epsilon_of,
-    gaussian,
-    noise_for,
-    times,
-)
+from agent.features.privacy.logic.budget.accountant import NOTHING, Curve, epsilon_of, gaussian, noise_for, times
+from agent.logic.training.trainer_messages import Plan
 from agent.wire.catalog_documents import Job
-from agent.wire.membership_records import Counter
-from agent.wire.messagepack_codec import AtMost
 
 METRICS_SHARE: Final = 0.1
 """The metrics' share of the privacy cost of a job that trains. It raises the noise of training by some 5 %."""
-
-
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """What one round does at one site."""
-
-    noise: float
-    """The deviation of the noise, divided by the sensitivity."""
-    rate: float
-    """Probability with which a row is in a step's batch."""
-    steps: Counter
-    """The largest number of noisy sums in a round."""
-    deviation: float
-    """The standard deviation of the noise on each value of a sum of clipped parts."""
-    cost: Annotated[Curve, AtMost(len(ORDERS))]
-    """What a round's update costs one record, or one person in a job with ``group_column``."""
 
 
 def rounds_of(job: Job) -> int:

@@ -5,7 +5,6 @@ describe the few rows in which they differ.
 """
 
 import json
-import re
 from collections.abc import Iterator
 from dataclasses import field
 from typing import Annotated, Any, Final
@@ -15,6 +14,7 @@ from agent.foundation.frozen_struct import Struct
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches, keys_of, read_table
 from agent.foundation.valid_name_patterns import JURISDICTION, NAME
 from agent.logic.bundles.column_kinds import TYPES, column_name
+from agent.logic.training.column_lists import ALL, Columns
 from agent.wire.catalog_documents import EPSILON_MAX, SUM_SITES_MAX
 from agent.wire.statistics_messages import (
     COLUMN_CHARS_MAX,
@@ -23,17 +23,12 @@ from agent.wire.statistics_messages import (
     REQUEST_CHARS_MAX,
 )
 
-ALL: Final = "*"
 NOISY_COLUMNS_MAX: Final = 64
 """Noise needs the buckets of each column, and sites count buckets for at most this many columns."""
 RANGE_MAX: Final = 1e18
 """The largest bound of a range; it lies within the buckets."""
 NO_CLASSES: Final = ("", "*")
 """In a job's ``classes`` they stand for missing values and for all others, which are counted anyway."""
-IS_COLUMN_OR_STAR: Final = Matches(
-    re.compile(rf".{{1,{COLUMN_CHARS_MAX}}}"), 'it must be the name of a column, or "*" for all'
-)
-Columns = Annotated[tuple[str, ...], LengthLimit(DESCRIBED_COLUMNS_MAX), Each(IS_COLUMN_OR_STAR)]
 
 
 class StatisticsRequest(Struct):
@@ -68,11 +63,6 @@ class StatisticsRequest(Struct):
             column_name(column): [name for name in dict.fromkeys(names) if name.strip() not in NO_CLASSES]
             for column, names in self.classes.items()
         }
-
-
-def signed_text(request: str) -> bytes:
-    """What is signed; no other signature in Atoll covers text that begins like this."""
-    return f"atoll-statistics-1\n{request}".encode(errors="replace")
 
 
 def parse_request(text: str) -> StatisticsRequest:

@@ -11,12 +11,12 @@ are named, no masked vector is needed any more, and no particular site: any thre
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Literal, Protocol
+from typing import Literal
 
+from agent.features.privacy.logic.rounds.participant_count import ParticipantCount
 from agent.features.privacy.logic.rounds.sum_contribution import SumContribution, terms_of
-from agent.features.privacy.logic.rounds.sum_outcome import CohortRecord, Stall, SumOutcome
 from agent.features.privacy.logic.secure_sums.agreement import signers
 from agent.foundation.backoff import Backoff
 from agent.foundation.errors import Malformed
@@ -24,6 +24,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.sampling import sample_round, sum_order
 from agent.logic.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
+from agent.logic.federation.rounds.sum_interfaces import SumCollector, SumListener
 from agent.logic.federation.rounds.update_weighting import CountedUpdate
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.effect_queue import JobEnv, sources
@@ -42,13 +43,13 @@ from agent.logic.federation.state.events import (
 from agent.logic.federation.state.job_register import Register
 from agent.logic.federation.state.job_register_transitions import (
     LEFT_OUT_MAX,
-    Change,
     JobValue,
     LeftOut,
     OpenSum,
     advance_sum,
     blob_digest,
 )
+from agent.logic.federation.state.sum_results import CohortRecord, Stall, SumOutcome
 from agent.logic.training.update_ranges import parts_of
 from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.data_report import DataCheck
@@ -84,22 +85,6 @@ REPEATED_BY_RECOVERY = (
 )
 
 
-class SumListener(Protocol):
-    """The aggregator, as its sum sees it."""
-
-    def sum_advanced(self, blobs: tuple[Digest, ...], change: Change, now: float) -> None:
-        """Have the committee keep the blobs, then commit the next step."""
-        ...
-
-    def sum_ended(self, outcome: SumOutcome, now: float) -> None:
-        """The sum is opened."""
-        ...
-
-    def sum_stalled(self, stall: Stall, now: float) -> None:
-        """Give the sum up, or let it wait; this is repeated while it lacks sites."""
-        ...
-
-
 @dataclass(slots=True)
 class _Site:
     """One site of the cohort in the present step."""
@@ -125,7 +110,7 @@ class _Site:
         return (self.vector.envelope, *(parts if len(parts) == 1 else ()))
 
 
-class SumCollection:
+class SumCollection(SumCollector):
     """Takes the sums of one epoch through their steps."""
 
     def __init__(
@@ -142,6 +127,7 @@ class SumCollection:
         self._register, self._blob_pins = register, blob_pins
         self._own, self._listener = own, listener
         self._ranges = RangeCoordinator(env, range_worker, blob_pins.borrow, self._ranges_ended)
+        self._participants = ParticipantCount(env, own.gave_up_on, listener.participants_counted)
         self._value: JobValue | None = None
         """None unless a step is under way."""
         self._record: CohortRecord | None = None
@@ -155,6 +141,14 @@ class SumCollection:
         self._adding: tuple[SiteId, ...] = ()
         self._tokens: dict[int, Literal["tally", "masked", "unmask"]] = {}
         self._made: dict[str, Digest] = {}
+
+    def survivors_min(self, sites: Collection[SiteId], round_: int, base: Digest, now: float) -> int | None:
+        """See ``ParticipantCount``."""
+        return self._participants.survivors_min(sites, round_, base, len(sites), now)
+
+    def passed_over(self) -> list[SiteId]:
+        """See ``ParticipantCount``."""
+        return self._participants.passed_over()
 
     # --- the steps -------------------------------------------------------------------------------
     def open(

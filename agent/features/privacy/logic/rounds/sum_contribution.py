@@ -12,11 +12,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from agent.features.privacy.logic.rounds.participant_count import ParticipantCount
-from agent.features.privacy.logic.secure_sums.agreement import OwnVector, SumMember, SumMemory, Terms
+from agent.features.privacy.logic.secure_sums.agreement import SumMember, Terms, is_signed_key
 from agent.foundation.database_write_requests import Put
-from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
 from agent.logic.federation.rounds.sampling import sample_round
+from agent.logic.federation.rounds.sum_interfaces import SiteSums, Then
 from agent.logic.federation.state.effect_queue import JobEnv
 from agent.logic.federation.state.events import (
     FetchBlob,
@@ -31,9 +31,9 @@ from agent.logic.federation.state.events import (
     WorkFailed,
 )
 from agent.logic.federation.state.job_register_transitions import JobValue
+from agent.logic.federation.state.sum_memory import SUM_KEY, OwnVector, StoredSums, SumMemory
 from agent.logic.training.job_terms import sum_terms_digest
 from agent.wire.catalog_documents import Job
-from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import Declined, Reply
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import (
@@ -48,27 +48,9 @@ from agent.wire.secure_sum_messages import (
     SurvivorsSigned,
 )
 
-SUM_KEY = "secure_sum "
-"""Start of the key of the ``meta`` row with a job's ``StoredSums``; the job's id follows."""
 UNWANTED_MAX = 8
 """Tallies that are remembered while their fetch may outlast their round."""
 MOVED_ON = Declined("not the sum that is open, as far as is known here")
-FORGOTTEN_SUMS = (
-    "the site was restored, copied or set up anew since the job was submitted, and could join a secure sum twice;"
-    " submit the job again"
-)
-
-Then = Callable[[Reply, float], None]
-
-
-class StoredSums(Struct):
-    """What this site's database holds of a job's sums."""
-
-    memory: SumMemory
-    boot_epoch: Counter
-    """Of the process that wrote it."""
-    was_barred: bool = False
-    """That process knew already that the site had been restored or copied."""
 
 
 def terms_of(job: Job) -> Terms:
@@ -102,8 +84,8 @@ class _Work:
             then(reply, now)
 
 
-class SumContribution:
-    """The sums of one job at one site; in a job without them it does nothing."""
+class SumContribution(SiteSums):
+    """The sums of one job at one site."""
 
     def __init__(
         self,
@@ -124,7 +106,8 @@ class SumContribution:
         self._job, self._me, self._outbox, self._context = env
         self._boot_epoch, self._sources, self._look = boot_epoch, sources, look
         self._saved = SumMemory()
-        self._member = SumMember(env.me, env.context, terms_of(env.job), self._saved)
+        self._terms = terms_of(env.job)
+        self._member = SumMember(env.me, env.context, self._terms, self._saved)
         self._value: JobValue | None = None
         self._is_over = self._is_barred = False
         self._masking, self._opening = _Work(), _Work()
@@ -155,6 +138,20 @@ class SumContribution:
             self._saved = self._member.memory
             row = pack(StoredSums(self._saved, self._boot_epoch, self._is_barred))
             self._outbox.emit(Persist((Put("meta", {"key": SUM_KEY + self._job.id, "value": row}),)))
+
+    # --- the keys of other sites -----------------------------------------------------------------
+    @property
+    def cohort_min(self) -> int:
+        """See ``SiteSums``."""
+        return self._terms.cohort_min
+
+    def is_signed(self, round_: int, base: Digest, key: SumKey) -> bool:
+        """See ``SiteSums``."""
+        return is_signed_key(self._context, self._job.id, round_, base, key)
+
+    def has_same_terms(self, key: SumKey) -> bool:
+        """See ``SiteSums``."""
+        return self._terms.are_those_of(key)
 
     # --- the vector ------------------------------------------------------------------------------
     @property

@@ -17,27 +17,18 @@ The caller makes ``SumMember.memory`` durable whenever it has changed, before an
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from hashlib import sha256
-from typing import Annotated
 
 from agent.features.privacy.logic.secure_sums.figures import RoundKey
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.signer_interface import Signer
-from agent.wire.catalog_documents import BlobDigest
-from agent.wire.membership_records import Counter
+from agent.logic.federation.state.sum_memory import BASES_MAX, OTHER_TERMS, OwnVector, Pledge, SumMemory, UsedBase
 from agent.wire.mesh_calls import Declined
-from agent.wire.messagepack_codec import AtMost, omitted, pack, unpack
-from agent.wire.secure_sum_messages import KEY_BYTES_MAX, SumCohort, SumKey, SumRefused, Survivors, SurvivorsSigned
+from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.secure_sum_messages import SumCohort, SumKey, SumRefused, Survivors, SurvivorsSigned
 
 Objection = Declined | SumRefused
-Key = Annotated[bytes, AtMost(KEY_BYTES_MAX)]
-ShortHash = Annotated[bytes, AtMost(16)]
 
-BASES_MAX = 256
-"""The number of sums whose parameters a site remembers. A recovery goes back only a few rounds, because older
-parameters are deleted.
-"""
-OTHER_TERMS = "the job was signed twice, and the sites run it with different job specs; submit it again"
 REPEATED = "it was in a sum of the same parameters, from which a second one could be subtracted"
 
 
@@ -69,52 +60,6 @@ class Terms:
         """The cohort of the sites with these keys."""
         ordered = tuple(sorted(keys, key=lambda key: key.site))
         return SumCohort(self.name, round_, base, self.colluders, self.sites_min, ordered)
-
-
-@dataclass(frozen=True, slots=True)
-class OwnVector:
-    """A vector that this site keeps for a sum."""
-
-    round: Counter
-    base: BlobDigest
-    key: Key
-    weight: Counter
-
-
-@dataclass(frozen=True, slots=True)
-class Pledge:
-    """The last cohort that this site has joined."""
-
-    round: Counter
-    cohort: Annotated[bytes, AtMost(32)]
-    """The cohort's hash; empty once this site has left the cohort."""
-    key: Key
-    survivors: Survivors = ()
-    """The set of survivors that this site has signed."""
-    may_mask: bool = False
-    """Whether this site has checked the signatures of all keys."""
-    survivors_min: Counter = omitted(0)
-    """The fewest survivors that this site accepts, if that is more than the cohort requires."""
-
-
-@dataclass(frozen=True, slots=True)
-class UsedBase:
-    """Parameters for which this site has joined a cohort."""
-
-    base: ShortHash
-    recoveries: Counter
-    """How often the job's register had been recovered when this site joined."""
-    survivors: ShortHash = b""
-    """The hash of the set of survivors that this site has signed; empty if it has signed none."""
-
-
-@dataclass(frozen=True, slots=True)
-class SumMemory:
-    """What a site must not forget."""
-
-    vector: OwnVector | None = None
-    pledge: Pledge | None = None
-    used: Annotated[tuple[UsedBase, ...], AtMost(BASES_MAX)] = omitted(())
 
 
 @dataclass(frozen=True, slots=True)

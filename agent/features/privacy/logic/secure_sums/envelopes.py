@@ -9,8 +9,8 @@ from typing import Annotated, Final
 from agent.features.privacy.logic.secure_sums.cohort import SITES_MAX, Cohort
 from agent.features.privacy.logic.secure_sums.masks import added
 from agent.features.privacy.logic.secure_sums.shamir import SHARE_BYTES, combine, factors_of
-from agent.features.privacy.logic.secure_sums.worker_messages import Mask
 from agent.foundation.errors import Malformed
+from agent.logic.training.masking_messages import Mask
 from agent.wire.messagepack_codec import AtMost, Range
 
 CHECK_BYTES: Final = 16

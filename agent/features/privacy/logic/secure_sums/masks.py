@@ -9,7 +9,7 @@ from enum import IntEnum
 
 from cryptography.hazmat.primitives.ciphers import Cipher, CipherContext, algorithms, modes
 
-from agent.features.privacy.logic.secure_sums.worker_messages import Mask
+from agent.logic.training.masking_messages import Mask
 
 
 class Stream(IntEnum):

@@ -13,8 +13,8 @@ from agent.features.privacy.logic.secure_sums.cohort import Cohort
 from agent.features.privacy.logic.secure_sums.envelopes import SealedShares, SitesAtFault, check_of, seeds_to_open
 from agent.features.privacy.logic.secure_sums.masks import Stream, key_stream
 from agent.features.privacy.logic.secure_sums.shamir import SEED_BYTES, SHARE_BYTES, split
-from agent.features.privacy.logic.secure_sums.worker_messages import Mask
 from agent.foundation.errors import Malformed
+from agent.logic.training.masking_messages import Mask
 
 SECRET_BYTES: Final = 32
 _NONCE: Final = bytes(12)

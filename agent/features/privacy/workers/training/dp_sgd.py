@@ -17,12 +17,11 @@ from typing import NoReturn
 import torch
 from torch import Tensor, nn
 
-from agent.features.privacy.logic.budget.plan import Plan
 from agent.features.privacy.workers.system_noise import add_noise, poisson_sample
 from agent.features.privacy.workers.training.clipped_gradients import ClippedGradients
 from agent.features.privacy.workers.training.row_samples import Pair, RowSamples
 from agent.logic.training.code_report_filter import NO_ROWS, NOT_WEIGHTS, STEPS_SPENT
-from agent.logic.training.trainer_messages import AttemptFailed
+from agent.logic.training.trainer_messages import AttemptFailed, Plan
 from agent.wire.catalog_documents import Job
 from agent.workers.data.persons import rows_by_person
 from agent.workers.training.default_loop import device_of, logits_and_classes, scaled

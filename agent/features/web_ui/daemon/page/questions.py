@@ -17,7 +17,6 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.site_questions import SiteQuestionOperations, stream_answers
-from agent.features.privacy.logic.data_statistics.request import signed_text
 from agent.features.web_ui.daemon.page.document_signing import own_key
 from agent.features.web_ui.logic.answers import RequestSignature
 from agent.foundation.errors import UsageError
@@ -25,6 +24,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.identity.admin_challenges import sign_question
 from agent.logic.identity.certificates import key_id
 from agent.wire.questions import CHALLENGE
+from agent.wire.statistics_messages import signed_text
 
 
 def routes(operations: SiteQuestionOperations, admin_key: Path) -> list[web.RouteDef]:

@@ -10,9 +10,9 @@ from agent.cli.jobs.base_model_checks import prepared_base
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.detector_jobs import lost_classes
 from agent.cli.jobs.replaced_version import ReplacedVersion
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import NEEDS_DETECTOR, SourceFile, keyword_arguments, parse_bundle, words
-from agent.logic.federation.job_spec import parse_job_spec
 from agent.logic.federation.job_spec_detector_keys import METRICS
 from agent.logic.serving.model_signature import signature_of_metadata
 
@@ -20,7 +20,7 @@ JOB = {"name": "door", "dataset": "door", "recipe": "detector", "base": "model",
 
 
 def bundle(**keys):
-    return make_bundle(parse_job_spec(JOB | keys), Path("job.toml"))
+    return make_bundle(parse_job_file(JOB | keys), Path("job.toml"))
 
 
 def test_the_bundle_has_the_jobs_settings_and_a_need_that_older_sites_lack():
@@ -45,13 +45,13 @@ def test_the_bundle_has_the_jobs_settings_and_a_need_that_older_sites_lack():
 )
 def test_keys_that_the_recipe_cannot_follow_are_refused(keys, told):
     with pytest.raises(UsageError, match=told):
-        parse_job_spec(JOB | keys)
+        parse_job_file(JOB | keys)
 
 
 @pytest.mark.parametrize(("base", "told"), [("absent", "there is no directory"), (".", "ForObjectDetection")])
 def test_a_base_that_is_no_detector_is_refused(tmp_path, base, told):
     (tmp_path / "config.json").write_text('{"architectures": ["ViTForImageClassification"]}')
-    spec = parse_job_spec(JOB | {"base": base})
+    spec = parse_job_file(JOB | {"base": base})
     with pytest.raises(UsageError, match=told), prepared_base(spec, tmp_path / "job.toml", bundle()):
         pass
 

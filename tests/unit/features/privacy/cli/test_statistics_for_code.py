@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from agent.cli.jobs.code_bundling import make_bundle
+from agent.drivers.training.job_files import parse_job_file
 from agent.features.privacy.cli import statistics_for_code
 from agent.foundation.errors import UsageError
-from agent.logic.federation.job_spec import parse_job_spec
 
 
 @pytest.fixture(autouse=True)
@@ -22,7 +22,7 @@ def growing_data(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 def files(folder: Path, **keys: object) -> dict[str, bytes]:
-    spec = parse_job_spec({"name": "a", "code": "main.py", "dataset": "d", "statistics": ["Age"], **keys})
+    spec = parse_job_file({"name": "a", "code": "main.py", "dataset": "d", "statistics": ["Age"], **keys})
     (job_file := folder / "job.toml").touch()
     bundle = make_bundle(spec, job_file)
     caller = SimpleNamespace(client=SimpleNamespace(get=lambda _: {"cluster": "c"}))

@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 
 from agent.config.sections.datasets import DatasetPart
+from agent.daemon.core.ledger_interface import Pay
 from agent.daemon.core.startup_state_loading import mark_restored, raise_boot_epoch
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.processes import TrainingResult
-from agent.features.privacy.daemon.privacy_ledgers import ACCOUNT_KEY, Pay, PrivacyLedgers
+from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.features.privacy.logic.budget import ledger as ledger_module
 from agent.features.privacy.logic.budget.accountant import epsilon_of
 from agent.features.privacy.logic.budget.ledger import EARLIER, OverBudget
@@ -20,6 +21,7 @@ from agent.features.privacy.logic.budget.plan import plan_for
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import UsageError
 from agent.logic.federation.state.region import regional
+from agent.logic.training.ledger_rows import ACCOUNT_KEY
 from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
 from agent.wire.catalog_documents import Job, Privacy, Region

@@ -23,5 +23,5 @@ def test_the_first_training_on_a_budget_waits_for_a_fixed_time(monkeypatch, budg
     core.effect_runner.ledgers.ledger().accounts = accounts
     core.driver.spawn.side_effect = lambda trial: trial.close()
     monkeypatch.setattr(row_trials, "monotonic_s", lambda: 100.0)
-    assert row_trials.RowTrials(core, None)._note_training(job) == wait_s
+    assert row_trials.RowTrials(core, None, core.effect_runner.ledgers)._note_training(job) == wait_s
     core.driver.spawn.assert_called_once()

@@ -17,7 +17,6 @@ from agent.drivers.system.clock import wall_s
 from agent.features.privacy.daemon import statistics_contribution
 from agent.features.privacy.daemon.statistics_contribution import REQUESTS_AT_ONCE_MAX, StatisticsContribution
 from agent.features.privacy.logic.data_statistics.masked_sums import CohortTotal
-from agent.features.privacy.logic.data_statistics.request import signed_text
 from agent.features.privacy.logic.data_statistics.worker_messages import SumsFailed
 from agent.foundation.errors import StoreFault
 from agent.logic.identity.certificates import key_id
@@ -26,7 +25,14 @@ from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import Declined
 from agent.wire.residency_matching import Group
-from agent.wire.statistics_messages import DataSums, MaskedSums, NoSumsYet, StatisticsOffer, StatisticsWanted
+from agent.wire.statistics_messages import (
+    DataSums,
+    MaskedSums,
+    NoSumsYet,
+    StatisticsOffer,
+    StatisticsWanted,
+    signed_text,
+)
 from tests.unit.daemon.played_ledgers import played_ledgers
 from tests.unit.features.privacy.logic.data_statistics.played_signer import PlayedSigner
 
@@ -57,7 +63,7 @@ class PlayedSite:
         bound = DatasetPart(Path("/d"), residency=("EU",), statistics=("*",))
         settings = SimpleNamespace(datasets={"d": bound}, training=TrainingPart())
         driver = SimpleNamespace(site=site, spawn=asyncio.create_task)
-        self.contribution = StatisticsContribution(settings, driver, self, played_ledgers(settings.datasets))
+        self.contribution = StatisticsContribution(settings, driver, self, played_ledgers(settings.datasets), wall_s())
         self.datasets = settings.datasets
         self.answer = self.contribution.answer
 

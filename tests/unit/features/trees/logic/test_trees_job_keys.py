@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.drivers.training.job_files import parse_job_file
 from agent.features.trees.logic.permission import TreesPermission, trees_refusal
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId
@@ -19,7 +19,7 @@ CLASSES = {"risk": ["low", "high"], "WARD": ["a", "b"], "unused": ["c"]}
 
 def job(table: dict = {}, **keys: object) -> Job:  # noqa: B006 - never changed
     raw = {"name": "a", "dataset": "d", "recipe": "trees", "classes": CLASSES, "trees": TABLE | table, **keys}
-    spec = parse_job_spec({key: value for key, value in raw.items() if value is not None}, recipes=load_recipe_keys())
+    spec = parse_job_file({key: value for key, value in raw.items() if value is not None})
     return spec.job(identifier=JobId("a-00000001"), committee=())
 
 

@@ -9,9 +9,8 @@ from typing import Any
 
 import numpy as np
 
-from agent.drivers.system.training_extensions import load_recipe_keys
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.ids import JobId
-from agent.logic.federation.job_spec import parse_job_spec
 from agent.logic.training.trainer_messages import (
     BeginMean,
     ExportRequest,
@@ -31,7 +30,7 @@ from agent.workers.training.trainer import Trainer
 def job_of(target: str, features: Sequence[str], trees: Mapping[str, Any] = {}, **keys: Any) -> Job:
     table = {"target": target, "features": [*features], **trees}
     raw = {"name": "trees", "dataset": "table", "recipe": "trees", "trees": table, **keys}
-    return parse_job_spec(raw, recipes=load_recipe_keys()).job(identifier=JobId("trees-00000001"), committee=())
+    return parse_job_file(raw).job(identifier=JobId("trees-00000001"), committee=())
 
 
 def write_table(path: Path, columns: Mapping[str, Any], rows: Any = slice(None)) -> Path:

@@ -3,6 +3,7 @@ from math import inf
 from random import Random
 from typing import Any
 
+from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.features.privacy.logic.rounds.sum_contribution import SumContribution
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -79,6 +80,7 @@ class Bench:
             range_worker,
             evaluator,
             SumContribution(env, 1, tuple, lambda _now: None, lambda: None),
+            PrivacyProtections(),
         )
         self.aggregation = Aggregator(env, parts, self.value, lambda v, _: self.adopted.append(v))
         self.aggregation.begin(self.value, 0.0)

@@ -1,11 +1,11 @@
 """Jobs that end because sites have given up."""
 
-from agent.features.privacy.logic.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.federation.rounds.job_failure_conditions import AWAY_S, FINAL_S, GIVEN_UP_S, StalledRound
 from agent.logic.federation.rounds.participant import ATTEMPTS_MAX
 from agent.logic.federation.rounds.update_collection import CohortMember
 from agent.logic.federation.state.events import AttemptEnded
+from agent.logic.federation.state.sum_memory import FORGOTTEN_SUMS
 from tests.unit.logic.federation.federated_site import ANNA, BERT, CARL, ME
 from tests.unit.logic.federation.test_job_state_machine import alone
 

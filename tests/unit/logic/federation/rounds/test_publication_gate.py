@@ -7,6 +7,7 @@ import pytest
 
 from agent.features.privacy.logic.budget.noisy_counts import noisy_evaluation
 from agent.features.privacy.logic.budget.plan import metrics_noise
+from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.logic.federation.rounds.publication_gate import (
     Measurement,
     check_start,
@@ -69,28 +70,28 @@ def of(holdout=500, **metrics):
     ],
 )
 def test_only_a_clear_loss_fails(job, start, result, wanted):
-    assert compare(job, start, result).result == wanted
+    assert compare(job, start, result, PrivacyProtections().metrics_noise(job)).result == wanted
 
 
 @pytest.mark.parametrize(("accuracy", "wanted"), [(0.9, "passed"), (0.8, "failed")])
 def test_a_site_that_joins_late_with_hard_rows_does_not_count(accuracy, wanted):
     start = Measurement(of(accuracy=0.9), {b"a": of(accuracy=0.9)})
     result = Measurement(of(1000, accuracy=0.6), {b"a": of(accuracy=accuracy), b"b": of(accuracy=0.3)})
-    assert check_start(JOB, start, result, ()).result == wanted
+    assert check_start(JOB, start, result, (), 0.0).result == wanted
 
 
 @pytest.mark.parametrize(("accuracy", "wanted"), [(0.83, "not_measured"), (0.5, "failed")])
 def test_sums_over_other_sites_never_pass(accuracy, wanted):
     result = Measurement(of(900, accuracy=accuracy))
-    assert check_start(JOB, Measurement(of(accuracy=0.9)), result, ()).result == wanted
+    assert check_start(JOB, Measurement(of(accuracy=0.9)), result, (), 0.0).result == wanted
 
 
 def test_the_earlier_jobs_metrics_count_only_for_an_altered_start():
     measured = Measurement(of(accuracy=0.6)), Measurement(of(accuracy=0.7))
     altered = replace(JOB, is_start_altered=True)
-    assert check_start(JOB, *measured, of(accuracy=0.9)).result == "passed"
-    assert check_start(altered, *measured, of(accuracy=0.9)).result == "failed"
-    assert check_start(altered, *measured, ()).result == "not_measured"
+    assert check_start(JOB, *measured, of(accuracy=0.9), 0.0).result == "passed"
+    assert check_start(altered, *measured, of(accuracy=0.9), 0.0).result == "failed"
+    assert check_start(altered, *measured, (), 0.0).result == "not_measured"
 
 
 def test_the_author_can_publish_a_worse_model_and_older_sites_agree_on_the_terms():
@@ -114,7 +115,7 @@ def test_the_author_can_publish_a_worse_model_and_older_sites_agree_on_the_terms
     ],
 )
 def test_a_model_counts_as_constant_only_if_its_metrics_allow_that(job, reaction, result, wanted):
-    assert ignores_input(job, reaction, result) == wanted
+    assert ignores_input(job, reaction, result, PrivacyProtections().metrics_noise(job)) == wanted
 
 
 def test_the_author_can_publish_a_constant_model():
@@ -126,7 +127,7 @@ def test_the_author_can_publish_a_constant_model():
 def test_a_cycle_starts_from_the_published_round_if_the_last_one_is_clearly_worse(accuracy, wanted):
     best = evaluation(1, b"best", of(accuracy=0.9))
     value = replace(unbegun(JOB, b"me"), best=best, final=evaluation(3, b"last", of(accuracy=accuracy)))
-    assert find_restart(replace(JOB, patience=1), value) == wanted
+    assert find_restart(replace(JOB, patience=1), value, 0.0) == wanted
 
 
 def count_holds(held_out, working):
@@ -141,7 +142,7 @@ def count_holds(held_out, working):
             combine_metrics([(9 * held_out, dict(reply.metrics), False)], metrics_from(reply.counts))
             for reply in replies
         ]
-        holds += is_only_noise(PRIVATE, Measurement(last.metrics, {b"a": replies[-1].metrics}), rounds)
+        holds += is_only_noise(PRIVATE, Measurement(last.metrics, {b"a": replies[-1].metrics}), rounds, noise)
     return holds
 
 
@@ -172,6 +173,9 @@ def test_noise_hides_few_constant_models_and_spoils_no_good_one():
     holds = {True: 0, False: 0}
     for is_constant in [True, False] * 200:
         start = evaluate_noisily(rng, is_constant=False)
-        holds[is_constant] += compare(PRIVATE, start, evaluate_noisily(rng, is_constant=is_constant)).result == "failed"
+        holds[is_constant] += (
+            compare(PRIVATE, start, evaluate_noisily(rng, is_constant=is_constant), metrics_noise(PRIVATE)).result
+            == "failed"
+        )
     assert holds[True] >= 100
     assert holds[False] == 0

@@ -20,11 +20,10 @@ from agent.features.backups.cli.recovery.workspace import Workspace
 from agent.features.erasure.settings import ErasurePart
 from agent.features.learning.drivers.erasure_journal import Entry, Journal, hash_person, write_journal
 from agent.features.learning.drivers.sample_store import WAITING, Sample, SampleStore
-from agent.features.privacy.daemon.privacy_ledgers import ACCOUNT_KEY
-from agent.features.privacy.logic.budget.ledger import RECOVERED
 from agent.foundation.database_write_requests import Put
 from agent.logic.identity.certificates import issue_site
 from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
+from agent.logic.training.ledger_rows import ACCOUNT_KEY, RECOVERED
 
 CODE = "ab" * 32
 

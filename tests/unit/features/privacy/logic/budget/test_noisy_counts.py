@@ -14,11 +14,12 @@ from sklearn import metrics
 from agent.features.privacy.logic.budget.accountant import noise_for
 from agent.features.privacy.logic.budget.noisy_counts import has_counts, noisy_cells, noisy_evaluation, noisy_sums
 from agent.features.privacy.logic.data_statistics.disclosure import describe
-from agent.features.privacy.logic.data_statistics.request import ALL, StatisticsRequest, parse_request
+from agent.features.privacy.logic.data_statistics.request import StatisticsRequest, parse_request
 from agent.features.privacy.logic.data_statistics.sums import Totals
 from agent.features.privacy.workers.dataset_sums import sums_of
 from agent.foundation.errors import Refused, UsageError
 from agent.logic.training.built_in_metrics import CountsPool, metrics_from
+from agent.logic.training.column_lists import ALL
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.statistics_messages import DataSums

@@ -5,11 +5,13 @@ from random import Random
 
 import pytest
 
-from agent.features.privacy.logic.rounds.sum_contribution import StoredSums, terms_of
-from agent.features.privacy.logic.secure_sums.agreement import OTHER_TERMS, OwnVector, SumMember, SumMemory
+from agent.features.privacy.logic.protections import PrivacyProtections
+from agent.features.privacy.logic.rounds.sum_contribution import terms_of
+from agent.features.privacy.logic.secure_sums.agreement import SumMember
 from agent.features.privacy.logic.secure_sums.figures import RoundKey
 from agent.foundation.ids import BOOT_EPOCH_JUMP, SiteId
 from agent.logic.federation.job_state_machine import JobMachine, Restored
+from agent.logic.federation.rounds.job_protections import SumLinks
 from agent.logic.federation.rounds.update_collection import Cohort
 from agent.logic.federation.state.blob_pins import BlobPins
 from agent.logic.federation.state.effect_queue import JobEnv
@@ -27,6 +29,7 @@ from agent.logic.federation.state.events import (
     WorkFailed,
 )
 from agent.logic.federation.state.job_register_transitions import JobValue, blob_digest
+from agent.logic.federation.state.sum_memory import OTHER_TERMS, OwnVector, StoredSums, SumMemory
 from agent.logic.training.job_terms import terms_digest
 from agent.wire.catalog_documents import Privacy, Region
 from agent.wire.mesh_calls import Call, Declined, MetricCounts, Notice, NoticeReply, Offer
@@ -125,7 +128,9 @@ def restarted(bench: Bench, boot_epoch: int) -> Bench:
     after = Bench(SECURE, ANNA, BERT)
     after.around.held.add(BASE)
     restored = Restored(value(), barred_because="it was restored", sums=stored)
-    after.machine = JobMachine(SECURE, ME, boot_epoch, new_outbox(), after.around, Random(1), 0.0, restored)
+    after.machine = JobMachine(
+        SECURE, ME, boot_epoch, new_outbox(), after.around, Random(1), 0.0, restored, protections=PrivacyProtections()
+    )
     return after
 
 
@@ -174,14 +179,14 @@ WITH_REGIONS = replace(SECURE, regions=(Region("north", (BERT,)),))
 )
 def test_an_aggregator_takes_only_keys_that_every_site_will_accept(the_job, offer, outcome) -> None:
     env = JobEnv(the_job, ME, new_outbox(), Around(ANNA, BERT))
-    cohort = Cohort(env, BlobPins(env, lambda: None), lambda _: None)
+    cohort = collect_keys(env)
     cohort.open(0.0, 1)
     assert cohort.collect(ANNA, offer, value(aggregator=ME), 0.0, is_open=True).outcome == outcome
 
 
 def test_an_aggregator_leaves_out_a_site_that_runs_the_job_on_other_terms() -> None:
     env, signer = JobEnv(SECURE, ME, new_outbox(), Around(ANNA, BERT)), Around()
-    cohort = Cohort(env, BlobPins(env, lambda: None), lambda _: None)
+    cohort = collect_keys(env)
     cohort.open(0.0, 1)
     for signer.me, its in ((ANNA, SECURE), (BERT, replace(SECURE, batch=SECURE.batch + 1))):
         vector = OwnVector(1, BASE, pack(RoundKey(bytes(32), terms=terms_digest(its))), 7)
@@ -195,3 +200,8 @@ def test_an_aggregator_leaves_out_a_site_that_runs_the_job_on_other_terms() -> N
 def test_a_site_that_knows_no_contracts_is_in_the_same_sum() -> None:
     of_older_site = SumKey(ANNA, pack(RoundKey(bytes(32), terms=terms_digest(SECURE))), 7, b"")
     assert terms_of(replace(SECURE, contract="{}")).are_those_of(of_older_site)
+
+
+def collect_keys(env: JobEnv) -> Cohort:
+    sums = PrivacyProtections().make_sums(env, SumLinks(1, tuple, lambda _now: None, lambda: None))
+    return Cohort(env, BlobPins(env, lambda: None), lambda _: None, sums)

@@ -5,18 +5,12 @@ from hashlib import sha512
 
 import pytest
 
-from agent.features.privacy.logic.secure_sums.agreement import (
-    OTHER_TERMS,
-    REPEATED,
-    OwnVector,
-    SumMember,
-    SumMemory,
-    Terms,
-)
+from agent.features.privacy.logic.secure_sums.agreement import REPEATED, SumMember, Terms
 from agent.features.privacy.logic.secure_sums.cohort import threshold_of
 from agent.features.privacy.logic.secure_sums.figures import RoundKey
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
+from agent.logic.federation.state.sum_memory import OTHER_TERMS, OwnVector, SumMemory
 from agent.wire.mesh_calls import Declined
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.secure_sum_messages import SumCohort, SumRefused, SurvivorsSigned

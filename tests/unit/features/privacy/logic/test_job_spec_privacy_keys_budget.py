@@ -6,7 +6,7 @@ import pytest
 
 from agent.features.privacy.logic.budget.accountant import least_epsilon
 from agent.features.privacy.logic.budget.plan import plan_for
-from agent.features.privacy.logic.job_keys import problems_of_privacy
+from agent.features.privacy.logic.job_keys import CheckedPrivacyKeys
 from agent.wire.catalog_documents import Privacy
 from tests.unit.daemon.sites_for_outside import JOB
 
@@ -23,7 +23,7 @@ from tests.unit.daemon.sites_for_outside import JOB
     ],
 )
 def test_the_reason_is_told(keys: dict, privacy: dict, told: str) -> None:
-    found = problems_of_privacy({**keys, "privacy": {"epsilon": 3.0, **privacy}})
+    found = CheckedPrivacyKeys().find_problems({**keys, "privacy": {"epsilon": 3.0, **privacy}})
     assert any(told in problem.told for problem in found)
 
 

@@ -5,10 +5,10 @@ from typing import Any
 import msgpack
 import pytest
 
+from agent.drivers.training.job_files import parse_job_file
 from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import JobId
 from agent.logic.catalog.toml_format import write
-from agent.logic.federation.job_spec import parse_job_spec
 from agent.wire.catalog_documents import Job, Privacy, UnknownDocument
 from agent.wire.documents.kinds import BODIES
 from agent.wire.messagepack_codec import Tagged, pack
@@ -17,7 +17,7 @@ SECURE = {"privacy": {"secure_sum": True}}
 
 
 def job_of(**keys: Any) -> Job:
-    spec = parse_job_spec({"name": "j", "dataset": "d", "recipe": "mnist-2nn", **keys})
+    spec = parse_job_file({"name": "j", "dataset": "d", "recipe": "mnist-2nn", **keys})
     made = spec.job(identifier=JobId("j-1"), committee=())
     assert spec.is_protected == made.is_protected
     return made
@@ -57,8 +57,8 @@ def test_the_file_of_a_job_with_regions_evaluates_in_a_sum_that_is_no_smaller(
     keys: dict[str, Any], sites_min: int
 ) -> None:
     trained = {"name": "j", "dataset": "d", "recipe": "mnist-2nn", "regions": ["*"], **SECURE, **keys}
-    parse_job_spec(trained)
-    spec = parse_job_spec({**trained, "evaluate_only": True, "start": "j-00000001"})
+    parse_job_file(trained)
+    spec = parse_job_file({**trained, "evaluate_only": True, "start": "j-00000001"})
     assert (spec.sites_min, spec.regions, spec.staleness_max) == (sites_min, (), 0)
 
 
