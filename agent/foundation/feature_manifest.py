@@ -150,6 +150,7 @@ class OnDemand(NamedTuple):
 Stage: TypeAlias = Literal["training", "early", "main", "late"]
 """When the starting site wires a feature:
 
+- ``training``: directly after the core's jobs, for what guards them;
 - ``early``: before moves and backups, for what keeps data that those must know of;
 - ``main``: before the site starts its timers and child processes, and before it looks for other sites;
 - ``late``: after that, before the admin socket opens, for what shows other features to the operator.

@@ -193,7 +193,7 @@ def read_ledger_rows(site):
 def test_a_site_without_privacy_runs_no_protected_job_and_keeps_its_ledger():
     with scratch() as folder:
         hub, shop = found(folder, "hub"), ReducedSite(folder, "shop")
-        whole, reduced = shop.program, copy_without(folder / "program", with_dependents("privacy"))
+        shop.program = whole = (sys.executable, "-m", "agent")
         digits(samples=200)(hub)
         data = write_digits(shop.folder / "data", part=1, samples=200)
         shop.configure(f'[datasets.digits]\npath = "{data}"\n[datasets.digits.privacy]\nepsilon_total = 10.0')
@@ -205,7 +205,7 @@ def test_a_site_without_privacy_runs_no_protected_job_and_keeps_its_ledger():
             ledger = read_ledger_rows(shop)
             assert ledger
 
-            shop.program = reduced
+            shop.program = copy_without(folder / "program", with_dependents("privacy"))
             shop.start().wait_ready()
             wait_for(lambda: "shop" in hub.alive() and "hub" in shop.alive(), what="they meet", of=[hub, shop])
             file = folder / "job.toml"
@@ -213,7 +213,8 @@ def test_a_site_without_privacy_runs_no_protected_job_and_keeps_its_ledger():
                 file.write_text(f"{PRIVATE_JOB}{key}")
                 assert NO_PRIVACY_FEATURE in shop.cli("job", "submit", str(file), ok=False).stderr
             # The whole program's command, at the site that lacks the feature.
-            assert NO_PRIVACY_FEATURE in Daemon.cli(shop, "job", "submit", str(file), ok=False).stderr
+            submit = ("job", "submit", str(file), "--admin-key", str(hub.identity_dir / "admin.key"))
+            assert NO_PRIVACY_FEATURE in Daemon.cli(shop, *submit, ok=False).stderr
 
             file.write_text(f"sites_min = 1\n{PRIVATE_JOB}epsilon = 3.0")
             job = hub.json("job", "submit", str(file))["id"]
@@ -221,7 +222,7 @@ def test_a_site_without_privacy_runs_no_protected_job_and_keeps_its_ledger():
             for site in (hub, shop):
                 shown = site.json("job", "show", job)
                 assert [[part["name"] for part in done["counted"]] for done in shown["rounds_done"]] == [["hub"]]
-            assert "digits" in shop.cli("job", "show", job).stdout
+            assert f"{job}: finished" in shop.cli("job", "show", job).stdout
             assert "left this site" in shop.cli("audit", "report").stdout
             assert "Traceback" not in shop.log()
             shop.stop()

@@ -19,6 +19,7 @@ from agent.daemon.core.sealed_notes import SealedNotes
 from agent.daemon.core.startup_state_loading import mark_restored
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.core.witness_choice import WitnessSet
+from agent.daemon.jobs.unread_totals import keep_unread_totals
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.witnesses.note_keeping import NoteKeeping
 from agent.drivers.database.store import Store
@@ -29,6 +30,7 @@ from agent.features.privacy.logic.budget.ledger import NotWitnessed, OverBudget
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Unreachable
 from agent.foundation.ids import short
+from agent.logic.training.ledger_rows import NOTE_PART
 from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.capability_levels import OWN_LEVEL, Capability
 from agent.wire.mesh_calls import CALLS, REPLIES
@@ -66,6 +68,7 @@ class Machine:
         self.changed_at = 0.0
         self.is_reachable = True
         self.has_schedule = False
+        self.has_privacy = True
         self.datasets = {**DATASETS}
         self.calls = 0
         self.submitted_s = {}
@@ -89,7 +92,12 @@ class Machine:
         await self.ledgers.load()
         self.public = BudgetWitnesses(self, store, self.ledgers, self)
         await self.public.load()
-        await budget_note.BudgetNote(self, store, self.ledgers, self.public, notes, lambda: self.has_schedule).attach()
+        if self.has_privacy:
+            await budget_note.BudgetNote(
+                self, store, self.ledgers, self.public, notes, lambda: self.has_schedule
+            ).attach()
+        else:
+            notes.add(keep_unread_totals(store))
         self.record.boot_epoch += 1
         self.state = "alive"
         self.task = asyncio.create_task(notes.run())
@@ -400,7 +408,7 @@ async def test_a_site_that_is_cut_off_spends_only_after_a_witness_knows_that_its
     with pytest.raises(NotWitnessed):
         await attempt(shop.ledgers, job("second"))
     shop.is_reachable = True
-    assert await shop.notes.make_findable(budget_note.PART, 20)
+    assert await shop.notes.make_findable(NOTE_PART, 20)
     shop.is_reachable = False
     await attempt(shop.ledgers, job("second"))
 
@@ -439,3 +447,19 @@ async def test_a_site_that_no_relay_may_connect_is_no_witness(fleet):
     shop.cut_off.add(abroad.me)
     await shop.lose_a_revocation()
     assert shop.notes.witnesses().keys() == shop.members().keys() - {abroad.me}
+
+
+async def test_a_site_that_is_restored_without_privacy_loses_no_charge(fleet):
+    shop = fleet.shops[0]
+    shop.has_schedule = True
+    backup = await shop.back_up()
+    spent = await shop.spend("a")
+    shop.has_privacy = False
+    await shop.restore(backup)
+    await shop.notes.wait_until_merged()
+    await shop.settle()  # no witness has the totals any more
+    await shop.stop()
+    shop.has_privacy = True
+    await shop.start()
+    assert shop.spent == pytest.approx(spent)
+    assert shop.ledgers.unconfirmed() == ["d"]

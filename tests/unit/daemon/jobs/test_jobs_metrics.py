@@ -30,7 +30,9 @@ def machine(best: str, *entries: Contribution, **value: Any) -> Any:
     job = Job(JOB, "code", "visits", (ROME,), 3, 1, 32, 0.1, 1, 1, 60.0, "", (), best=best)
     register = JobValue(JOB, 1, ROME, 1, PARAMETERS, None, "running", None, 0, "", (), **value)
     rounds = {1: CommittedRound(PARAMETERS, content)} if entries else {}
-    return SimpleNamespace(job=job, value=register, history=SimpleNamespace(rounds=rounds))
+    return SimpleNamespace(
+        job=job, value=register, history=SimpleNamespace(rounds=rounds), protections=PrivacyProtections()
+    )
 
 
 def name(site: SiteId) -> str:

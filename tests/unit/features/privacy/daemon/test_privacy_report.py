@@ -9,7 +9,7 @@ import pytest
 
 from agent.config.sections.datasets import DatasetPart
 from agent.drivers.database.store import Store
-from agent.features.privacy.cli.privacy_tables import print_accounts_of_job, print_ledgers
+from agent.features.privacy.cli.privacy_tables import LedgerTables
 from agent.features.privacy.daemon import privacy_report
 from agent.features.privacy.daemon.privacy_report import ASKED_MAX, AdminPrivacy
 from agent.features.privacy.logic.budget import ledger as ledger_module
@@ -76,7 +76,7 @@ async def test_a_job_shows_the_sites_of_its_last_round_and_asks_them_once(
     assert await fleet.privacy.of_job(machine, store) == shown
     assert len(fleet.asked) == ASKED_MAX
     assert [site["name"] for site in shown["sites"]] == ["clinic", "here", "odd"]
-    print_accounts_of_job(shown)
+    LedgerTables().print_accounts_of_job(shown)
     text = capsys.readouterr().out
     assert text.count("3.00 of 5 spent") == 2
     assert "\x1b" not in text
@@ -85,7 +85,7 @@ async def test_a_job_shows_the_sites_of_its_last_round_and_asks_them_once(
 async def test_a_job_names_every_site_whose_ledger_is_missing(fleet, store, capsys):
     machine = SimpleNamespace(job=job("a"), value=None, history=SimpleNamespace(content=lambda _: None))
     shown = await fleet.privacy.of_job(machine, store)
-    print_accounts_of_job(shown)
+    LedgerTables().print_accounts_of_job(shown)
     assert "no ledger from silent: it does not answer" in capsys.readouterr().out
     assert [(group["reason"], group["sites"]) for group in shown["unanswered"]] == [
         ("silent", ["silent"]),
@@ -113,7 +113,7 @@ async def test_a_budget_that_was_set_later_is_told_not_to_cover_plain_updates(
     fleet.datasets["d"] = DatasetPart(DATASETS["d"].path)
     await attempt(fleet.ledgers, replace(job("a"), privacy=NO_PRIVACY))
     fleet.datasets |= DATASETS
-    print_ledgers(fleet.privacy.ledgers())
+    LedgerTables().print_ledgers(fleet.privacy.ledgers())
     text = capsys.readouterr().out
     assert "epsilon 0.00 of 5 spent" in text
     assert "NOT COVERED" in text
@@ -132,7 +132,7 @@ async def test_the_proposed_total_covers_lost_jobs_whatever_their_delta(
     restored._jobs.barred_because = "restored"
     (shown,) = AdminPrivacy(None, restored, None, None).ledgers()
     assert spent(true) <= shown["spent_max"] < 4 * spent(true)
-    print_ledgers([shown])
+    LedgerTables().print_ledgers([shown])
     assert f"at most epsilon {shown['spent_max']:.2f}" in capsys.readouterr().out
 
 
@@ -161,7 +161,7 @@ async def test_only_charges_by_the_sites_own_column_are_shown_as_protecting_a_pe
     assert units(fleet) == ("person", ["person", "person"])
     fleet.datasets["d"] = replace(DATASETS["d"], person="household")
     assert units(fleet) == ("record", ["record", "person"])
-    print_ledgers(fleet.privacy.ledgers())
+    LedgerTables().print_ledgers(fleet.privacy.ledgers())
     assert "NOT FOR A PERSON" in capsys.readouterr().out
 
 
