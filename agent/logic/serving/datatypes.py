@@ -5,11 +5,22 @@ Types"; BF16 is Triton's addition (``docs/protocol/extension_binary_data.md``).
 """
 
 from collections.abc import Mapping
-from typing import Literal
+from typing import Final, Literal
 
 from agent.foundation.frozen_struct import Struct
 
 Kind = Literal["bool", "integer", "float", "bytes"]
+ARRAY_CODES: Final = {
+    "FP32": "f",
+    "FP64": "d",
+    "INT64": "q",
+    "INT32": "i",
+    "INT16": "h",
+    "INT8": "b",
+    "UINT8": "B",
+    "BOOL": "B",
+}
+"""The type codes of Python's ``array``."""
 
 
 class Datatype(Struct):

@@ -11,11 +11,11 @@ from statistics import fmean
 from typing import Any, Final, TypeAlias
 
 from agent.foundation.errors import Unreachable, UsageError
+from agent.logic.serving.datatypes import ARRAY_CODES
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_signature import PYTHON, Signature
 from agent.logic.serving.named.answers import name_class, named_answer, predicted_answer
 from agent.logic.serving.named.model_names import KNOWN_MAX, Prediction, names_of
-from agent.logic.serving.named.questions import ARRAY_CODES
 from agent.logic.serving.onnx.class_labels import labels_in
 from agent.logic.serving.onnx.ultralytics_signature import ANSWER, picture_signature
 from agent.logic.serving.plain_output_conversion import half_floats, nested_lists

@@ -9,10 +9,10 @@ from typing import Any, Final
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.bundles.persons import written_key
+from agent.logic.serving.datatypes import ARRAY_CODES
 from agent.logic.serving.form_data import MULTIPART, read_multipart, read_urlencoded
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.named.csv_rows import is_csv, is_uploaded_csv, read_csv_column, recode_csv
-from agent.logic.serving.named.questions import ARRAY_CODES
 from agent.logic.serving.plain_input_conversion import is_too_much_json
 
 _CODES: Final = {**ARRAY_CODES, "UINT16": "H", "UINT32": "I", "UINT64": "Q"}

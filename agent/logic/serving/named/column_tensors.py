@@ -11,9 +11,9 @@ from typing import Any, Final
 import orjson
 
 from agent.foundation.errors import UsageError
-from agent.logic.serving.datatypes import DATATYPES
+from agent.logic.serving.datatypes import ARRAY_CODES, DATATYPES
 from agent.logic.serving.json_with_nan import read_json
-from agent.logic.serving.named.questions import ARRAY_CODES, Message
+from agent.logic.serving.named.questions import Message
 from agent.logic.serving.plain_input_conversion import parsed_json
 from agent.logic.serving.plain_output_conversion import half_floats
 

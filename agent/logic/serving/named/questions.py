@@ -17,6 +17,7 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.read_only_dataclass import read_only
 from agent.logic.bundles.column_kinds import column_name
+from agent.logic.serving.datatypes import ARRAY_CODES
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
 from agent.logic.serving.json_with_nan import read_json
@@ -43,16 +44,6 @@ from agent.logic.serving.plain_output_conversion import JSON, TYPES, Converted, 
 ROWS_MAX: Final = 10_000
 VALUES_MAX: Final = 200_000
 """Elements that the gateway computes for a request. It answers nobody else meanwhile, some 50 ms."""
-ARRAY_CODES: Final = {
-    "FP32": "f",
-    "FP64": "d",
-    "INT64": "q",
-    "INT32": "i",
-    "INT16": "h",
-    "INT8": "b",
-    "UINT8": "B",
-    "BOOL": "B",
-}
 _NUMBERS: Final = re.compile(rb'\s*(?:\{\s*"([^"\\]{1,200})"\s*:\s*)?\[[\s\[]{0,200}[-\d]')
 """Matches the beginning of most tensors, which saves parsing them twice."""
 _NO_JSON: Final = object()
