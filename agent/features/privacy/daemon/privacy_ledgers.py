@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import field, replace
 from math import ceil, inf
 from random import Random
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import orjson
 
@@ -24,10 +24,8 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.training.processes import TrainingResult
 from agent.features.privacy.logic.budget.accountant import Curve, add, epsilon_of, gaussian, noise_for
 from agent.features.privacy.logic.budget.ledger import COLUMN_CHARS_MAX, CYCLE, Account, Ledger, OverBudget
-from agent.features.privacy.logic.budget.noisy_counts import has_counts, noisy_evaluation, noisy_sums
 from agent.features.privacy.logic.budget.plan import metrics_noise
 from agent.features.privacy.logic.budget.summary import RELATED_MAX, LedgerSummary, Spending
-from agent.features.privacy.logic.data_statistics.request import StatisticsRequest
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.errors import AtollError, Malformed, StoreFault
 from agent.foundation.frozen_struct import Struct
@@ -40,6 +38,9 @@ from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, 
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack, unpack
 from agent.wire.statistics_messages import DataSums
+
+if TYPE_CHECKING:
+    from agent.features.privacy.logic.data_statistics.request import StatisticsRequest
 
 CONFIRMED_KEY = "privacy_confirmed "
 """Start of the key of the row that says for which loss the operator has confirmed a ledger; the data set follows."""
@@ -460,6 +461,8 @@ class PrivacyLedgers(Ledgers):
 
     async def _paid_metrics(self, job: Job, found: EvaluateReply) -> EvaluateReply:
         """Charge for the metrics even if there are no counts, because whether there are any may depend on the rows."""
+        from agent.features.privacy.logic.budget.noisy_counts import has_counts, noisy_evaluation  # noqa: PLC0415
+
         held_out, is_paid = (int(dict(found.metrics).get("holdout", 0)), await self._charge_evaluation(job))
         if not is_paid or found.counts is None or not has_counts(found.counts, held_out):
             return EvaluateReply(())
@@ -476,13 +479,15 @@ class PrivacyLedgers(Ledgers):
             return False
         return True
 
-    async def pay_for_statistics(self, request: StatisticsRequest, sums: DataSums) -> DataSums:
+    async def pay_for_statistics(self, request: "StatisticsRequest", sums: DataSums) -> DataSums:
         """Charge for one answer with statistics; return what may leave the site.
 
         Raises:
             UsageError: nothing may.
             StoreFault: the charge is not on disk.
         """
+        from agent.features.privacy.logic.budget.noisy_counts import noisy_sums  # noqa: PLC0415 - loaded on first use
+
         if not request.epsilon:
             await self._note_exact(request.dataset, None)
             return sums
