@@ -1,6 +1,7 @@
 """Tables of the cluster: ``atoll members``, ``atoll peers`` and ``atoll model list``."""
 
 import argparse
+from collections.abc import Sequence
 from dataclasses import asdict
 
 from agent.cli.shared.client import AdminClient
@@ -177,7 +178,7 @@ def _is_unreachable(row: MemberRow) -> bool:
     return row.status != "dead" and bool(row.unreachable)
 
 
-def _places(sites: list[ModelAtSite]) -> list[str]:
+def _places(sites: Sequence[ModelAtSite]) -> list[str]:
     """List each site with its state; if there are many, the number in each state and some sites that are not ready."""
     if len(sites) <= ROWS_MAX:
         return [_place(site) for site in sites]

@@ -38,7 +38,7 @@ class ListedVersion(JsonObject):
     kind: str = ""
     published_ms: int = 0
     follows_demand: bool = False
-    sites: list[ModelAtSite]
+    sites: Sequence[ModelAtSite]
 
 
 class ModelList(JsonObject):

@@ -137,12 +137,20 @@ class Curve(JsonObject):
     gaps: Sequence[tuple[float, float]]
 
 
+class Period(JsonObject):
+    """A time with one class. ``until`` is None while it lasts."""
+
+    name: str
+    since: float
+    until: float | None
+
+
 class DeviceCurves(JsonObject):
-    """What is drawn of a device. Each alarm and failure is a ``Period``."""
+    """What is drawn of a device."""
 
     curves: list[Curve]
-    alarms: Sequence[Mapping[str, object]]
-    failures: Sequence[Mapping[str, object]]
+    alarms: list[Period]
+    failures: list[Period]
 
 
 class DeviceFacts(JsonObject):

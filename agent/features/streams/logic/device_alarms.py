@@ -2,8 +2,9 @@
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeAlias, TypedDict
+from typing import Any, Final, NamedTuple, TypeAlias
 
+from agent.features.streams.logic.answers import Period
 from agent.logic.bundles.cell_values import class_key
 
 CLASS_CHARS_MAX: Final = 200
@@ -15,14 +16,6 @@ DatedClass: TypeAlias = tuple[float, str | None]
 """A Unix time, and the class from then on; None if that is unknown."""
 
 _key = lru_cache(1024)(class_key)
-
-
-class Period(TypedDict):
-    """A time with one class. ``until`` is None while it lasts."""
-
-    name: str
-    since: float
-    until: float | None
 
 
 class AlarmRule(NamedTuple):
@@ -54,8 +47,8 @@ def periods(classes: Iterable[DatedClass], is_wanted: Callable[[str], bool]) -> 
     for at, name in classes:
         if name == before:
             continue
-        if found and found[-1]["until"] is None:
-            found[-1]["until"] = at
+        if found and found[-1].until is None:
+            found[-1].until = at
         if name is not None and is_wanted(name):
             found.append(Period(name=name, since=at, until=None))
         before = name

@@ -8,8 +8,8 @@ from itertools import groupby, pairwise
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias
 
-from agent.features.streams.logic.answers import Curve
-from agent.features.streams.logic.device_alarms import AlarmRule, DatedClass, Period, periods
+from agent.features.streams.logic.answers import Curve, Period
+from agent.features.streams.logic.device_alarms import AlarmRule, DatedClass, periods
 
 CURVES_MAX: Final = 24
 """More than a page can show, and few enough for an answer to another site."""
@@ -76,7 +76,7 @@ class DeviceHistory:
         return self._shown(periods(self._ended_at_gaps(labels, math.inf), self.rule.is_failure))
 
     def _shown(self, found: Iterable[Period]) -> list[Period]:
-        return [period for period in found if period["until"] is None or period["until"] >= self.since][-PERIODS_MAX:]
+        return [period for period in found if period.until is None or period.until >= self.since][-PERIODS_MAX:]
 
     def _ended_at_gaps(self, classes: Sequence[DatedClass], next_at: float) -> Iterator[DatedClass]:
         """A full data set drops the normal readings between two failures, which must not become one."""

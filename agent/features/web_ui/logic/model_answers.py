@@ -91,8 +91,9 @@ class SiteWithFigures(ModelAtSite):
 
 
 class ShownVersion(ListedVersion):
-    """A version with the listed sites, each of which is a ``SiteWithFigures``."""
+    """A version with the listed sites."""
 
+    sites: Sequence[SiteWithFigures]
     states: Mapping[str, int]
     """The number of all its sites in each state."""
 

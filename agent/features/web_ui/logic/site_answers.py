@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from agent.foundation.json_object import JsonObject
 from agent.wire.answers.members import RegionSums
+from agent.wire.answers.status import Report
 from agent.wire.answers.upgrades import ReleaseReport
 from agent.wire.answers.waves import ShortenedWaves
 
@@ -75,8 +76,7 @@ class SiteDetails(JsonObject):
 
     site: SiteRow
     serving: list[str]
-    report: Mapping[str, object] | None
-    """A ``Report``, as the site has sent it."""
+    report: Report | None
     problem: str
     """Why there is none."""
 

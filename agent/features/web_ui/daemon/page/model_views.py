@@ -204,7 +204,7 @@ class PageModels:
             for place in listed:
                 place.figures = by_site.answers.get(place.name, {}).get(key)
                 place.is_silent = place.name not in by_site.answers
-            row.sites = [*listed]
+            row.sites = listed
         rollouts = [
             shortened(rollout, islice((site for site in by_attention(rollout) if find in site), LISTED_MAX))
             for rollout in self._rollouts.rollouts(name)

@@ -31,6 +31,7 @@ from agent.features.web_ui.logic.site_answers import Firmware, SiteDetails, Site
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.logic.hardware.fleet_drift import differences, read_report
 from agent.wire.answers.members import MemberBrief, MemberRow
+from agent.wire.answers.status import Report
 
 REPORT_FRESH_S = 30.0
 """Age at which a report is asked for again."""
@@ -238,7 +239,7 @@ class SiteViews:
         (member,) = self._members.members(found[:1])
         report = await self._reports.fetch(name) if is_present(member) else None
         row = self._with_silence(site_row(member, report, None), member)
-        body = None if report is None else report.body
+        body = None if report is None or report.body is None else Report.read(report.body)
         problem = "" if report is None else report.problem
         return SiteDetails(site=row, serving=member.serving, report=body, problem=problem)
 
