@@ -1,4 +1,4 @@
-"""Real JavaScript clients for tests, from npm, installed once. These versions run on Debian 12's Node.js 18."""
+"""JavaScript clients and the TypeScript compiler, from npm, installed once. They run on Debian 12's Node.js 18."""
 
 import fcntl
 import hashlib
@@ -11,6 +11,7 @@ PACKAGES = (
     "@ai-sdk/anthropic@3.0.146",
     "zod@4.6.7",
     "js-tiktoken@1.0.21",  # has OpenAI's vocabulary, which Python's tiktoken would download
+    "typescript@7.1.2",
 )
 CACHE = Path(__file__).parents[1] / ".cache"
 

@@ -53,7 +53,7 @@ AREAS = {
     },
     "storage": {"blobs", "database", "distribution", "storage"},
     "streams": {"streams"},
-    "tidy": {"benchmarks", "docs", "examples", "packaging", "runner"},
+    "tidy": {"answers", "benchmarks", "docs", "examples", "packaging", "runner", "static", "web_ui_types"},
     "trust": {"audit", "enrolment", "identity", "moves", "trust"},
     "upgrades": {"fleet_settings", "installer", "packaging", "systemd", "upgrades", "wire"},
     "year": {"year"},

@@ -31,6 +31,7 @@ function field({ name, title, value = "", options, hint, isOptional, mustBe }) {
  * Opens the dialog. `run(values, progress)` does the work, and may return text or elements to show at its end. `progress`
  * has print(text), note(text), warn(texts), which resolves once the person goes on, and a signal that closing aborts.
  * Without `run`, the dialog only shows `consequence` and `more`.
+ * @param {Record<string, any>} action
  */
 export function openAction({ title, consequence, more, answer, isDangerous, fields = [], run }) {
   const closing = new AbortController();

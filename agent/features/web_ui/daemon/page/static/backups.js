@@ -2,17 +2,22 @@
 
 import { badge, element, explanation, instant, plural, setText, table } from "./elements.js";
 
+/** @typedef {Pick<Api.SiteBackup, "name" | "state" | "held_at" | "note"> & Partial<Api.SiteBackup>} Row */
+
 // The worst come first.
 const BADGES = { none: "bad", overdue: "bad", "at risk": "warning", unknown: "unknown", offline: "unknown", waiting: "unknown", off: "off", good: "good" };
 const STATES = Object.keys(BADGES);
 
+/** @param {Row[]} rows */
 function summaryText(rows) {
   const good = rows.filter((row) => row.state === "good").length;
   const hint = rows.some((row) => row.state === "off") ? " To turn backups on, run atoll backups key FILE, which prints the setting." : "";
   return `Backups are good at ${good} of ${plural(rows.length, "site")}.${hint}`;
 }
 
+/** @param {Site} site */
 export function mount(root, site) {
+  /** @type {Table<Row>} */
   const list = table({
     caption: "The last good backup of each site",
     key: (row) => row.name,

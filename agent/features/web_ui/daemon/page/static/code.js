@@ -9,25 +9,32 @@ const NAMED_MAX = 8;
 const OPEN_MAX = 20; // files that are drawn before somebody opens them
 const SETTINGS = "(settings and packages)";
 
+/** @param {Site} site */
 export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 
 const some = (names) => names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "");
+/** @param {Api.CodeRow} row */
 const users = (row) => some([...row.jobs.map((one) => `job ${one.id}`), ...row.models.map((one) => `model ${one.name}:${one.version}`)]);
+/** @param {Api.CodeRow} row */
 const signers = (row) => some(row.reviews.map((one) => one.name)) || "nobody";
 
+/** @param {Api.CodeRow} row */
 function here(row) {
   if (row.refused) return badge("bad", "revoked by the operator");
   if (row.approved_by.length) return badge("good", `approved by ${some(row.approved_by)}`);
   return row.approved_at ? badge("good", "approved by the operator") : badge("off", "not approved");
 }
 
+/** @param {Api.CodeReview} review */
 function coverage({ asked, living, unanswered }) {
   const sample = asked < living ? `A sample of ${asked} of the ${plural(living, "site")} was asked. ` : "";
   return sample + unansweredText({ unanswered });
 }
 
+/** @param {Site} site */
 function showAll(place, site) {
   const note = element("p", { class: "hint", role: "status" }, "Asking the sites …");
+  /** @type {Table<any>} */
   const list = table({
     caption: "Code of jobs and models",
     key: (row) => row.digest,
@@ -51,12 +58,15 @@ function showAll(place, site) {
   });
 }
 
+/** @param {Api.WaitingSite} site */
 function waitsFor({ refused, missing, reviewers }) {
   if (refused) return "its operator, who has revoked this code";
   return missing ? `${plural(missing, "more signature")}: ${some(reviewers)}` : "its operator: the site names no reviewers";
 }
 
+/** @param {Site} site */
 function showOne(place, site, given) {
+  /** @type {Api.CodeReview} */
   let row = null;
   let drawn = null; // the digest with which the files are compared; empty: none
   const heading = element("h2", { class: "item" }, `Code ${given.slice(0, SHORT)}`);
@@ -64,6 +74,7 @@ function showOne(place, site, given) {
   const facts = element("dl", { class: "facts" });
   const approve = element("button", { type: "button", class: "primary", disabled: true, onclick: () => sign(true) }, "Approve");
   const withdraw = element("button", { type: "button", disabled: true, onclick: () => sign(false) }, "Withdraw my signature");
+  /** @type {Table<Api.WaitingSite>} */
   const waiting = table({
     caption: "Sites that wait for this code",
     key: (one) => one.site,
@@ -93,8 +104,10 @@ function showOne(place, site, given) {
       site.tell(isApproved ? "Signed. Sites follow within seconds" : "Withdrawn. Sites follow within seconds");
     });
 
+  /** @param {Api.CodeReview} review */
   async function readFiles({ digest, previous }) {
     const against = (drawn = previous?.digest ?? "");
+    /** @type {{status: string, value?: Api.BundleContent, reason?: any}[]} */
     const [bundle, former] = await Promise.allSettled([digest, against].map((one) => one && site.get(`/1/code/${one}`)));
     if (drawn !== against) return;
     approve.disabled = !bundle.value; // nobody signs here what cannot be read here
@@ -126,13 +139,17 @@ function showOne(place, site, given) {
   });
 }
 
-/** {content, size, lines} by path. All else that the digest covers comes first, as one more file, under a key that no path can be. */
+/**
+ * {content, size, lines} by path. All else that the digest covers comes first, as one more file, under a key that no path can be.
+ * @param {Api.BundleContent} content
+ */
 function filesOf({ digest, files, wheels, ...settings }) {
   const isSet = (value) => JSON.stringify(value).length > 2 || typeof value === "number";
   const lines = [
     ...Object.entries(settings).filter(([, value]) => isSet(value)).map(([key, value]) => `${key}: ${typeof value === "string" ? value : JSON.stringify(value)}`),
     ...wheels.map((one) => `wheel: ${one.file}, ${one.bytes} bytes, SHA-256 ${one.sha256}`),
   ];
+  /** @type {Map<string, {content: string, size?: number, lines: string[]}>} */
   const found = new Map([["", { content: JSON.stringify([settings, wheels]), lines }]]);
   for (const { path, content } of files) {
     const data = fromBase64(content);

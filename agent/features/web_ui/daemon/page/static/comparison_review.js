@@ -14,15 +14,24 @@ const DISCARDED =
 const labelText = (label) => (Array.isArray(label) ? `${label.length} boxes` : typeof label === "number" ? number(label) : label);
 export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
+/**
+ * @param {Api.Dispute} dispute
+ * @param {"served" | "candidate"} side
+ */
 function answerText(dispute, side) {
   const alarms = dispute[`${side}_alarms`];
   return labelText(dispute[side]) + (alarms ? ` in ${number(alarms)} of ${number(dispute.readings)} readings` : "");
 }
 
-/** For a data set of the site that serves the page: `{element, read()}`. `onDecided` is called after a verdict. */
+/**
+ * For a data set of the site that serves the page: `{element, read()}`. `onDecided` is called after a verdict.
+ * @param {Site} site
+ */
 export function reviewPanel(site, dataset, onDecided) {
+  /** @type {`/1/samples/${string}/review`} */
   const path = `/1/samples/${encodeURIComponent(dataset)}/review`;
   const [heading, findings, note] = [element("h3"), element("div"), element("p", { class: "hint" })];
+  /** @type {Table<Api.Dispute>} */
   const list = table({
     caption: "Cases on which the versions differ",
     key: (row) => `${row.device ?? row.sample} ${row.start_s}`,
@@ -38,6 +47,7 @@ export function reviewPanel(site, dataset, onDecided) {
       { title: "Who is right", value: (row) => row.outcome, show: (row) => badge(...OUTCOMES[row.outcome]) },
     ],
   });
+  /** @type {Api.Review} */
   let shown = null;
 
   // The dialog keeps the versions that were shown when it opened, so the site refuses the verdict if either has changed.

@@ -9,6 +9,10 @@ const STREAM_MS = 3_600_000; // longer than the site lets a command run
 
 /** A failure as the site tells it: what happened, why, and how to mend it. */
 export class SiteError extends Error {
+  /**
+   * @param {number} status
+   * @param {Record<string, string>} error
+   */
   constructor(status, { what, why, mend }) {
     super(what);
     Object.assign(this, { status, why, mend });
@@ -44,6 +48,7 @@ async function answerOf(response) {
   throw new SiteError(response.status, { what: `The request failed with status ${response.status}`, why: response.statusText, mend });
 }
 
+/** @type {<Method extends string, Path extends string>(method: Method, path: Path, body?: object, timeoutMs?: number) => Promise<Answer<Method, Path>>} */
 export const request = async (method, path, body, timeoutMs) => answerOf(await send(method, path, body, timeoutMs));
 
 /** Sends a file; `sent(bytes)` learns how far it is, which fetch does not tell. */
@@ -59,7 +64,12 @@ export const upload = (path, file, sent) =>
 
 const hasLines = (response) => response.ok && response.headers.get("Content-Type") === "application/x-ndjson";
 
-/** A POST whose answer has an object in each line. */
+/**
+ * A POST whose answer has an object in each line.
+ * @template {string} Path
+ * @param {Path} path
+ * @returns {Promise<AnswerLine<Path extends `/1/questions/${infer Question}` ? Question : string>[]>}
+ */
 export async function requestLines(path, body) {
   const response = await send("POST", path, body);
   if (!hasLines(response)) return answerOf(response);
@@ -77,6 +87,7 @@ export async function* streamLines(path, body, signal) {
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (;;) {
+      /** @type {{value?: string, done: boolean}} */
       const { value, done } = await reader.read().catch(() => ({ done: true }));
       if (done) return;
       const lines = (rest + value).split("\n");
@@ -122,6 +133,7 @@ export function connect({ told, signedOut }) {
     told(false);
     if (source?.readyState === EventSource.CONNECTING) return; // the browser tries again
     pause();
+    /** @type {Api.SessionState} */
     const session = await request("GET", "/session").catch((error) => void ([403, PROXY_REFUSES].includes(error.status) && told(false, error)));
     if (session && !session.signed_in) signedOut();
     else retry = setTimeout(listen, RETRY_MS);

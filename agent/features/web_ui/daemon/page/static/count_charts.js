@@ -8,12 +8,21 @@ const GAPS_NAMED = 4;
 export const HOURS = Array.from({ length: 24 }, (_, hour) => String(hour).padStart(2, "0"));
 export const METERED = "Over a metered link, metrics are refreshed every 5 minutes";
 
-/** The day or the hour of a row, by the clock of its own site. */
+/**
+ * The day or the hour of a row, by the clock of its own site.
+ * @param {Api.CountRow} row
+ */
 export const periodOf = (row, by) => (by === "hour" ? row.start.slice(11, 13) : row.start.slice(0, 10));
 const isHour = (period) => period.length === 2;
 const dayText = (day, parts) => new Date(day).toLocaleDateString("en-GB", { timeZone: "UTC", day: "numeric", month: "short", ...parts });
 export const periodTitle = (period) => (isHour(period) ? `${period}:00` : dayText(period, { weekday: "short" }));
 
+/**
+ * @template Row
+ * @param {Row[]} rows
+ * @param {(row: Row) => any} keyOf
+ * @returns {Map<any, Row[]>}
+ */
 export function grouped(rows, keyOf) {
   const groups = new Map();
   for (const row of rows) (groups.get(keyOf(row)) ?? groups.set(keyOf(row), []).get(keyOf(row))).push(row);
@@ -27,10 +36,19 @@ export function timeSpan(seconds) {
   return minutes < 60 ? `${minutes} min` : `${Math.floor(minutes / 60)} h${minutes % 60 ? ` ${minutes % 60} min` : ""}`;
 }
 
-/** The figures of several rows together; null where none of them knows one. */
+/**
+ * The figures of several rows together; null where none of them knows one.
+ * @param {Api.CountRow[]} rows
+ */
 export function total(rows) {
+  /** @param {NumberKey<Api.CountRow>} key */
   const known = (key) => rows.filter((row) => row[key] !== null);
+  /** @type {(key: NumberKey<Api.CountRow>, weight?: (row: Api.CountRow) => number) => number} */
   const sum = (key, weight = () => 1) => (known(key).length ? known(key).reduce((all, row) => all + row[key] * weight(row), 0) : null);
+  /**
+   * @param {NumberKey<Api.CountRow>} key
+   * @param {(row: Api.CountRow) => number} weight
+   */
   function mean(key, weight) {
     const weights = known(key).reduce((all, row) => all + weight(row), 0);
     return weights ? sum(key, weight) / weights : null;
@@ -47,7 +65,10 @@ export function total(rows) {
   };
 }
 
-/** When one line or zone was blind, by its site's clock. `rows` are in the order of time. */
+/**
+ * When one line or zone was blind, by its site's clock. `rows` are in the order of time.
+ * @param {Api.CountRow[]} rows
+ */
 export function gapsText(rows) {
   const gaps = [];
   for (const row of rows) {
@@ -70,7 +91,10 @@ function bar(kind, share, text) {
   return made;
 }
 
-/** Entries and exits in each of `periods`. The hatching is as high as the share of the time that was blind. */
+/**
+ * Entries and exits in each of `periods`. The hatching is as high as the share of the time that was blind.
+ * @param {Api.CountRow[]} rows
+ */
 export function countChart(rows, periods, by) {
   const groups = grouped(rows, (row) => periodOf(row, by));
   const sums = periods.map((period) => total(groups.get(period) ?? []));

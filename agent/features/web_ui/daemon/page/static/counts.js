@@ -3,18 +3,31 @@
 import { HOURS, METERED, countChart, gapsText, grouped, periodOf, periodTitle, tiles, timeSpan, total } from "./count_charts.js";
 import { byName, choice, element, explanation, number, offer, saveCsv, setChildren, setText, someNames, unansweredWhy, withQuery } from "./elements.js";
 
+/** @typedef {Api.CountRow & {site: string}} Row */
+
 const FIGURES = { in: "In", out: "Out", occupancy_mean: "Inside on average", stay_s: "Mean stay" };
 /** The columns of `atoll stream counts --csv`. */
 const COLUMNS = "site stream source kind name day start in out occupancy occupancy_mean spent_s stay_s seen_s blind_s state".split(" ");
 
 const daysAgo = (days) => new Date(Date.now() - 86_400_000 * days - 60_000 * new Date().getTimezoneOffset()).toISOString().slice(0, 10);
+/** @param {Row} row */
 const shapeOf = (row) => row.source !== "*" && `${row.stream}: ${row.kind} ${row.name}`;
+/** @param {Row} row */
 const linesOf = (row) => row.kind === "line" && `${row.stream}: all lines`;
+/** @type {(answer: Api.FleetListing) => Row[]} */
 const rowsOf = ({ totals }) => totals.flatMap(({ site, rows }) => rows.map((row) => ({ ...row, site })));
+/**
+ * @param {Api.FleetListing} listing
+ * @param {(part: Api.CountPage) => unknown} test
+ */
 const sitesWith = ({ totals }, test) => totals.filter(test).map((part) => part.site);
 
-/** Sites without figures have a row too, so that nobody takes a part for the whole. */
+/**
+ * Sites without figures have a row too, so that nobody takes a part for the whole.
+ * @param {Api.FleetListing} answer
+ */
 function csvLines(answer) {
+  /** @param {Row} row */
   const stateOf = (row) => (row.in === null ? "blind" : row.blind_s ? "partial" : "complete");
   return [
     ...rowsOf(answer).map((row) => ({ ...row, day: periodOf(row, "day"), state: stateOf(row) })),
@@ -25,6 +38,7 @@ function csvLines(answer) {
   ].sort((a, b) => byName(a.site, b.site)).map((row) => COLUMNS.map((key) => row[key] ?? ""));
 }
 
+/** @param {Api.FleetListing} answer */
 function omissions(answer) {
   const reasons = [
     ...(answer.unanswered ?? []).filter((group) => group.reason !== "not_asked").map((group) => [unansweredWhy(group), group.sites]),
@@ -35,7 +49,9 @@ function omissions(answer) {
   return reasons.filter(([, names]) => names.length).map(([why, names]) => `Not included: ${someNames(names)} (${why}).`);
 }
 
+/** @param {Site} site */
 export function mount(root, site) {
+  /** @type {[string, NumberKey<Api.CountRow>, Api.FleetListing, () => void]} */
   let [by, figure, answer, stop] = ["day", "in", null, () => {}];
   const date = (id, value) => element("input", { type: "date", id, value, onchange: ask });
   const [since, until, day] = [date("counts-since", daysAgo(6)), date("counts-until", daysAgo(0)), date("counts-day", daysAgo(0))];
@@ -98,9 +114,14 @@ export function mount(root, site) {
     setChildren(grid, [siteTable(rows, periods)]);
   }
 
+  /** @param {Row[]} rows */
   function siteTable(rows, periods) {
     const series = [...grouped(rows, (row) => [row.site, row.source, row.name].join(" "))].sort(([a], [b]) => byName(a, b));
     const top = Math.max(...rows.map((row) => row[figure])) || 1;
+    /**
+     * @param {Row[]} group
+     * @param {boolean} [isSum]
+     */
     function cell(group, isSum) {
       if (!group) return element("td");
       const sum = total(group);

@@ -15,6 +15,7 @@ const [WIDTH, HEIGHT, AXIS, SIDE] = [320, 150, 128, 8];
 const DAY_MS = 86_400_000;
 const DIGITS = new Intl.NumberFormat("en", { maximumSignificantDigits: 4, useGrouping: "min2" }); // a year has no comma
 
+/** @param {Site} site */
 export function mount(root, site) {
   const name = element("input", { type: "text", id: "dataset", value: site.item, required: true, autocomplete: "off" });
   const columns = element("input", { type: "text", id: "dataset-columns", placeholder: "all", autocomplete: "off" });
@@ -64,7 +65,10 @@ export function mount(root, site) {
   return site.follow("/1/privacy", (answer) => answer && ledgers.update(answer.datasets));
 }
 
-/** The sites' data sets by name. No site reads its data for this. */
+/**
+ * The sites' data sets by name. No site reads its data for this.
+ * @param {Site} site
+ */
 function namesPanel(site, open) {
   const note = element("p", { class: "hint", role: "status" }, "Asking the sites for their datasets …");
   const list = table({
@@ -158,6 +162,7 @@ function histogram({ name, kind, histogram: bars, quantiles }) {
   const facts = element("dl", { class: "facts" });
   setFacts(facts, [
     ...bars.map((bar) => [range(bar, kind), count(bar.rows)]),
+    // @ts-expect-error: the key is a number as text
     ...Object.entries(quantiles).map(([share, one]) => [`${Math.round(100 * share)} % quantile`, value(one, kind)]),
   ]);
   const most = Math.max(1, ...bars.map((bar) => bar.rows));

@@ -18,6 +18,7 @@ const RESET_OPTIONS = "Drop the options of the deployed version";
 
 let mine = null; // the deployment that this tab has begun: only that is signed without a further click
 
+/** @param {Site} site */
 export function deployment(place, site) {
   const text = (id, more) => element("input", { type: "text", id, autocomplete: "off", ...more });
   const field = (control, title, hint) => element("div", { class: "field" }, element("label", { for: control.id }, title), control, hint && element("p", { class: "hint" }, hint));
@@ -147,6 +148,7 @@ function remedyInForm(mend) {
   return mend;
 }
 
+/** @param {Site} site */
 function sitePicker(site) {
   const chosen = new Set();
   let names = [];
@@ -174,8 +176,12 @@ function sitePicker(site) {
   return { element: element("div", { class: "stack" }, element("div", { class: "bar" }, find, all, none), list, count), chosen, end };
 }
 
-/** The site's latest deployment, whoever has begun it; `told(isBusy)` learns whether it still runs. */
+/**
+ * The site's latest deployment, whoever has begun it; `told(isBusy)` learns whether it still runs.
+ * @param {Site} site
+ */
 function progressPanel(site, told) {
+  /** @type {Api.PushState} */
   let shown = null;
   const heading = element("h3");
   const state = element("span", { role: "status" });

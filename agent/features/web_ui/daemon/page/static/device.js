@@ -12,10 +12,16 @@ const SPANS = [[1, "Hour"], [24, "Day"], [7 * 24, "Week"], [31 * 24, "Month"]];
 const MARKS = [["alarm", "Alarm"], ["failure", "Reported failure"], ["gap", "No values"]];
 
 // A period ends with the first reading that is no part of it.
+/** @param {Api.Period} period */
 const covers = (period, at) => at === period.since || (at > period.since && at < (period.until ?? Infinity));
+/**
+ * @param {Api.Period} first
+ * @param {Api.Period} second
+ */
 const overlap = (first, second) => covers(first, second.since) || covers(second, first.since);
 const lasting = (seconds) => (seconds < 2 * 86_400 ? timeSpan(seconds) : duration(seconds));
 
+/** @param {Api.Period} period */
 function periodText({ since, until }, now) {
   if (until === null) return `Since ${minute(since)} (${lasting(Math.max(0, now - since))})`;
   if (until === since) return minute(since);
@@ -27,6 +33,10 @@ function periodPanel(title, name) {
   const list = element("ul", { class: "periods" });
   return {
     element: element("section", { class: "panel stack", "data-periods": name }, element("h3", {}, title), list),
+    /**
+     * @param {Api.Period[]} periods
+     * @param {(period: Api.Period) => string} sentence
+     */
     update(periods, now, sentence, nothing) {
       const items = periods.toReversed().map((period) => element("li", {}, element("strong", {}, periodText(period, now)), element("span", { class: "why" }, sentence(period))));
       setChildren(list, items.length ? items : [element("li", { class: "empty" }, nothing)]);
@@ -34,6 +44,7 @@ function periodPanel(title, name) {
   };
 }
 
+/** @param {Partial<Api.DeviceView>} view */
 function whyNoFailures({ dataset, takes_logs: takesLogs, dataset_problem: problem, normal }) {
   if (problem) return `They cannot be shown: ${problem}.`;
   if (!takesLogs) return "This site keeps no readings for a maintenance log. A dataset with collect, feedback_days and silence does.";
@@ -41,13 +52,19 @@ function whyNoFailures({ dataset, takes_logs: takesLogs, dataset_problem: proble
   return "None was reported for this time.";
 }
 
-/** The points of a curve, with a break at each gap. */
+/**
+ * The points of a curve, with a break at each gap.
+ * @param {Api.Curve} curve
+ */
 const withBreaks = ({ points, gaps }) => {
   const ends = new Set(gaps.map(([since]) => since));
   return points.flatMap((point) => (ends.has(point[0]) ? [point, [point[0] + 0.001, null]] : [point]));
 };
 
-/** Fills `place`, and returns what ends the page. */
+/**
+ * Fills `place`, and returns what ends the page.
+ * @param {Site} site
+ */
 export function showDevice(place, site, { stream, at, source, device }) {
   let [hours, timer, looksLeft, latest] = [7 * 24, 0, LOOKS_MAX, null];
   const charts = new Map(); // by field
@@ -78,7 +95,9 @@ export function showDevice(place, site, { stream, at, source, device }) {
     content,
   );
 
+  /** @param {Partial<Api.DeviceView>} found */
   function drawCurves(found) {
+    /** @param {Api.Period[]} periods */
     const bandsOf = (kind, periods) => periods.map(({ since, until }) => ({ kind, since, until: until ?? found.now }));
     const marked = [...bandsOf("alarm", found.alarms), ...bandsOf("failure", found.failures)];
     const range = [Math.min(found.now - 1, ...found.curves.flatMap((curve) => curve.points[0]?.[0] ?? [])), found.now];
@@ -92,6 +111,7 @@ export function showDevice(place, site, { stream, at, source, device }) {
     setChildren(curves, found.curves.map((curve) => charts.get(curve.name).element));
   }
 
+  /** @param {Partial<Api.DeviceView>} found */
   function draw(found) {
     const { now } = found;
     state.className = `device-now is-${stateKind(found.state?.state)}`;
@@ -104,7 +124,9 @@ export function showDevice(place, site, { stream, at, source, device }) {
       "Times are those of your browser.",
     ];
     setText(note, notes.filter(Boolean).join(" "));
+    /** @param {Api.Period} alarm */
     const isReported = (alarm) => found.failures.some((failure) => overlap(alarm, failure));
+    /** @param {Api.Period} failure */
     const isFound = (failure) => found.alarms.some((alarm) => overlap(alarm, failure));
     alarms.update(found.alarms, now, (alarm) => `The model said ${quoted(alarm.name)}.${isReported(alarm) ? " A failure was reported." : ""}`, found.normal.length ? "None is known for this time." : NO_NORMAL_ANSWERS);
     failures.update(found.failures, now, (failure) => `Reported as ${quoted(failure.name)}. ${isFound(failure) ? "The model raised an alarm." : "No alarm is known for that time."}`, whyNoFailures(found));
@@ -116,6 +138,7 @@ export function showDevice(place, site, { stream, at, source, device }) {
     clearTimeout(timer);
     if (document.hidden) return void (timer = setTimeout(look, LOOK_MS));
     const mine = (latest = {});
+    /** @type {OrError<Api.DeviceView>} */
     const found = await site.post(`1/sources/${encodeURIComponent(`${source}@${at}`)}/device`, { stream, device, hours }).catch((error) => ({ error }));
     if (latest !== mine) return;
     const isPaused = found.is_metered || found.error?.status === 403 || (looksLeft -= 1) <= 0;

@@ -10,11 +10,17 @@ const QUICK_LOOKS = 30; // each look is an entry in an audit log, so a page that
 const [QUICK_MS, SLOW_MS] = [2_000, 60_000];
 const COUNTED = { alarm: ["has an alarm", "have an alarm"], silent: ["is silent", "are silent"], sensor_fault: ["has a sensor fault", "have a sensor fault"] };
 
-/** Sites of 0.4 count only the silent devices. */
+/**
+ * Sites of 0.4 count only the silent devices.
+ * @param {Api.FleetStream} run
+ */
 const countsOf = (run) => run.device_states ?? { silent: run.silent_devices, unknown: run.devices - run.silent_devices };
+/** @param {Api.FleetStream[]} runs */
 const sum = (runs, states) => runs.reduce((all, run) => states.reduce((more, state) => more + (countsOf(run)[state] || 0), all), 0);
+/** @param {Api.FleetStream} run */
 const urgency = (run) => TROUBLES.findIndex((state) => countsOf(run)[state]);
 
+/** @param {Api.FleetStream[]} runs */
 function headline(runs) {
   const [troubled, unknown, normal] = [TROUBLES, ["unknown"], ["normal"]].map((states) => sum(runs, states));
   const all = plural(troubled + unknown + normal, "device");
@@ -23,7 +29,10 @@ function headline(runs) {
   return normal === 1 ? "The device is normal" : `All ${all} are normal`;
 }
 
-/** Stands for the devices of a run whose names the page does not have. */
+/**
+ * Stands for the devices of a run whose names the page does not have.
+ * @param {Api.FleetStream} run
+ */
 function countItem(run, why) {
   const states = TROUBLES.filter((state) => countsOf(run)[state]);
   const line = (state, count) => element("p", { class: "device-state" }, stateBadge(state), ` ${plural(count, "device")} ${COUNTED[state][count === 1 ? 0 : 1]}.`);
@@ -31,10 +40,15 @@ function countItem(run, why) {
   return element("li", { class: `is-${stateKind(states[0])}` }, heading, states.map((state) => line(state, countsOf(run)[state])), why && element("p", { class: "hint" }, why));
 }
 
-/** Returns {element, stop()}. The panel is hidden in a fleet without devices. */
+/**
+ * Returns {element, stop()}. The panel is hidden in a fleet without devices.
+ * @param {Site} site
+ */
 export function deviceAttention(site) {
+  /** @type {Api.FleetListing} */
   let fleet = null;
   let [looks, timer, isAsking, isEnded] = [0, 0, false, false];
+  /** @type {Map<string, OrError<Api.Devices> & {counts: string | false}>} */
   const named = new Map(); // by run: {counts, for which the site was asked; its devices and now, or an error}
   const heading = element("h2", { id: "device-attention" });
   const [list, note] = [element("ul", { class: "devices" }), element("p", { class: "hint" })];
@@ -45,11 +59,13 @@ export function deviceAttention(site) {
   const sensorRuns = () => fleet.streams.filter((run) => run.device_states || run.devices);
   const troubledRuns = () => sensorRuns().filter((run) => urgency(run) >= 0).sort((a, b) => urgency(a) - urgency(b) || byName(key(a), key(b)));
 
+  /** @param {Api.FleetStream} run */
   function placeOf(run) {
     const isReadTwice = sensorRuns().some((other) => other !== run && other.site === run.site && other.source === run.source);
     return `at ${run.site}${isReadTwice ? `, stream ${run.stream}` : ""}`;
   }
 
+  /** @param {Api.FleetStream} run */
   function entriesOf(run) {
     const found = named.get(key(run));
     const devices = found?.devices?.filter((row) => TROUBLES.includes(row.state));
@@ -91,7 +107,9 @@ export function deviceAttention(site) {
     const due = runs.filter((run) => named.get(key(run))?.counts !== JSON.stringify(run.device_states));
     if (!due.length) return;
     isAsking = true;
+    /** @param {Api.FleetStream} run */
     const ask = async (run) => {
+      /** @type {OrError<Api.Devices>} */
       const found = await site.post(`1/sources/${encodeURIComponent(`${run.source}@${run.site}`)}/devices`, { stream: run.stream }).catch((error) => ({ error }));
       const stands = found.error ? found.error.status === 403 : found.devices.length > 0;
       named.set(key(run), { ...found, counts: stands && JSON.stringify(run.device_states) });

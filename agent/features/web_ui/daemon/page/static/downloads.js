@@ -2,10 +2,16 @@
 
 import { badge, bytes, element, setText, table, unansweredText, withQuery } from "./elements.js";
 
+/** @param {Api.Download} row */
 const share = (row) => (row.total_bytes ? row.bytes / row.total_bytes : 0);
 
-/** A panel that is hidden while no site downloads: `{element, stop()}`. */
+/**
+ * A panel that is hidden while no site downloads: `{element, stop()}`.
+ * @param {Site} site
+ * @param {string} [name]
+ */
 export function downloadsPanel(site, kind, name) {
+  /** @type {Table<Api.Download>} */
   const rows = table({
     caption: "Downloads of each site",
     key: (row) => `${row.site} ${row.version}`,
@@ -27,11 +33,13 @@ export function downloadsPanel(site, kind, name) {
   return { element: panel, stop };
 }
 
+/** @param {Api.Download} row */
 function progress(row) {
   const text = row.total_bytes ? `${bytes(row.bytes)} of ${bytes(row.total_bytes)}` : bytes(row.bytes);
   return element("div", {}, element("progress", { value: String(share(row)), "aria-label": `Download of ${row.site}` }), element("span", { class: "why" }, text));
 }
 
+/** @param {Api.Download} row */
 function state({ waits_for_hours: hours }) {
   return hours ? element("div", {}, badge("warning", "paused"), element("span", { class: "why" }, `until its hours ${hours}`)) : badge("off", "fetching");
 }

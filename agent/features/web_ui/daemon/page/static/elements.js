@@ -80,7 +80,12 @@ export function searchField(label, placeholder, find) {
 }
 const TYPING_MS = 250;
 
-/** `path` with those values of `query` that are not empty. */
+/**
+ * `path` with those values of `query` that are not empty.
+ * @template {string} Path
+ * @param {Path} path
+ * @returns {Path | `${Path}?${string}`}
+ */
 export function withQuery(path, query) {
   const text = new URLSearchParams(Object.entries(query).filter(([, value]) => value)).toString();
   return text ? `${path}?${text}` : path;
@@ -91,8 +96,12 @@ export const plural = (count, word) => `${count.toLocaleString("en")} ${word}${c
 const NAMED_MAX = 8;
 export const someNames = (names) => names.slice(0, NAMED_MAX).join(", ") + (names.length > NAMED_MAX ? ` and ${names.length - NAMED_MAX} more` : "");
 
-/** Names the sites that an answer about the fleet lacks, and says why; empty if it lacks none. */
+/**
+ * Names the sites that an answer about the fleet lacks, and says why; empty if it lacks none.
+ * @param {{unanswered?: Api.Unanswered[]}} answer
+ */
 export const unansweredText = ({ unanswered = [] }) => unanswered.map((group) => `No response from ${someNames(group.sites)}: ${unansweredWhy(group)}.`).join(" ");
+/** @param {Api.Unanswered} unanswered */
 export const unansweredWhy = ({ sites, why }) => (sites.length > 1 ? why.replace(/^it /, "each ") : why);
 
 /** A state with its symbol: colour alone would not tell it to everyone. `kind`: good, warning, bad, off or unknown. */
@@ -114,7 +123,10 @@ export const mayMove = (area) => (touched.matches ? performance.now() - shownAt 
 /** `wanted` in the order of `before`, with new ones at the end, where they may not move. */
 export const inPlace = (before, wanted, area) => (mayMove(area) ? wanted : [...new Set([...before, ...wanted])]);
 
-/** Mounts a view of all items, or of the one in the address. Both functions fill a place and return what ends them. */
+/**
+ * Mounts a view of all items, or of the one in the address. Both functions fill a place and return what ends them.
+ * @param {Site} site
+ */
 export function mountItems(root, site, showAll, showOne) {
   const place = element("div", { class: "stack" });
   root.append(place);
@@ -194,6 +206,9 @@ export const day = (seconds) => local(seconds, DAY);
  * first cell, which then is a button. `empty` is shown instead of no rows.
  *
  * `update(rows, isAsked)`: unless a person has asked for other rows, they keep their places while somebody may aim at one.
+ * @template [Row=any]
+ * @param {TableOptions<NoInfer<Row>>} options
+ * @returns {Table<Row>}
  */
 export function table({ caption, columns, key, open, sortBy = 0, empty = "" }) {
   let rows = [];

@@ -16,13 +16,16 @@ const labelled = (title, control) => element("span", { class: "choose" }, elemen
 const textField = (id, more) => element("input", { type: "text", id, required: true, autocomplete: "off", autocapitalize: "none", spellcheck: "false", ...more });
 const select = (id, options) => element("select", { id }, options.map(([value, title]) => element("option", { value }, title)));
 const panel = (title, ...parts) => element("section", { class: "panel stack" }, element("h2", {}, title), ...parts);
+/** @param {Api.WaitingMachine | Api.EnrolmentKeyRow} row */
 const placeOf = (row) => `${row.region}, ${row.tier}, ${row.jurisdiction}`;
 const submitting = (action) => (event) => (event.preventDefault(), action());
 
+/** @param {Site} site */
 export function mount(root, site) {
   let issuers = null; // names of those that answer, this site first
   const problem = element("p", { class: "problem", role: "alert" });
   const waiting = waitingMachines(site, () => issuers);
+  /** @type {Table<Api.EnrolmentKeyRow>} */
   const keys = table({
     caption: "Enrolment keys",
     key: (row) => row.name,
@@ -42,6 +45,7 @@ export function mount(root, site) {
   site.follow("/1/enrolment", (answer, error) => {
     if (!answer) return setText(problem, explanation(error));
     const isFirst = !issuers;
+    // @ts-expect-error: booleans subtract as 0 and 1
     issuers = answer.issuers.filter((one) => !one.problem).map((one) => one.name).sort((a, b) => (b === site.name) - (a === site.name));
     setText(problem, answer.issuers.filter((one) => one.problem).map((one) => `The issuer ${one.problem}.`).join(" "));
     keys.update(answer.keys);
@@ -51,9 +55,13 @@ export function mount(root, site) {
   return () => clearInterval(timer);
 }
 
+/** @param {Site} site */
 function waitingMachines(site, issuers) {
+  /** @type {[Api.WaitingMachine, number, boolean]} */
   let [chosen, asked, isAsking] = [null, 0, false];
+  /** @param {Api.WaitingMachine} row */
   const button = (title, row, action) => element("button", { type: "button", "aria-label": `${title} ${row.machine.slice(0, ID_DIGITS)}`, "data-issuer": row.issuer, onclick: () => action(row) }, title);
+  /** @type {Table<Api.WaitingMachine>} */
   const rows = table({
     caption: "Machines that wait",
     key: (row) => row.machine,
@@ -106,6 +114,7 @@ function waitingMachines(site, issuers) {
     }
   }
 
+  /** @param {Api.WaitingMachine} row */
   function choose(row) {
     chosen = row;
     setText(about, `${row.machine.slice(0, ID_DIGITS)} at ${row.address} becomes a site in ${placeOf(row)}.`);
@@ -122,6 +131,7 @@ function waitingMachines(site, issuers) {
     await refresh(true);
   }
 
+  /** @param {Api.WaitingMachine} row */
   const reject = (row) =>
     site.attempt(async () => {
       await site.ask(row.issuer, "reject", { machine: row.machine });
@@ -134,6 +144,7 @@ function waitingMachines(site, issuers) {
   return { element: panel("Machines that wait", caution, element("div", {}, unlock), problem, form, rows.element), refresh };
 }
 
+/** @param {Site} site */
 function tokenForm(site, issuers) {
   const fields = {
     name: textField("site-name", { placeholder: "shop-8" }),
@@ -147,6 +158,7 @@ function tokenForm(site, issuers) {
 
   /** A token of an issuer that cannot be called works only in its own network, so the others are asked too. */
   async function tokenFor(wanted) {
+    /** @type {[Api.CreatedToken, Error]} */
     let [best, failure] = [null, new Error("No issuer responds")];
     for (const issuer of issuers() ?? []) {
       try {

@@ -44,13 +44,17 @@ function parsed(text, otherwise) {
   }
 }
 
-/** The whole event. Without it, the answer is a text that may be the beginning of JSON. */
+/**
+ * The whole event. Without it, the answer is a text that may be the beginning of JSON.
+ * @param {Api.ShownEvent} event
+ */
 function unpacked(event) {
   const whole = parsed(event.json ?? "", null);
   if (whole || event.answer === undefined) return whole ?? event;
   return /^[[{]/.test(event.answer) && parsed(event.answer) === undefined ? { ...event, isLong: true } : { ...event, answer: parsed(event.answer, event.answer) };
 }
 
+/** @param {Api.ShownEvent & {previous?: any, score?: number, isLong?: boolean}} event */
 function answerSentence({ event, answer, previous, class: name, score, zone, device, topic, isLong }) {
   const about = device || topic ? ` for ${device || topic}` : zone ? ` for the zone ${zone}` : "";
   const isChange = event === "changed";
@@ -61,7 +65,10 @@ function answerSentence({ event, answer, previous, class: name, score, zone, dev
   return previous === undefined || previous === null ? `The prediction${about} is now ${said}${sure}.` : `The prediction${about} changed from ${inWords(previous)} to ${said}${sure}.`;
 }
 
-/** The tone and the title of the badge, and the sentence. */
+/**
+ * The tone and the title of the badge, and the sentence.
+ * @param {Api.ShownEvent} event
+ */
 function told(event) {
   const { way, line, zone, seconds, class: name } = event;
   const subject = name === undefined ? "Something" : /^\p{L}/u.test(name) ? `${/^[aeiou]/i.test(name) ? "An" : "A"} ${name}` : `An object of class ${name}`;
@@ -84,19 +91,27 @@ function told(event) {
   }
 }
 
-/** The parts of a line or paragraph. */
+/**
+ * The parts of a line or paragraph.
+ * @param {Api.ShownEvent} event
+ */
 export function eventWords(event) {
   const [tone, title, sentence] = told(unpacked(event));
   return title ? [badge(tone, title), " ", sentence] : [sentence];
 }
 
+/** @param {Api.ShownEvent} event */
 function asJson(event) {
   if (event.json === undefined) return JSON.stringify(event, null, 2);
   const whole = parsed(event.json, null);
   return whole ? JSON.stringify(whole, null, 2) : `${event.json}…\n\nThe rest is left out here. Sinks and server-sent events have all of it.`;
 }
 
-/** An item of a `.stream-events` list; `more` are further buttons. */
+/**
+ * An item of a `.stream-events` list; `more` are further buttons.
+ * @param {Site} site
+ * @param {Api.ShownEvent} event
+ */
 export function eventItem(site, event, time, ...more) {
   const open = () => site.open(`The event of ${time}`, () => asJson(event));
   const json = element("button", { type: "button", class: "link", "data-json": event.id, "aria-label": `JSON of the event of ${time}`, onclick: open }, "JSON");

@@ -27,6 +27,7 @@ function card(title, view, none) {
   };
 }
 
+/** @param {Api.ModelOverview} overview */
 function modelItems({ models, sites, unit }) {
   return [...grouped(models.filter((model) => !model.is_retired), (model) => model.name)].map(([name, versions]) => {
     const count = (letter) => sites.filter((_, index) => versions.some((version) => version.sites[index] === letter)).length;
@@ -37,18 +38,26 @@ function modelItems({ models, sites, unit }) {
   });
 }
 
-/** Whoever crosses a line also enters zones, so zones count only for a stream without lines. */
+/**
+ * Whoever crosses a line also enters zones, so zones count only for a stream without lines.
+ * @param {Api.CountRow[]} rows
+ */
 function today(rows) {
   const lines = rows.filter((row) => row.kind === "line");
   const sum = total(lines.length ? lines : rows);
   return sum.in === null ? "not counted today" : `today ${number(sum.in)} in, ${number(sum.out)} out${sum.blind_s ? ", with gaps" : ""}`;
 }
 
+/** @param {Api.FleetStream} run */
 function streamState(run) {
   if (hasSensorFault(run)) return "with a sensor fault";
   return run.state === "running" && run.delivery?.problem ? "not delivering" : run.state;
 }
 
+/**
+ * @param {Api.FleetStream[]} streams
+ * @param {Api.CountPage[]} totals
+ */
 function streamItems(streams, totals) {
   const counted = grouped(totals.flatMap((site) => site.rows), (row) => row.stream);
   return [...grouped(streams, (row) => row.stream)].map(([name, runs]) => {
@@ -67,12 +76,16 @@ function jobItem(job) {
   return { name: job.id, kind: isOver ? "off" : (JOB_KINDS[job.state] ?? "off"), text: text.filter(Boolean).join(", "), href: `#/training/${encodeURIComponent(job.id)}` };
 }
 
-/** Returns the cards, which follow the fleet until the view ends. `onFailing` gets the failing streams by site. */
+/**
+ * Returns the cards, which follow the fleet until the view ends. `onFailing` gets the failing streams by site.
+ * @param {Site} site
+ */
 export function fleetActivity(site, onFailing) {
   const [models, streams, jobs] = [card("Models", "models", "None is published."), card("Streams", "streams", "None runs."), card("Jobs", "training", "None was submitted.")];
   site.follow("/data/models", (answer, error) => (answer ? models.update(modelItems(answer)) : models.fail(error)));
   site.follow("/1/jobs", (answer, error) => (answer ? jobs.update(answer.jobs.map(jobItem)) : jobs.fail(error)));
 
+  /** @type {[Api.FleetListing, Api.FleetListing]} */
   let [fleet, counts] = [null, null];
   function showStreams() {
     const absent = new Set([...fleet.missing, ...(counts?.missing ?? [])]).size + fleet.site_count - fleet.asked;

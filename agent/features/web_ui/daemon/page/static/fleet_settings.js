@@ -4,6 +4,8 @@ import { openAction } from "./actions.js";
 import { badge, duration, element, explanation, mountItems, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
 import { HELD, WAIVER, changeButtons, stageBadge, waves } from "./rollouts.js";
 
+/** @typedef {Api.WaveSite & {wave: number}} SiteRow */
+
 const PATH = "/1/settings/overview";
 const CHANGES = {
   pause: ["settings pause", {}, "No further site begins. Sites that have the settings keep them."],
@@ -13,13 +15,20 @@ const CHANGES = {
   back: ["rollback settings", {}, "The previous version of these settings is published again, in waves."],
 };
 
+/** @param {Site} site */
 export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 
-/** The sites at one of these stages, or at any. */
+/**
+ * The sites at one of these stages, or at any.
+ * @param {Api.ShownSettings} one
+ */
 const count = (one, ...stages) => one.counts.flatMap(Object.entries).reduce((sum, [stage, sites]) => sum + (!stages.length || stages.includes(stage) ? sites : 0), 0);
+/** @param {Api.ShownSettings} one */
 const done = (one) => `${count(one, "passed", "ended", "unchanged")} of ${count(one)}`;
+/** @param {Api.ShownSettings} one */
 const selection = (one) => Object.entries(one.selects).map(([key, names]) => `${key}: ${names.join(", ")}`).join("; ") || "all sites";
 
+/** @param {Api.ShownSettings} one */
 function stateOf(one) {
   const without = count(one, "refuses", "alone", "older");
   if (!one.is_signed) return ["bad", "signed by a removed admin"];
@@ -36,8 +45,10 @@ function stateOf(one) {
 /** The settings as the lines of a TOML file, with dotted keys. */
 const lines = (values, path = "") => Object.entries(values).flatMap(([key, value]) => (value && typeof value === "object" && !Array.isArray(value) ? lines(value, `${path}${key}.`) : `${path}${key} = ${JSON.stringify(value)}`));
 
+/** @param {Site} site */
 function showAll(place, site) {
   const problem = element("p", { class: "problem", role: "alert" });
+  /** @type {Table<Api.ShownSettings>} */
   const list = table({
     caption: "Settings resources",
     key: (row) => row.name,
@@ -56,6 +67,7 @@ function showAll(place, site) {
   return site.follow(PATH, (answer, error) => (setText(problem, explanation(error)), answer && list.update(answer.documents)));
 }
 
+/** @param {Site} site */
 function showOne(place, site, name) {
   let stop = () => {};
   const [state, facts, values, listed] = [element("span"), element("dl", { class: "facts" }), element("pre", { class: "values" }), element("span", { class: "hint" })];
@@ -66,6 +78,7 @@ function showOne(place, site, name) {
   };
   const bars = waves(() => act("unmeasured", "Let pass"));
   const buttons = changeButtons(act);
+  /** @type {Table<SiteRow>} */
   const sites = table({
     caption: "Sites of the rollout",
     key: (row) => row.name,
@@ -88,6 +101,7 @@ function showOne(place, site, name) {
   );
   place.append(element("p", {}, element("a", { href: "#/settings" }, "All cluster settings")), element("h2", { class: "item" }, name), problem, content);
 
+  /** @param {Api.SettingsOverview} answer */
   function show(answer, error) {
     const one = answer?.documents[0];
     setText(problem, one ? "" : explanation(error) || `The catalog has no settings ${name}.`);

@@ -1,15 +1,29 @@
 // Adds up the data flows in the audit logs of several sites. No site keeps the log of another.
 
+/** @typedef {{from: string, from_jurisdiction: string}} Sender */
+/** @typedef {Api.FlowRow & Sender} Flow */
+/** @typedef {Api.ReasonRow & Sender} Reason */
+/** @typedef {Pick<Api.Flows, "since" | "bin_s" | "bytes_by_bin" | "refused_by_bin">} Bins */
+/** @typedef {Bins & {whose: string, isOne: boolean, flows: Flow[], refused: Reason[], failed: Reason[], relayed: Api.RelayedRow[]}} Together */
+
 const BINS = 48;
 
-/** One answer made of several; each row gets the site whose log has it, as `from` and `from_jurisdiction`. */
+/**
+ * One answer made of several; each row gets the site whose log has it, as `from` and `from_jurisdiction`.
+ * @param {Api.Flows[]} answers
+ * @returns {Together}
+ */
 export function together(answers) {
+  /** @type {(key: keyof Api.Flows & ("flows" | "refused" | "failed")) => any[]} */
   const rows = (key) => answers.flatMap((one) => one[key].map((row) => ({ ...row, from: one.name, from_jurisdiction: one.jurisdiction })));
   const whose = answers.length === 1 ? `${answers[0].name} (${answers[0].jurisdiction})` : `${answers.length} sites`;
   return { ...bins(answers), whose, isOne: answers.length === 1, flows: rows("flows"), refused: rows("refused"), failed: rows("failed"), relayed: answers.flatMap((one) => one.relayed ?? []) }; // older sites have no relayed
 }
 
-/** Logs begin at different times, so their bars have different widths. */
+/**
+ * Logs begin at different times, so their bars have different widths.
+ * @param {Api.Flows[]} answers
+ */
 function bins(answers) {
   const used = answers.filter((one) => one.since);
   if (used.length < 2) return used[0] ?? answers[0];

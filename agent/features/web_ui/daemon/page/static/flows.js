@@ -4,6 +4,10 @@ import { badge, byName, bytes, choice, element, explanation, instant, number, of
 import { together } from "./flow_logs.js";
 import { sankey } from "./sankey.js";
 
+/** @typedef {import("./flow_logs.js").Flow} Flow */
+/** @typedef {import("./flow_logs.js").Reason} Reason */
+/** @typedef {import("./flow_logs.js").Together} Together */
+
 const PERIODS = [[3600, "Hour"], [86400, "Day"], [604800, "Week"], [0, "All"]];
 const KINDS = { forward: "request", blob: "file", other: "other" };
 const MEASURES = [["bytes", "Bytes"], ["entries", "Transfers"]];
@@ -12,7 +16,9 @@ const HEIGHT = 56;
 const ROWS_MAX = 1000; // of a table; two hundred sites may have a hundred times as many
 const NAMED_MAX = 5;
 
+/** @param {Site} site */
 export function mount(root, site) {
+  /** @type {[number, string, string, Together, () => void]} */
   let [period, measure, whose, told, stop] = [86400, "bytes", site.name, null, () => {}];
   let latest = null; // what was asked last
   let names = [site.name];
@@ -28,6 +34,7 @@ export function mount(root, site) {
   const again = element("button", { type: "button", hidden: true, onclick: () => follow() }, "Read again");
   const time = element("div", { class: "over-time" });
   const picture = sankey("Where data went");
+  /** @type {Table<Flow>} */
   const flows = table({
     caption: "What was sent",
     key: (row) => [row.from, row.kind, row.what, row.label, row.site, row.jurisdiction].join("\n"),
@@ -98,6 +105,7 @@ export function mount(root, site) {
     stop();
     stop = () => {};
     const from = period ? Math.floor(Date.now() / 60_000) * 60 - period : 0;
+    /** @type {Record<string, any>} */
     const wanted = { since: from, site: receiver.value, what: model.value };
     const isOwn = whose === site.name;
     latest = wanted;
@@ -159,6 +167,7 @@ export function mount(root, site) {
 
   function fillTable() {
     if (!details.open || !told) return;
+    // @ts-expect-error: booleans subtract as 0 and 1
     const first = told.flows.toSorted((a, b) => (b.is_within === false) - (a.is_within === false) || b.bytes - a.bytes);
     flows.update(first.slice(0, ROWS_MAX));
     setText(cut, first.length > ROWS_MAX ? `Showing ${number(ROWS_MAX)} of ${number(first.length)}, forbidden and largest first; the CSV file has all.` : "");
@@ -168,13 +177,21 @@ export function mount(root, site) {
   return () => ((latest = null), stop(), stopSites());
 }
 
+/** @param {Flow | Api.RelayedRow} row */
 const labelOf = (row) => row.label.join(", ") || "anywhere";
+/** @param {Api.RelayedRow} row */
 const isCarried = (row) => row.kind === "carried";
+/** @param {Flow} row */
 const whatOf = (row) => row.what || (row.kind === "blob" ? "files" : "others");
+/** @param {Flow} row */
 const kindOf = (row) => (row.kind === "blob" && row.what ? (row.what.includes(":") ? "model" : "training") : (KINDS[row.kind] ?? row.kind));
+/** @param {Flow} row */
 const allowed = (row) => ({ true: ["good", "yes"], false: ["bad", "no"] })[row.is_within] ?? ["off", "unknown"];
 
-/** For each flow, the nodes that it passes from left to right. */
+/**
+ * For each flow, the nodes that it passes from left to right.
+ * @param {Together} answer
+ */
 function linksOf(answer) {
   return answer.flows.map((row) => ({
     path: [`${row.from} (${row.from_jurisdiction})`, `${kindOf(row)}: ${whatOf(row)}`, row.label.length ? `only ${labelOf(row)}` : "anywhere", row.jurisdiction || "unknown place", row.site],
@@ -184,6 +201,7 @@ function linksOf(answer) {
   }));
 }
 
+/** @param {Together} answer */
 function overTime(answer) {
   const { bytes_by_bin: sent, refused_by_bin: refused, bin_s: step, since } = answer;
   const top = Math.max(...sent, 1);
@@ -206,6 +224,7 @@ function overTime(answer) {
 function reasons(title, whoTitle) {
   const empty = element("p", { class: "empty", hidden: true }, "None in this period.");
   const cut = element("p", { class: "hint" });
+  /** @type {Table<Reason>} */
   const rows = table({
     caption: title,
     key: (row) => [row.from, row.what, row.who, row.why].join("\n"),
@@ -220,6 +239,7 @@ function reasons(title, whoTitle) {
   });
   return {
     element: element("section", { class: "panel reasons" }, element("h2", {}, title), empty, rows.element, cut),
+    /** @param {Reason[]} given */
     update(given) {
       empty.hidden = given.length > 0;
       rows.element.hidden = !given.length;
@@ -231,16 +251,23 @@ function reasons(title, whoTitle) {
 
 /** Two tables, because a sender and its relay each record the same bytes. */
 function relays() {
+  /** @type {Column<Api.RelayedRow>} */
   const sender = { title: "From", value: (row) => `${row.sender} (${row.sender_jurisdiction || "unknown"})` };
+  /** @type {Column<Api.RelayedRow>} */
   const receiver = { title: "To", value: (row) => `${row.name} (${row.jurisdiction || "unknown"})` };
+  /** @type {Column<Api.RelayedRow>[]} */
   const relay = [{ title: "Relay", value: (row) => row.relay }, { title: "In", value: (row) => row.relay_jurisdiction || "unknown" }];
+  /** @type {Column<Api.RelayedRow>} */
   const size = { title: "Bytes", value: (row) => row.bytes, show: (row) => (row.unmeasured ? "at least " : "") + bytes(row.bytes), numeric: true };
+  /** @type {(title: string) => Column<Api.RelayedRow>} */
   const times = (title) => ({ title, value: (row) => row.entries, numeric: true });
   function part(title, about, columns) {
+    /** @param {Api.RelayedRow} row */
     const key = (row) => [row.kind, row.relay, row.relay_jurisdiction, sender.value(row), receiver.value(row), row.label].join("\n");
     const [rows, cut] = [table({ caption: title, key, columns, empty: "None in this period." }), element("p", { class: "hint" })];
     return {
       element: element("section", { class: "panel reasons" }, element("h2", {}, title), element("p", { class: "hint" }, about), rows.element, cut),
+      /** @param {Api.RelayedRow[]} given */
       update(given) {
         rows.update(given.toSorted((a, b) => b.bytes - a.bytes).slice(0, ROWS_MAX));
         setText(cut, given.length > ROWS_MAX ? `The largest ${number(ROWS_MAX)} of ${number(given.length)}; the CSV file has all.` : "");
@@ -255,6 +282,7 @@ function relays() {
   ]);
   return {
     element: element("div", { class: "stack" }, sent.element, carried.element),
+    /** @param {Api.RelayedRow[]} given */
     update(given) {
       sent.update(given.filter((one) => !isCarried(one)));
       carried.update(given.filter(isCarried));
@@ -262,14 +290,20 @@ function relays() {
   };
 }
 
-/** The columns of `atoll audit report --relays-csv`. */
+/**
+ * The columns of `atoll audit report --relays-csv`.
+ * @param {Together} answer
+ */
 function saveRelayed(answer, name) {
   const keys = ["kind", "label", "relay", "relay_jurisdiction", "sender", "sender_jurisdiction", "receiver", "jurisdiction", "entries", "bytes", "unmeasured"];
   const rows = answer.relayed.map((row) => ({ ...row, receiver: row.name, label: isCarried(row) ? "unknown" : row.label.join(",") || "anywhere" }));
   saveCsv(`relayed-${name}.csv`, keys.map((key) => key.replace("_", " ")), rows.map((row) => keys.map((key) => row[key])));
 }
 
-/** The columns of `atoll audit report --csv`, what the data was, and who sent it. */
+/**
+ * The columns of `atoll audit report --csv`, what the data was, and who sent it.
+ * @param {Together} answer
+ */
 function saveFlows(answer, name) {
   const titles = ["kind", "what", "label", "receiver", "jurisdiction", "entries", "bytes", "answered", "bytes back", "allowed", "sender"];
   const lines = answer.flows.map((row) => [

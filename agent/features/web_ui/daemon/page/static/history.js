@@ -26,6 +26,7 @@ const CHARTS = [
   { title: "Sites with metrics", unit: "number", isOnlyOfAll: true, lines: [["sites", "running, and responding now"]] },
 ];
 
+/** @param {Site} site */
 export function mount(root, site) {
   let period = PERIODS.find(([name]) => name === localStorage.getItem("history"))?.[0] ?? "hour";
   let stop = () => {};
@@ -38,8 +39,11 @@ export function mount(root, site) {
   const charts = CHARTS.map((one) => ({ ...one, plot: lineChart({ title: `${one.title}, ${one.unit}`, x: "Time", y: one.unit, low: 0, high: one.high, height: 150, isTime: true, empty: one.empty ?? "No metrics" }) }));
   for (const { plot } of charts) plot.element.classList.add("panel");
   const grid = element("div", { class: "curves" }, charts.map(({ plot }) => plot.element));
+  /** @type {(title: string, key: NumberKey<Api.SiteTotal>) => Column<Api.SiteTotal>} */
   const share = (title, key) => ({ title, numeric: true, value: (row) => row[key] / (row.requests || 1), show: (row) => percent(row[key] / row.requests) });
+  /** @type {(title: string, key: NumberKey<Api.SiteTotal>, unit?: string) => Column<Api.SiteTotal>} */
   const figure = (title, key, unit) => ({ title, numeric: true, value: (row) => row[key], show: (row) => number(row[key], unit) });
+  /** @type {Table<Api.SiteTotal>} */
   const bySite = table({
     caption: "Each site in this period",
     key: (row) => row.name,
@@ -63,13 +67,14 @@ export function mount(root, site) {
     grid.hidden = totals.hidden = unheard.hidden = true;
     setText(summary, "Reading …");
     setText(problem, "");
-    stop = site.follow(withQuery("/data/history", { period, site: name, model }), (answer, error) => {
+    stop = site.follow(withQuery("/data/history", { period, site: name, model }), (/** @type {Partial<Api.FleetHistory> & Api.HistoryProgress} */ answer, error) => {
       setText(problem, explanation(error));
       if (answer?.curves) show(answer, name, model);
       else setText(summary, answer && `Asking: ${answer.answered} of ${plural(answer.asked, "site")} have responded …`);
     });
   }
 
+  /** @param {Partial<Api.FleetHistory>} answer */
   function show(answer, name, model) {
     offer(sites, answer.sites, "all sites");
     offer(models, answer.models, "all models");
@@ -98,6 +103,7 @@ export function mount(root, site) {
   return () => stop();
 }
 
+/** @param {Partial<Api.FleetHistory>} history */
 function inWords({ total, by_site, first_at, step_s, asked, site_count }, begin, model) {
   const at = first_at + begin * step_s;
   const latency = total.p50_ms === null ? "" : `, median ${number(total.p50_ms, "ms")}, p99 ${number(total.p99_ms, "ms")}`;
@@ -109,8 +115,12 @@ function inWords({ total, by_site, first_at, step_s, asked, site_count }, begin,
   ].filter(Boolean).join(" ");
 }
 
-/** The sites that are missing from the curves, by reason, and those with wrong clocks. */
+/**
+ * The sites that are missing from the curves, by reason, and those with wrong clocks.
+ * @param {Partial<Api.FleetHistory>} history
+ */
 function notesOf({ missing, by_site }) {
+  /** @param {(Api.MissingSite | Api.SiteTotal)[]} rows */
   const named = (rows) => rows.slice(0, NAMED_MAX).map((one) => one.name).join(", ") + (rows.length > NAMED_MAX ? ` and ${rows.length - NAMED_MAX} more` : "");
   const notes = [...Map.groupBy(missing, (one) => one.why)].map(([why, rows]) => `No metrics from ${named(rows)} (${why}).`);
   const closed = by_site.filter((row) => row.requests === null);

@@ -3,6 +3,8 @@
 import { badge, choice, element, explanation, instant, mountItems, plural, setChildren, setText, table, withQuery } from "./elements.js";
 import { boxEditor } from "./label_boxes.js";
 
+/** @typedef {Api.SampleCounts & {name: string}} Dataset */
+
 const REASONS = {
   random: "chosen at random",
   doubt: "the model was in doubt",
@@ -15,6 +17,7 @@ const DIGITS = 9;
 const LOOK_MS = 3_000;
 const LOOK_ELSEWHERE_MS = 60_000; // the link may be metered
 
+/** @param {Site} site */
 export const mount = (root, site) => mountItems(root, site, showAll, (place, _, item) => (item.startsWith("@") ? showAll(place, site, item.slice(1)) : showOne(place, site, item)));
 
 /** Calls `look` now and every few seconds; returns what ends that. */
@@ -24,8 +27,11 @@ function repeat(other, look) {
   return () => clearInterval(timer);
 }
 
+/** @param {Site} site */
 function showAll(place, site, other = "") {
+  /** @type {(title: string, value: Column<Dataset>["value"]) => Column<Dataset>} */
   const count = (title, value) => ({ title, value, numeric: true });
+  /** @type {Table<Dataset>} */
   const list = table({
     caption: `Datasets that collect at ${other || site.name}`,
     columns: [
@@ -53,12 +59,15 @@ function showAll(place, site, other = "") {
   );
 }
 
+/** @param {Site} site */
 function showOne(place, site, name) {
+  /** @type {`1/samples/${string}`} */
   const path = `1/samples/${encodeURIComponent(name)}`;
   const [dataset, other] = name.split("@");
   const classes = new Set(); // only grows, so that a digit keeps its meaning
   let labeller = "";
   let task = "class";
+  /** @type {Api.ListedSample[]} */
   let samples = []; // all that were loaded, so that one can go back
   let at = 0;
   let editor = null;
@@ -148,6 +157,7 @@ function showOne(place, site, name) {
     if (task === "value" && sample) field.focus();
   }
 
+  /** @param {Api.ListedSample} sample */
   function describe(sample) {
     const origin = sample.labeller === "model" ? `Model-labelled (teacher: ${sample.teacher})` : (LABELLERS[sample.labeller] ?? `Suggested by version ${sample.version}`);
     return [
@@ -202,7 +212,7 @@ function showOne(place, site, name) {
   );
   document.addEventListener("keydown", onKey);
   async function showCounts() {
-    const row = (await site.get(withQuery("1/samples", { site: other })).catch(() => null))?.datasets[name];
+    const row = (await site.get(withQuery("1/samples", { site: other })).catch(/** @returns {Api.CountsByDataset} */ () => null))?.datasets[name];
     if (row) setText(counts, `${plural(row.samples, "sample")}, ${row.labelled} labelled, of which ${row.model_labelled} model-labelled`);
   }
   const end = repeat(other, () => (samples[at] || step(0), showCounts()));

@@ -14,7 +14,7 @@ const HELP = [
 ];
 
 /** Returns {element, boxes(), name(label), keys, help}. `name` sets the class of the selected box and of new ones. */
-export function boxEditor(picture, { width, height }, given, classes) {
+export function boxEditor(picture, /** @type {Api.ListedSample} */ { width, height }, given, classes) {
   const size = [width, height, width, height];
   const clip = (box) => box.map((edge, side) => Math.max(0, Math.min(size[side], edge)));
   const isVisible = ([left, top, right, bottom]) => right - left >= 2 && bottom - top >= 2;

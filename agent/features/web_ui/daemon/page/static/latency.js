@@ -10,12 +10,16 @@ const RING_MAX = 20_000;
 
 const radius = (ms) => RING * Math.log1p(ms);
 
-/** The longest round trip, milliseconds. */
+/**
+ * The longest round trip, milliseconds.
+ * @param {Api.SiteRow[]} sites
+ */
 export const farthestOf = (sites) => Math.max(0.5, ...sites.map((one) => one.rtt_ms ?? 0));
 
 /**
  * Places all sites. `angles` keeps the direction of each: coordinates drift all the time, and a picture that turns is hard
  * to read.
+ * @param {Api.SiteRow[]} sites
  */
 export function placeByLatency(sites, angles) {
   if (sites.some((one) => !angles.has(one.site))) findAngles(sites, angles);
@@ -30,7 +34,10 @@ export function placeByLatency(sites, angles) {
   );
 }
 
-/** Directions by network coordinate, spread evenly: what counts is who is beside whom. Sites without one join their region. */
+/**
+ * Directions by network coordinate, spread evenly: what counts is who is beside whom. Sites without one join their region.
+ * @param {Api.SiteRow[]} sites
+ */
 function findAngles(sites, angles) {
   const directions = flatten(sites.filter((one) => one.coordinate));
   const [x, y] = directions.get(sites.find((one) => one.is_here)?.site) ?? [0, 0];
@@ -39,6 +46,7 @@ function findAngles(sites, angles) {
     const at = directions.get(site.site);
     if (at) regions.set(site.region, Math.atan2(at[1] - y, at[0] - x));
   }
+  /** @param {Api.SiteRow} site */
   const direction = (site) => {
     const at = directions.get(site.site);
     return at ? Math.atan2(at[1] - y, at[0] - x) : (regions.get(site.region) ?? 4);
@@ -61,7 +69,11 @@ export function drawRings({ scale, x, y }, farthest) {
   });
 }
 
-/** Estimated round trip between two sites, milliseconds (Vivaldi: place and height, see agent/logic/membership/coordinates.py). */
+/**
+ * Estimated round trip between two sites, milliseconds (Vivaldi: place and height, see agent/logic/membership/coordinates.py).
+ * @param {Api.SiteRow} a
+ * @param {Api.SiteRow} b
+ */
 export function estimate(a, b) {
   if (!a.coordinate || !b.coordinate) return null;
   const last = a.coordinate.length - 1;
@@ -70,17 +82,25 @@ export function estimate(a, b) {
   return Math.sqrt(sum) + a.coordinate[last] + b.coordinate[last];
 }
 
-/** The `count` sites with the shortest round trips to `site`. */
+/**
+ * The `count` sites with the shortest round trips to `site`.
+ * @param {Api.SiteRow} site
+ * @param {Api.SiteRow[]} sites
+ * @returns {[number, Api.SiteRow][]}
+ */
 export function neighbours(site, sites, count) {
   return sites
     .filter((one) => one !== site)
-    .map((one) => [estimate(site, one), one])
+    .map(/** @returns {[number, Api.SiteRow]} */ (one) => [estimate(site, one), one])
     .filter(([ms]) => ms !== null)
     .sort(([a], [b]) => a - b)
     .slice(0, count);
 }
 
-/** The two directions in which the network coordinates differ most (principal components, by power iteration). */
+/**
+ * The two directions in which the network coordinates differ most (principal components, by power iteration).
+ * @param {Api.SiteRow[]} sites
+ */
 function flatten(sites) {
   if (!sites.length) return new Map();
   const size = sites[0].coordinate.length - 1;
@@ -89,6 +109,7 @@ function flatten(sites) {
   let rows = sites.map((one) => range.map((index) => one.coordinate[index] - middle[index]));
   const found = sites.map(() => []);
   for (let axis = 0; axis < 2; axis += 1) {
+    /** @type {number[]} */
     let vector = range.map((index) => (index === axis ? 1 : 0.1));
     for (let round = 0; round < 30; round += 1) {
       const next = range.map(() => 0);

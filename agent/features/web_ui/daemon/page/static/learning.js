@@ -5,29 +5,41 @@ import { reviewPanel, sentence } from "./comparison_review.js";
 import { badge, byName, element, explanation, instant, mountItems, number, percent, plural, searchField, setChildren, setFacts, setText, table, unansweredText, withQuery } from "./elements.js";
 import { lineChart } from "./plots.js";
 
+/** @typedef {Api.DatasetLearning & {site: string}} Row */
+
 const READ_EVERY_MS = 10_000; // each reading asks the sites
 const LINES_MAX = 8; // a chart has so many colours
 const CLASSES_MAX = 20; // as many as other sites send
 const VERDICTS = { better: "good", comparing: "warning" };
 const WITHHELD = "Metrics are withheld under a minimum privacy level, and outside the residency of the samples. Admins see them in that site's own web UI.";
 
+/** @param {Site} site */
 export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 
+/** @type {<T>(title: string, value: (row: T) => number) => Column<T>} */
 const count = (title, value) => ({ title, value: (row) => value(row) ?? -1, show: (row) => number(value(row)), numeric: true });
+/** @param {Api.ShownComparison} one */
 const verdict = (one) => (one ? badge(VERDICTS[one.verdict] ?? "off", one.verdict ?? "withheld") : "–");
+/** @param {Row} row */
 const versions = (row) => row.serving.map((one) => (one.startsWith(`${row.model}:`) ? one.slice(row.model.length + 1) : one)).join(", ");
 
+/** @param {Api.DriftState} drift */
 function driftBadge(drift) {
   if (!drift) return "–";
   if (drift.hours_lacking) return badge("off", `needs ${plural(drift.hours_lacking, "more hour")}`);
   return drift.since_s ? badge("warning", "drifting") : badge("good", "steady");
 }
 
+/** @param {Api.QualityFigures | Api.QualityAlert} figures */
 const source = (figures) => (figures.is_model_labelled ? " (model-labelled)" : "");
 const metricName = (metric) => metric?.replace("_", " ") ?? "";
+/** @param {Api.ShownComparison} comparison */
 const compared = (comparison) => (comparison?.metric ? `${number(comparison.candidate_value)} against ${number(comparison.served_value)}` : "–");
 
-/** The served version's metric. While labels are late, it is an earlier version's, which is then named. */
+/**
+ * The served version's metric. While labels are late, it is an earlier version's, which is then named.
+ * @param {Row} row
+ */
 function latestQuality({ quality, model, serving }) {
   const served = quality?.versions.find((figures) => serving.includes(`${model}:${figures.version.split(" ")[0]}`));
   const latest = served ?? quality?.versions[0];
@@ -35,6 +47,7 @@ function latestQuality({ quality, model, serving }) {
   return `${metricName(quality.metric)} ${number(latest.value)}${source(latest)}${served ? "" : ` of version ${latest.version}`}`;
 }
 
+/** @param {Row} row */
 function qualityBadge({ quality, bias, problems }) {
   if (!quality) return "–";
   if (quality.alerts.some((alert) => alert.kind !== "share")) return badge("bad", "worse");
@@ -44,12 +57,17 @@ function qualityBadge({ quality, bias, problems }) {
   return quality.versions.length ? badge("good", "no alert") : badge("off", "no labels");
 }
 
+/** @param {Api.QualityAlert} alert */
 function alertText(alert, metric) {
   const [what, show] = alert.kind === "metric" ? [metricName(alert.metric ?? metric), number] : [`${alert.kind} of ${alert.name}`, percent];
   return `The ${what} went from ${show(alert.before)} to ${show(alert.now)} since ${instant(alert.since_s)}${source(alert)}.`;
 }
 
-/** A line for each source of labels that has figures. A period without one is a gap. */
+/**
+ * A line for each source of labels that has figures. A period without one is a gap.
+ * @param {Api.QualityFigures[]} history
+ * @param {(figures: Api.QualityFigures) => number} value
+ */
 function lines(history, name, value) {
   return [false, true]
     .map((byModel) => history.filter((figures) => figures.is_model_labelled === byModel))
@@ -64,6 +82,7 @@ function qualityPanel() {
   const recall = chart("Recall of each class, %", "Recall", { high: 100 });
   const shares = chart("Shares of the predictions, %", "Share", { empty: "No whole day yet" });
   const note = element("p", { class: "hint" });
+  /** @type {Table<Api.QualityFigures & {recall: string}>} */
   const list = table({
     caption: "Quality by version",
     key: (row) => row.version + source(row),
@@ -79,6 +98,7 @@ function qualityPanel() {
   });
   const parts = [list, metric, recall, shares].map((part) => part.element);
   const panel = element("section", { class: "panel stack", hidden: true }, element("h3", {}, "Quality"), parts, note);
+  /** @param {Api.Quality} quality */
   function update(quality) {
     panel.hidden = !quality;
     if (!quality) return;
@@ -89,6 +109,7 @@ function qualityPanel() {
     const alerted = (kind) => quality.alerts.filter((alert) => alert.kind === kind).map((alert) => alert.name);
     const first = (kind, names) => [...new Set([...alerted(kind), ...names])].filter((name) => names.includes(name));
     const classes = first("recall", weakest).slice(0, CLASSES_MAX);
+    /** @param {Api.QualityFigures} row */
     const recallOf = (row, name) => (Object.hasOwn(row.recalls, name) ? 100 * row.recalls[name] : null);
     list.update(quality.versions.map((row) => ({ ...row, recall: classes.map((name) => `${name}: ${number(recallOf(row, name), "%")}`).join(", ") })));
     metric.update(lines(history, metricName(quality.metric), (figures) => figures.value));
@@ -106,6 +127,7 @@ function qualityPanel() {
   return { element: panel, update };
 }
 
+/** @param {Api.LossAccount} account */
 function accountFacts(account) {
   if (!account) return [];
   const lead = `${Math.abs(account.gain).toFixed(1)} points ${account.gain < 0 ? "behind" : "ahead of"} version ${account.first}`;
@@ -118,7 +140,11 @@ function accountFacts(account) {
   ];
 }
 
-/** Calls `show(rows, answer)` now and then, and writes a failure into `note`: `{read, end}`. */
+/**
+ * Calls `show(rows, answer)` now and then, and writes a failure into `note`: `{read, end}`.
+ * @param {Site} site
+ * @param {(rows: Row[], answer: Api.FleetLearning) => void} show
+ */
 function reader(site, query, note, show) {
   let latest = 0;
   async function read() {
@@ -135,10 +161,13 @@ function reader(site, query, note, show) {
   return { read, end: () => clearInterval(timer) };
 }
 
+/** @param {Site} site */
 function showAll(place, site) {
   const query = { find: "" };
   const note = element("p", { class: "hint" });
+  /** @param {Row} row */
   const key = (row) => `${row.site}:${row.dataset}`;
+  /** @type {Table<Row>} */
   const list = table({
     caption: "Models that learn",
     key,
@@ -175,6 +204,7 @@ function showAll(place, site) {
   return reading.end;
 }
 
+/** @param {Site} site */
 function showOne(place, site, item) {
   const [name, dataset] = item.split(":");
   const note = element("p", { class: "hint" });
@@ -182,6 +212,7 @@ function showOne(place, site, item) {
   const [alerts, reasons, quality] = [element("div"), element("div"), qualityPanel()];
   const say = (target, sentences) => setChildren(target, [...new Set(sentences)].filter(Boolean).map((text) => element("p", {}, text)));
   const chart = lineChart({ title: "Drift of the model's confidence", x: "Time", y: "Level", low: 0, high: 1.5, isTime: true });
+  /** @type {Table<Api.ShownComparison>} */
   const list = table({
     caption: "Comparisons",
     key: (row) => `${row.begun_s} ${row.version}`,

@@ -2,22 +2,31 @@
 
 import { badge, element, explanation, instant, number, setText, someNames, table } from "./elements.js";
 
+/** @typedef {Api.LimitBalance & {application: string, name: string}} Row */
+
 const WARNING_PART = 0.8; // as for the alert
 
+/** @param {Api.LimitBalance} balance */
 function showLeft({ limit, used, remaining }) {
   if (!remaining) return badge("bad", "0");
   return used >= WARNING_PART * limit ? badge("warning", number(remaining)) : number(remaining);
 }
 
-/** One sentence for each reason, because a silent site concerns many applications alike. */
+/**
+ * One sentence for each reason, because a silent site concerns many applications alike.
+ * @param {Api.LimitedApplication[]} applications
+ */
 function problemsText(applications) {
   const problems = new Set(applications.map((row) => row.problem).filter(Boolean));
   const listNames = (problem) => applications.filter((row) => row.problem === problem).map((row) => row.application);
   return [...problems].map((problem) => `${someNames(listNames(problem))}: ${problem}.`).join(" ");
 }
 
+/** @param {Site} site */
 export function mount(root, site) {
+  /** @type {(title: string, key: NumberKey<Api.LimitBalance>) => Column<Row>} */
   const figure = (title, key) => ({ title, numeric: true, value: (row) => row[key], show: (row) => number(row[key]) });
+  /** @type {Table<Row>} */
   const list = table({
     caption: "Limits of applications",
     key: (row) => `${row.application} ${row.name}`,

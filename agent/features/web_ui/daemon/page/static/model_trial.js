@@ -8,6 +8,7 @@ const DEFAULT = "Default version";
 const CLASSES_SHOWN_MAX = 12; // about two lines below a field
 const ACCEPT = { image: "image/*", audio: "audio/wav,.wav", file: "" };
 
+/** @param {Site} site */
 export function trial(site, name) {
   const version = element("select", { "aria-label": "Version" }, element("option", { value: "" }, DEFAULT));
   const fields = element("div", { class: "fields" }, element("p", { class: "hint" }, "Loading the model's inputs …"));
@@ -103,7 +104,10 @@ export function trial(site, name) {
 
   return {
     element: form,
-    /** Offer these versions; called again whenever they may have changed. */
+    /**
+     * Offer these versions; called again whenever they may have changed.
+     * @param {Api.ShownVersion[]} rows
+     */
     versions(rows) {
       const serving = rows.filter((one) => one.sites.some((place) => ["ready", "failing"].includes(place.state)));
       const now = JSON.stringify(serving.map((one) => one.version));

@@ -9,23 +9,32 @@ import { lineChart, sparkline } from "./plots.js";
 import { progress, rolloutPanel } from "./rollouts.js";
 import { legend, siteMap } from "./site_map.js";
 
+/** @typedef {{name: string, versions: Api.VersionLine[], shown?: Api.VersionLine, others?: object, letters?: string, trouble?: number, figures?: Api.RequestTotals}} Model */
+/** @typedef {Api.ModelOverview & {grouped: Model[], isPart: boolean}} Overview */
+/** @typedef {Api.SiteWithFigures & {version: string, rate: number, errors: number, p99: number}} Place */
+
 const DEPLOY = "-deploy"; // no model can have this name
 const ROWS = 60;
 const LINES = 8;
 const KINDS = { onnx: "ONNX", code: "Python", language: "language model", upstream: "other server", gguf: "GGUF", pipeline: "pipeline", transformers: "transformers", library: "library for tables" };
 const STATES = { ready: "good", loading: "off", fetching: "off", waiting: "off", unloaded: "off", failing: "bad", refused: "bad" };
 
+/** @param {Site} site */
 export const mount = (root, site) => mountItems(root, site, showAll, (place, _, name) => (name === DEPLOY && site.isAdmin() ? deployment(place, site) : showModel(place, site, name)));
 
 // --- all models --------------------------------------------------------------------------------
+/** @type {Record<string, (one: Model) => any[]>} */
 const ORDERS = {
   busy: (one) => [-one.figures.requests, one.name],
   name: (one) => [0, one.name],
   trouble: (one) => [-one.trouble - 1000 * (one.figures.errors / (one.figures.requests || 1)), one.name],
 };
+/** @param {Model} one */
 const isInTrouble = (one) => one.trouble > 0 || one.figures.errors > 0;
 
+/** @param {Site} site */
 function showAll(place, site) {
+  /** @type {[Overview, Partial<Api.FleetRequests>, string, string, number]} */
   let [told, asked, order, found, count] = [null, null, "busy", "", ROWS];
   let shown = []; // names
   const find = element("input", { type: "search", placeholder: "Find a model", "aria-label": "Find a model" });
@@ -102,6 +111,7 @@ function showAll(place, site) {
   }
 
   const lines = new Map(); // model -> the element of its rollout
+  /** @param {Api.RolloutBrief} rollout */
   function rolloutLine(rollout) {
     if (!lines.has(rollout.model)) lines.set(rollout.model, element("div", { class: "rollout" }));
     setChildren(lines.get(rollout.model), progress(rollout, () => site.show(rollout.model)));
@@ -117,6 +127,7 @@ function showAll(place, site) {
     let drawn = "";
     return {
       element: line,
+      /** @param {Model} one */
       update(one) {
         const coming = told.rollouts.find((each) => each.model === name && !each.is_stopped && each.established !== each.version);
         const others = one.versions.length > 1 ? ` and ${one.versions.length - 1} more` : "";
@@ -137,6 +148,7 @@ function showAll(place, site) {
   let stop = () => {};
   function follow() {
     stop();
+    /** @type {"" | `?${string}`} */
     const query = found && (told?.left_out || told?.isPart) ? `?find=${encodeURIComponent(found)}` : "";
     let isFirst = true;
     stop = site.follow(`/data/models${query}`, (answer, error) => {
@@ -160,9 +172,14 @@ function showAll(place, site) {
   return () => (stop(), stopRequests(), stopWidth(), stopGpus(), shortages.stop());
 }
 
-/** Adds the GPUs of the site that serves the page, if it has any; returns what ends their updates. */
+/**
+ * Adds the GPUs of the site that serves the page, if it has any; returns what ends their updates.
+ * @param {Site} site
+ */
 function showGpus(place, site) {
+  /** @param {Api.GpuUse} gpu */
   const used = (gpu) => gpu.total_bytes - gpu.free_bytes;
+  /** @type {Table<Api.GpuUse>} */
   const gpus = table({
     caption: "Memory and models of each GPU",
     key: (gpu) => gpu.gpu,
@@ -183,8 +200,12 @@ function showGpus(place, site) {
 const rate = (value) => (value > 0 && value < 0.005 ? "< 0.01" : number(Math.round(100 * value) / 100));
 const share = (part) => `${rate(100 * part)} %`;
 
-/** The versions by name. Each site's letter is that of the version that answers by default; "o": it serves another one. */
+/**
+ * The versions by name. Each site's letter is that of the version that answers by default; "o": it serves another one.
+ * @param {Api.VersionLine[]} versions
+ */
 export function grouped(versions) {
+  /** @type {Map<string, Model>} */
   const found = new Map();
   for (const one of versions) {
     if (!found.has(one.name)) found.set(one.name, { name: one.name, versions: [] });
@@ -206,6 +227,10 @@ export function grouped(versions) {
   return [...found.values()];
 }
 
+/**
+ * @param {Model} model
+ * @param {Partial<Api.FleetRequests>} asked
+ */
 function sums(model, asked) {
   const total = { requests: 0, errors: 0, p99_ms: 0 };
   for (const one of model.versions) {
@@ -219,6 +244,7 @@ function sums(model, asked) {
 }
 
 // --- one model ---------------------------------------------------------------------------------
+/** @param {Site} site */
 function showModel(place, site, name) {
   const facts = element("p", { class: "hint" });
   const problem = element("p", { class: "problem", role: "alert" });
@@ -227,6 +253,7 @@ function showModel(place, site, name) {
   const rollout = rolloutPanel(site);
   const downloads = downloadsPanel(site, "model", name);
   const placement = placementPanel(site, name);
+  /** @type {Table<Place>} */
   const places = table({
     caption: `Sites that serve ${name}`,
     key: (row) => `${row.name} ${row.version}`,
@@ -267,6 +294,7 @@ function showModel(place, site, name) {
   }
   follow("");
 
+  /** @param {Api.ModelDetails} answer */
   function show(answer, error) {
     setText(problem, explanation(error));
     if (!answer) return;
@@ -276,6 +304,7 @@ function showModel(place, site, name) {
     const rows = answer.versions.flatMap((version) => version.sites.map((one) => row(version, one, answer.window_s)));
     places.update(rows);
     setText(missing, unansweredText(answer));
+    /** @type {[number, string][]} */
     const counts = answer.versions.flatMap((version) => Object.entries(version.states).map(([how, count]) => [count, `${count} ${how} with version ${version.version}`]));
     finding.hidden &&= counts.reduce((sum, [count]) => sum + count, 0) <= rows.length;
     setText(states, `${counts.map(([, text]) => text).join(", ")}; ${rows.length} listed`);
@@ -295,12 +324,21 @@ function showModel(place, site, name) {
   return () => (stop(), downloads.stop(), placement.stop());
 }
 
+/**
+ * @param {Api.ShownVersion} version
+ * @param {Api.SiteWithFigures} one
+ * @returns {Place}
+ */
 function row(version, one, windowS) {
   const { requests = 0, errors = 0, p99_ms = 0 } = one.figures ?? {};
   return { ...one, version: version.version, rate: requests / windowS, errors: requests ? errors / requests : 0, p99: p99_ms };
 }
 
-function series(one, key, convert, { sample_s, versions }) {
+/**
+ * @param {Place} one
+ * @param {keyof Api.RequestFigures & `${string}_by_sample`} key
+ */
+function series(one, key, convert, /** @type {Api.ModelDetails} */ { sample_s, versions }) {
   const values = one.figures[key];
   const points = values.map((value, index) => [
     ((index - values.length + 1) * sample_s) / 60,
@@ -309,16 +347,22 @@ function series(one, key, convert, { sample_s, versions }) {
   return { name: versions.length > 1 ? `${one.name}, version ${one.version}` : one.name, points };
 }
 
+/** @param {Place} row */
 function state(row) {
   const shown = badge(STATES[row.state] ?? "warning", row.state);
   return row.reason ? element("div", {}, shown, element("span", { class: "why" }, row.reason)) : shown;
 }
 
+/** @param {Place} row */
 function device(row) {
   const shown = row.device?.includes(" ") ? badge("warning", row.device) : row.device || "–";
   return row.fallback ? element("div", {}, shown, element("span", { class: "why" }, row.fallback)) : shown;
 }
 
+/**
+ * @param {Place} row
+ * @param {keyof Api.RequestFigures} key
+ */
 function withLine(row, key, text) {
   const values = row.figures?.[key];
   if (!values) return text;

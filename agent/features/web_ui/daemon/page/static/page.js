@@ -23,6 +23,8 @@
 //   confirm(question, answer)   asks before something that is hard to undo
 //   explain(title, ...parts)    a window with a paragraph for each part
 //   open(title, read)           a window with the text that the async function read() returns
+//
+// The types in comments, such as Site and Api.SessionState, are defined in tests/web_ui_types, where the compiler checks them.
 
 import { forgetKey, fromBase64, keyId, publicKey, readKey, signBytes } from "./admin_key.js";
 import { SiteError, connect, request, requestLines, streamLines } from "./connection.js";
@@ -40,6 +42,7 @@ const menu = document.getElementById("menu");
 const messages = document.getElementById("messages");
 const state = document.getElementById("connection");
 
+/** @type {Omit<Api.SessionState, "views"> & {views?: Api.View[]}} */
 let session = null;
 let connection = null;
 let views = [];
@@ -66,7 +69,10 @@ async function begin() {
   return session.signed_in ? open() : askForKey(refusalOf(session));
 }
 
-/** Why the account that a proxy has named is not signed in. */
+/**
+ * Why the account that a proxy has named is not signed in.
+ * @param {Pick<Api.SessionState, "refusal">} state
+ */
 const refusalOf = ({ refusal }) => refusal && new SiteError(403, refusal);
 
 /** What a sign-in needs; `done` is called once somebody is signed in. */
@@ -113,6 +119,7 @@ async function signIn(file) {
   adminKey = admin; // with any other key, the session may do nothing that an admin signs
 }
 
+/** @param {Api.SessionState} state */
 const showSession = ({ person, role, name }) => setText(document.getElementById("whereabouts"), `${person ? `${person}, ` : ""}${ROLES[role]}at ${name}`);
 
 async function open() {
@@ -174,6 +181,7 @@ function tellConnection(isConnected, refusal) {
 
 /** A site that was upgraded may answer in a way that this page does not know. */
 async function checkPage() {
+  /** @type {Api.SessionState} */
   const now = await request("GET", "/session").catch(() => null);
   if (now?.signed_in && now.name !== session.name) showSession((session = { ...session, name: now.name })); // it was renamed
   if (!now?.signed_in || now.page === session.page) return;
@@ -189,7 +197,10 @@ document.getElementById("sign-out").addEventListener("click", async () => {
 });
 
 // --- views -------------------------------------------------------------------------------------
-/** A module that cannot be loaded costs only its own view. */
+/**
+ * A module that cannot be loaded costs only its own view.
+ * @param {Api.View} view
+ */
 async function loadView({ name, title, module }) {
   try {
     return { name, title, mount: (await import(`./${module}`)).mount };
@@ -255,6 +266,7 @@ function siteFor(mine, root) {
     return done;
   }
   let latestRead = null; // a view that repeats a read still shows the answer before
+  /** @type {Site} */
   const site = {
     get name() {
       return session.name;
@@ -314,6 +326,7 @@ const isAdmin = () => session.role === "admin";
 const signsHere = () => session.is_local && session.signs;
 
 async function ask(name, question, given = {}) {
+  /** @type {`/1/sites/${string}`} */
   const path = `/1/sites/${encodeURIComponent(name)}`;
   const text = JSON.stringify(given);
   const { site, challenge } = await request("POST", `${path}/challenge`, {});
@@ -325,8 +338,10 @@ async function ask(name, question, given = {}) {
 
 const ASKED_TOGETHER = 16; // the site asks eight at a time and waits 15 s for each; a challenge is valid for 60 s
 
+/** @type {Site["askAll"]} */
 async function askAll(names, question, given, goesOn) {
   const [text, answers, missing] = [JSON.stringify(given), [], []];
+  /** @returns {Promise<any[]>} */
   async function answered(path, body) {
     const lines = await requestLines(path, body);
     for (const one of lines) if (one.error) missing.push([one.site, new SiteError(one.status, one.error)]);
@@ -334,6 +349,7 @@ async function askAll(names, question, given, goesOn) {
   }
   if (!signsHere() && names.some((name) => name !== session.name)) await haveKey(); // first, as challenges expire
   for (let done = 0; done < names.length && goesOn(done); done += ASKED_TOGETHER) {
+    /** @type {AnswerLine<"challenge">[]} */
     const present = await answered("/1/questions/challenge", { sites: names.slice(done, done + ASKED_TOGETHER) });
     const body = { sites: present.map((one) => one.site), arguments: text };
     if (!signsHere()) {
@@ -421,6 +437,7 @@ const findAdminKey = () => (keyId() ? checkAdminKey() : Promise.reject()).catch(
 /** Questions to several sites wait for one dialog. */
 const haveKey = () => hasAdminKey() || (choosing ??= findAdminKey().finally(() => (choosing = null)));
 
+/** @returns {Promise<void>} */
 function chooseKey(check) {
   const told = element("p", { role: "alert", class: "problem" });
   const file = element("input", { type: "file", id: "signing-key" });
@@ -497,6 +514,7 @@ async function openText(title, read) {
 
 function tell(text, kind = "good") {
   const message = element("p", { class: `message ${kind}` }, text);
+  // @ts-expect-error: the first child is a text node
   const same = [...messages.children].find((one) => one.firstChild.data === text);
   if (same && kind !== "good") return; // it stays until somebody closes it
   same?.remove();

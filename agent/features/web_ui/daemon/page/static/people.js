@@ -5,6 +5,21 @@ import { TIERS, actionButton, copyable } from "./actions.js";
 import { keyId } from "./admin_key.js";
 import { badge, day, element, explanation, instant, setText, table } from "./elements.js";
 
+/** @typedef {{id: string, name: string}} Key */
+/**
+ * @template {string} Path
+ * @template Row
+ * @typedef {object} Section
+ * @property {string} title
+ * @property {string} about
+ * @property {any} [add]
+ * @property {Path} path
+ * @property {(answer: Answer<"GET", Path>) => Row[]} rows
+ * @property {Column<Row>[]} columns
+ * @property {(row: Row) => any} [actions]
+ * @property {(row: Row) => unknown} [key]
+ */
+
 const ID_DIGITS = 16;
 const CHANGES_SHOWN = 20;
 const ROOT = "This needs the root key, which never enters a web page. Run this where that key is:";
@@ -12,20 +27,30 @@ const NAME = { name: "name", title: "Name" };
 const PUBLIC = { name: "key", title: "Public key", hint: "The 64 digits that atoll admin key --out FILE prints for its owner." };
 const TIME = "Such as 12h or 90d.";
 
+/** @param {Key} row */
 const short = (row) => row.id.slice(0, ID_DIGITS);
+/** @param {Key} row */
 const nameOf = (row) => row.name || short(row);
 const inTerminal = (title, consequence, command) => ({ title, consequence, more: [element("p", {}, ROOT), copyable(command)] });
+/** @type {Column<Key>} */
 const keyColumn = { title: "Key", value: short, show: (row) => element("code", {}, short(row)) };
+/** @type {Column<{state: string}>} */
 const stateColumn = { title: "State", value: (row) => row.state, show: (row) => badge({ valid: "good", unreachable: "warning" }[row.state] ?? "off", row.state) };
+/** @type {Column<{expires_at: number}>} */
 const expiryColumn = { title: "Expires", value: (row) => row.expires_at, show: (row) => (row.expires_at ? day(row.expires_at) : "never") };
 
+/** @param {Site} site */
 export function mount(root, site) {
   root.classList.add("stack");
   const parts = [admins, publishers, submitters, reviewers, viewers, issuers, enrolmentKeys, applicationKeys, changes];
   root.append(...parts.map((describe) => section(site, describe(site))));
 }
 
-/** A panel with a table of `rows(answer)` for the answers of `path`, and with `actions(row)` in its last column. */
+/**
+ * A panel with a table of `rows(answer)` for the answers of `path`, and with `actions(row)` in its last column.
+ * @param {Site} site
+ * @param {Section<any, any>} section
+ */
 function section(site, { title, about, add, path, rows, columns, actions, key = (row) => `${row.id} ${row.name}` }) {
   const last = actions ? [{ title: "Actions", value: () => "", show: (row) => element("span", { class: "row-actions" }, actions(row)) }] : [];
   const list = table({ caption: title, key, empty: "None.", columns: [...columns, ...last] });
@@ -42,7 +67,12 @@ async function withSecret(site, command, name, options, progress, use) {
   return [element("p", {}, `${use} It is shown only now.`), copyable(secret.trim())];
 }
 
+/**
+ * @param {Site} site
+ * @returns {Section<"/1/trust", Key>}
+ */
 function admins(site) {
+  /** @param {Key} row */
   const remove = (row) => ({
     title: `Remove the admin ${nameOf(row)}`,
     consequence: "The key can never sign or sign in again. Another admin takes over what it has signed, so models and jobs keep running.",
@@ -53,6 +83,7 @@ function admins(site) {
       return [element("p", {}, ROOT), copyable(`atoll admin remove ${short(row)}`), element("p", { class: "hint" }, then)];
     },
   });
+  /** @param {Key} row */
   const rename = (row) => inTerminal(`Rename the admin ${nameOf(row)}`, "The name is shown beside what the key signs.", `atoll admin name ${short(row)} NAME`);
   return {
     title: "Admins",
@@ -65,8 +96,10 @@ function admins(site) {
   };
 }
 
+/** @returns {Section<"/1/people", Api.PublisherRow>} */
 function publishers(site) {
   const about = "A publisher's key belongs to a team or a pipeline. It publishes and deploys only its own models, at its own sites.";
+  /** @param {Api.PublisherRow} row */
   const extend = ({ name }) => ({
     title: `Change when the key of ${name} expires`,
     consequence: "Its models are served also after that.",
@@ -74,6 +107,7 @@ function publishers(site) {
     fields: [{ name: "expires", title: "Valid from now for", value: "90d", hint: `${TIME} Or never.` }],
     run: (options, progress) => site.run("publisher change", [name], options, progress),
   });
+  /** @param {Api.PublisherRow} row */
   const remove = ({ name }) => ({
     title: `Remove the publisher ${name}?`,
     consequence: "The key can sign nothing more. Its models and jobs keep running in your name.",
@@ -100,7 +134,9 @@ function publishers(site) {
   };
 }
 
+/** @returns {Section<"/1/people", Api.NamedKey>} */
 function signers(site, role, title, about, removal) {
+  /** @param {Api.NamedKey} key */
   const remove = ({ name }) => ({ title: `Remove the ${role} ${name}?`, answer: "Remove", isDangerous: true, ...removal, run: (options, progress) => site.run(`${role} remove`, [name], options, progress) });
   return {
     title,
@@ -122,6 +158,7 @@ const reviewers = (site) =>
     fields: [{ name: "keep-signatures", title: "Keep its signatures", value: true, hint: "Clear this if the key was stolen. Code that needs its signature then stops." }],
   });
 
+/** @returns {Section<"/1/people", Key & {role: string, how: string}>} */
 const viewers = (site) => ({
   title: "Viewers and company groups",
   about: `They may sign in to this page. [page] in the settings file of ${site.name} lists them.`,
@@ -134,13 +171,16 @@ const viewers = (site) => ({
   ],
 });
 
+/** @returns {Section<"/1/trust", Api.IssuerRow & {sites: number}>} */
 function issuers(site) {
+  /** @param {Api.IssuerRow} row */
   const retire = (row, answer) => ({
     title: `${answer} the issuer ${nameOf(row)}?`,
     consequence: row.is_retired ? "It admits sites and renews certificates again." : "Renewals and enrolment move to the other issuers. This waits for the running sites, and names those that are off. You can undo it.",
     answer,
     run: (_, progress) => site.run("issuer retire", [row.id], { undo: Boolean(row.is_retired) }, progress),
   });
+  /** @param {Api.IssuerRow} row */
   const remove = (row) => inTerminal(`Remove the issuer ${nameOf(row)}`, "Every site that still has its certificate is shut out permanently, so retire it first.", `atoll issuer remove ${short(row)}`);
   return {
     title: "Issuers",
@@ -161,7 +201,9 @@ function issuers(site) {
   };
 }
 
+/** @returns {Section<"/1/enrolment", Api.EnrolmentKeyRow>} */
 function enrolmentKeys(site) {
+  /** @param {Api.EnrolmentKeyRow} row */
   const change = ({ name }) => ({
     title: `Change the enrolment key ${name}`,
     consequence: "Images with this key keep working. An empty field changes nothing.",
@@ -172,6 +214,7 @@ function enrolmentKeys(site) {
     ],
     run: (options, progress) => site.run("enrol key change", [name], options, progress),
   });
+  /** @param {Api.EnrolmentKeyRow} row */
   const revoke = ({ name }) => ({
     title: `Revoke the enrolment key ${name}?`,
     consequence: "No machine can enrol with it again, so its images need a new key. Sites that have enrolled stay.",
@@ -210,9 +253,13 @@ function enrolmentKeys(site) {
   };
 }
 
+/** @returns {Section<"/1/applications/tokens", Api.TokenRow>} */
 function applicationKeys(site) {
+  /** @param {Api.TokenRow} row */
   const where = (row) => (row.is_fleet ? "the cluster" : site.name);
+  /** @param {Api.TokenRow} row */
   const hasOneId = (row) => row.id && !row.id.includes(",");
+  /** @param {Api.TokenRow} row */
   const revoke = (row) => ({
     title: `Revoke the key of ${row.name}?`,
     consequence: `${row.is_fleet ? "Every site" : site.name} refuses the requests that carry it. This cannot be undone.`,
@@ -243,6 +290,7 @@ function applicationKeys(site) {
   };
 }
 
+/** @returns {Section<"/1/trust", Api.TrustEntryRow>} */
 const changes = () => ({
   title: "Latest changes",
   about: "The end of the trust log, which records admins, issuers and removed sites.",

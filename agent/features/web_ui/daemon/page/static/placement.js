@@ -2,17 +2,27 @@
 
 import { badge, element, number, setText, table, unansweredText, withQuery } from "./elements.js";
 
+/** @typedef {Pick<Api.RegionDemand, "region" | "requests_per_s" | "shortage"> & {model: string}} Shortage */
+
 const COPIES = { ready: "good", arriving: "off", leaving: "off", paused: "warning", blocked: "bad" };
 const ROWS_MAX = 100; // the copies and the busiest sites come first
 
+/** @type {<Row>(title: string, key: NoInfer<keyof Row>) => Column<Row>} */
 const rateColumn = (title, key) => ({ title, numeric: true, value: (row) => row[key], show: (row) => (row[key] ? number(row[key]) : "–") });
 const withReason = (shown, why) => element("div", {}, shown, element("span", { class: "why" }, why));
+/** @param {Api.ModelDemand} model */
 const unplacedText = (model) => (model.unplaced ? `No site takes a replica that is needed: ${model.unplaced}` : "");
+/** @param {Api.PlacementReport} report */
 const partialText = ({ partial = [] }) => (partial.length ? `Requests whose residency excludes this site are left out at ${partial.slice(0, ROWS_MAX).join(", ")}.` : "");
+/** @param {Api.PlacementReport} answer */
 const unknownText = (answer) => `${unansweredText(answer)} ${partialText(answer)}`.trim();
 
-/** A panel for one model, which is hidden unless that follows demand: `{element, stop()}`. */
+/**
+ * A panel for one model, which is hidden unless that follows demand: `{element, stop()}`.
+ * @param {Site} site
+ */
 export function placementPanel(site, name) {
+  /** @type {Table<Api.RegionDemand>} */
   const regions = table({
     caption: "Demand and replicas of each region",
     key: (row) => row.region,
@@ -23,6 +33,7 @@ export function placementPanel(site, name) {
       { title: "Capacity", value: (row) => row.shortage, show: (row) => (row.shortage ? withReason(badge("warning", "lacking"), row.shortage) : "–") },
     ],
   });
+  /** @type {Table<Api.LocatedDemand>} */
   const sites = table({
     caption: "Demand and replica of each site",
     key: (row) => row.site,
@@ -56,14 +67,19 @@ export function placementPanel(site, name) {
   return { element: panel, stop };
 }
 
+/** @param {Api.ModelDemand} model */
 function listShortages(model) {
   const regions = model.regions.filter((region) => region.shortage);
   const everywhere = model.unplaced ? [{ region: "all regions", requests_per_s: model.requests_per_s, shortage: unplacedText(model) }] : [];
   return [...everywhere, ...regions].map((region) => ({ model: model.model, ...region }));
 }
 
-/** A panel for all models, which is hidden while no region lacks capacity: `{element, stop()}`. */
+/**
+ * A panel for all models, which is hidden while no region lacks capacity: `{element, stop()}`.
+ * @param {Site} site
+ */
 export function shortagePanel(site) {
+  /** @type {Table<Shortage>} */
   const rows = table({
     caption: "Regions that lack capacity for a model",
     key: (row) => `${row.model} ${row.region}`,

@@ -39,6 +39,7 @@ function widthOf(text) {
  * and scaleMax (pixels for a unit, to show all marks and at most), drifts (marks move all the time, and the picture does not
  * follow them), open(key), and
  * drawLines({lines, camera, at}), which draws into an SVG group behind the marks, in pixels; at(key) is where a mark is.
+ * @param {Record<string, any>} options
  */
 export function plane({ label, background, fitMax, scaleMax, drifts = false, open, drawLines = () => {} }) {
   let marks = [];

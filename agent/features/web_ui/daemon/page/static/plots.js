@@ -53,6 +53,7 @@ const hatchingPattern = (id) =>
  * Options: title, x and y (names of the axes, with units), low and high (fixed limits of y), height, isTime (x is Unix time),
  * isExact (six digits instead of three), empty (shown without figures).
  * A second argument of `update` may fix the `range` of x as [left, right], and give `bands`.
+ * @param {Record<string, any>} options
  */
 export function lineChart({ title, x, y, low, high, height = HEIGHT, isTime = false, isExact = false, empty = "No data yet" }) {
   const showX = isTime ? (at) => `${day(at).slice(0, -5)} ${clock(at)}` : number;

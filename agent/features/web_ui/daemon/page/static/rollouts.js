@@ -2,6 +2,8 @@
 
 import { badge, duration, element, number, percent, plural, setChildren, setText, svg, table } from "./elements.js";
 
+/** @typedef {Api.WaveSite & {wave: number}} SiteRow */
+
 const KINDS = {
   waiting: ["off", "waiting"],
   trying: ["warning", "baking"],
@@ -40,6 +42,7 @@ export const WAIVER = "It goes on to all sites, although no site has measured a 
 const LATE_NAMED_MAX = 10;
 const ORDER = ["passed", "ended", "accepted", "trying", "comparing", "declined", "withheld", "alone", "failed", "stopped", "unable", "waiting", "unchanged", "refuses", "older", "silent"];
 
+/** @param {Omit<Partial<Api.RolloutBrief & Api.ShownRollout>, "waves">} rollout */
 function stateOf(rollout) {
   if (rollout.is_stopped) return ["bad", "failed; the previous version serves"];
   if (rollout.established === rollout.version) return ["good", "done"];
@@ -47,7 +50,10 @@ function stateOf(rollout) {
   return (rollout.is_paused ?? rollout.terms?.is_paused) ? ["warning", "paused"] : ["off", (rollout.better_on ?? rollout.terms?.better_on) ? "each site decides" : "under way"];
 }
 
-/** The parts of one line for a rollout: a bar for each wave, as wide as it has sites. */
+/**
+ * The parts of one line for a rollout: a bar for each wave, as wide as it has sites.
+ * @param {Api.RolloutBrief} rollout
+ */
 export function progress(rollout, open) {
   const [kind, text] = stateOf(rollout);
   return [
@@ -75,12 +81,17 @@ function bar(wave, index) {
 /** Why a version was taken back at a site; empty if it was not. */
 export const failure = (gate) => FAILURES[gate] ?? gate ?? "";
 
-/** What the site that serves the page waits for; empty if it takes no part. */
+/**
+ * What the site that serves the page waits for; empty if it takes no part.
+ * @param {Site} site
+ * @param {Api.OwnProgress} progress
+ */
 export const aboutHere = (site, { stage, reason, waiting }) => (stage !== "outside" && (reason || waiting) ? `${site.name}: ${reason || waiting}` : "");
 
 /** The state of one site in words. */
 export const stageBadge = (stage) => badge(...(KINDS[stage] ?? ["off", stage]));
 
+/** @param {Api.ConditionCheck} check */
 function checkLine({ condition, result, sites, why }) {
   const details = [sites && `at ${plural(sites, "site")}`, why].filter(Boolean).join("; ");
   return element("p", { class: "hint" }, element("code", {}, condition), " ", badge(...RESULTS[result]), ` ${details}`);
@@ -95,6 +106,7 @@ export function waves(waive) {
   const slow = element("p", { class: "hint" });
   return {
     element: element("div", {}, bars, names, slow, results, waiver),
+    /** @param {Api.ShortenedWaves & Api.WaveProgress} waves */
     update({ counts, late, late_count: lateCount, checks = [], is_held: isHeld }) {
       setChildren(results, checks.map(checkLine));
       waiver.hidden = !isHeld;
@@ -116,7 +128,10 @@ export function changeButtons(act) {
   };
 }
 
-/** A panel for one rollout: `{element, update(rollout)}`; without a rollout it is hidden. */
+/**
+ * A panel for one rollout: `{element, update(rollout)}`; without a rollout it is hidden.
+ * @param {Site} site
+ */
 export function rolloutPanel(site) {
   const heading = element("h3");
   const state = element("span");
@@ -125,6 +140,7 @@ export function rolloutPanel(site) {
   const bars = waves(() => act(site, model, "unmeasured"));
   const here = element("p", { class: "hint" });
   const terms = element("p", { class: "hint" });
+  /** @type {Table<SiteRow>} */
   const sites = table({
     caption: "Sites of the rollout",
     key: (row) => `${row.wave} ${row.name}`,
@@ -150,6 +166,7 @@ export function rolloutPanel(site) {
 
   return {
     element: panel,
+    /** @param {Api.ShownRollout} rollout */
     update(rollout) {
       panel.hidden = !rollout;
       if (!rollout) return;
@@ -166,6 +183,7 @@ export function rolloutPanel(site) {
   };
 }
 
+/** @param {Api.ShownRollout} rollout */
 function changesOf(rollout) {
   if (rollout.is_stopped) return ["again"];
   if (rollout.established === rollout.version) return ["back"];
@@ -174,6 +192,7 @@ function changesOf(rollout) {
 
 const inWords = (wave) => ORDER.filter((stage) => wave[stage]).map((stage) => `${wave[stage]} ${KINDS[stage][1]}`).join(", ");
 
+/** @param {Api.RolloutTerms} terms */
 function conditions(terms) {
   const told = [`errors at most ${percent(terms.error_rate_max)}`];
   if (terms.p99_ms_max) told.push(`p99 at most ${number(terms.p99_ms_max, "ms")}`);
@@ -185,6 +204,7 @@ function conditions(terms) {
   return told.join(", ");
 }
 
+/** @param {Site} site */
 function act(site, model, change) {
   return site.attempt(async () => {
     const draft = await site.post(`/data/rollout/${change}`, { model });
@@ -198,7 +218,11 @@ function act(site, model, change) {
   });
 }
 
-/** Formats a site's figure. Other sites round it down until their rollout is over; older ones then report none. */
+/**
+ * Formats a site's figure. Other sites round it down until their rollout is over; older ones then report none.
+ * @param {SiteRow} row
+ * @param {string} [unit]
+ */
 function counted(row, value, unit) {
   const text = number(value, unit);
   if (row.presence === "this site") return text;

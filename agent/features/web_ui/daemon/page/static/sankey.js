@@ -77,7 +77,9 @@ function nodesOf(links, column, measure) {
   for (const one of links) sums.set(one.path[column], (sums.get(one.path[column]) ?? 0) + one[measure]);
   // However small a forbidden flow is, it must not vanish among the others.
   const forbidden = new Set(links.filter((one) => one.kind === "forbidden").map((one) => one.path[column]));
+  // @ts-expect-error: booleans subtract as 0 and 1
   const sorted = [...sums].sort(([one, a], [other, b]) => forbidden.has(other) - forbidden.has(one) || b - a);
+  /** @type {Map<string, any> & {find?: (name: string) => any}} */
   const nodes = new Map();
   sorted.forEach(([name, value], index) => {
     const key = index < NODES || sorted.length === NODES + 1 ? name : OTHERS;

@@ -8,10 +8,15 @@ const LOOK_MS = 1_000;
 const BACK_MS = 300_000; // as `atoll restart`
 const LOADING_S_MAX = 20; // a model whose server is down never loads
 
+/** @param {Api.Report | Api.Place} one */
 const placeOf = (one) => `${one.region}, ${one.tier}, ${one.jurisdiction}`;
+/** @param {Api.Report} report */
 const isServing = (report) => report.state !== "starting" && (report.uptime_s > LOADING_S_MAX || report.models.every((one) => one.state !== "loading"));
 
-/** The site's first report that `isNew` accepts. The page waits itself, as a command would end with the page's own site. */
+/**
+ * The site's first report that `isNew` accepts. The page waits itself, as a command would end with the page's own site.
+ * @param {(report: Api.Report) => unknown} isNew
+ */
 async function cameBack(name, signal, isNew) {
   for (const until = performance.now() + BACK_MS; !signal.aborted && performance.now() < until; ) {
     await new Promise((resolve) => setTimeout(resolve, LOOK_MS));
@@ -21,6 +26,10 @@ async function cameBack(name, signal, isNew) {
   throw new Error(`${name} is not back after ${duration(BACK_MS / 1000)}. Its log, or journalctl -u atoll on its machine, says why`);
 }
 
+/**
+ * @param {Site} site
+ * @param {Api.SiteRow} row
+ */
 async function change(site, row, wanted, { print, warn, signal }) {
   const { after, notes, deletes, waits_for: waits, bodies } = await site.post("/1/moves/plan", { site: row.name, ...wanted });
   if (!bodies.length) return ["This changes nothing", ...notes].join("; ");
@@ -33,6 +42,7 @@ async function change(site, row, wanted, { print, warn, signal }) {
   await site.sign({ bodies });
   if (waits.length) return [`It is ordered, but waits: ${waits.join("; ")}. This withdraws it:`, copyable(`atoll site move ${row.name} --cancel`)];
   print(`Waiting for ${row.name} to come back with its new certificate …\n`);
+  /** @param {Api.PendingMoves} moves */
   const isDone = ({ moves }) => moves.every((one) => one.site !== row.site);
   const now = await cameBack(after.name, signal, (one) => one.boot_epoch !== before.boot_epoch && request("GET", "/1/moves").then(isDone, () => false));
   site.show(after.name);
@@ -40,6 +50,10 @@ async function change(site, row, wanted, { print, warn, signal }) {
   return `It is now ${now.name}, in ${placeOf(now)}.`;
 }
 
+/**
+ * @param {Site} site
+ * @param {Api.SiteRow} row
+ */
 export const restart = (site, { name }) => ({
   title: `Restart ${name}?`,
   consequence: "Its agent finishes the requests that it has begun, and starts again. The machine keeps running.",
@@ -56,6 +70,10 @@ export const restart = (site, { name }) => ({
   },
 });
 
+/**
+ * @param {Site} site
+ * @param {Api.SiteRow} row
+ */
 export const renew = (site, { name }) => ({
   title: `Renew the certificate of ${name}?`,
   consequence: "It asks an issuer for a new certificate now, before that is due. It keeps serving.",
@@ -66,6 +84,10 @@ export const renew = (site, { name }) => ({
   },
 });
 
+/**
+ * @param {Site} site
+ * @param {Api.SiteRow} row
+ */
 export const rename = (site, row) => ({
   title: `Rename ${row.name}`,
   consequence: "It keeps its identity, models, history and budgets, and restarts once with a new certificate.",
@@ -74,6 +96,10 @@ export const rename = (site, row) => ({
   run: (wanted, progress) => change(site, row, wanted, progress),
 });
 
+/**
+ * @param {Site} site
+ * @param {Api.SiteRow} row
+ */
 export const move = (site, row) => ({
   title: `Move ${row.name}`,
   consequence: "It keeps its identity, history and budgets. The deployments, policies and settings of its new place then apply to it.",
@@ -87,6 +113,10 @@ export const move = (site, row) => ({
   run: (place, progress) => change(site, row, place, progress),
 });
 
+/**
+ * @param {Site} site
+ * @param {Api.SiteRow} row
+ */
 export function remove(site, row) {
   if (row.is_here) return { title: `${row.name} serves this page`, consequence: "Remove it in the web UI of another site, which can tell the rest of the cluster." };
   return {

@@ -11,15 +11,25 @@ import { upgradeSite } from "./upgrade_changes.js";
 const NO_SENSOR = "not measured";
 const WAYS = { reversed: ": it connects to this site when asked", relayed: ", which cannot decrypt the traffic" };
 
-/** How the page's own site reaches the site of a row. */
+/**
+ * How the page's own site reaches the site of a row.
+ * @param {Api.SiteRow} row
+ */
 export const connectionOf = (row) => (row.is_here ? "this site" : row.via ? `relayed by ${row.via}` : row.connection || "none");
 
-/** The label of a row's state. The API's value stays `away`. */
+/**
+ * The label of a row's state. The API's value stays `away`.
+ * @param {Partial<Api.SiteRow>} row
+ */
 export const stateName = (row) => (row.state === "away" ? "unreachable" : row.state);
 
+/** @param {Api.SiteRow} row */
 export const heardOf = (row) => (row.silent_min === null ? "" : `${row.silent_min ? duration(60 * row.silent_min) : "< 1 min"} ago`);
 
-/** Fills `aside`; `near()` returns the nearest sites. What can be pressed stands above all that changes its length. */
+/**
+ * Fills `aside`; `near()` returns the nearest sites. What can be pressed stands above all that changes its length.
+ * @param {Site} site
+ */
 export function siteDetails(aside, name, site, near) {
   const heading = element("h2", { tabindex: "-1" }, name);
   const state = element("p", { class: "state" });
@@ -27,6 +37,7 @@ export function siteDetails(aside, name, site, near) {
   const log = element("button", { type: "button", onclick: () => openLog(site, name) }, "Log");
   const settings = element("button", { type: "button", onclick: () => site.open(`Settings of ${name}`, readSettings) }, "Settings");
   const upgrade = element("button", { type: "button", class: "upgrade", disabled: true, onclick: offerUpgrade }, "Upgrade");
+  /** @type {Api.SiteRow} */
   let latest = null; // the site's row
   const action = (title, describe, look) => Object.assign(actionButton(title, () => describe(site, latest), title, look), { disabled: true });
   const changes = [action("Restart", restart), action("Renew", renew), action("Rename", rename), action("Move", move)];
@@ -103,7 +114,10 @@ export function siteDetails(aside, name, site, near) {
   return { close: () => (stopReports(), stopStreams()) };
 }
 
-/** The names of devices need the site's consent and leave a record, so they are on the linked page. */
+/**
+ * The names of devices need the site's consent and leave a record, so they are on the linked page.
+ * @param {Api.FleetStream} run
+ */
 function sourceItem(run) {
   const silent = run.silent_devices ? `, ${run.silent_devices} silent` : "";
   const about = [`${run.stream}: ${hasSensorFault(run) ? "sensor fault" : run.state}`, run.devices ? plural(run.devices, "device") + silent : run.fps && number(run.fps, "/s")];
@@ -111,6 +125,11 @@ function sourceItem(run) {
   return element("li", {}, link, " ", element("span", { class: "hint" }, about.filter(Boolean).join(", ")));
 }
 
+/**
+ * @param {Api.SiteRow} row
+ * @param {Api.Report} report
+ * @param {[number, Api.SiteRow][]} near
+ */
 function factsOf(row, report, problem, near) {
   const disk = report?.disk;
   return [

@@ -6,6 +6,7 @@ const LINES_MAX = 1_000;
 const FIRST_LINES = 200;
 const FOLLOW_MS = 2_000;
 
+/** @param {Site} site */
 export async function openLog(site, name) {
   let [lines, after] = [[], ""];
   const title = `Log of ${name}`;

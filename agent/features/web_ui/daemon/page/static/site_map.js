@@ -31,6 +31,7 @@ const SHAPES = {
 /**
  * `letters` has one for each of `sites`; `name`: whose map it is, for those who cannot see it; `versions`: what the sites
  * serve instead where the letter is "o".
+ * @param {Api.SiteColumn[]} sites
  */
 export function siteMap(letters, sites, name, versions = {}) {
   const words = inWords(letters, sites);
@@ -67,7 +68,7 @@ export function siteMap(letters, sites, name, versions = {}) {
 }
 
 /** Few sites on a wide screen have words instead of symbols. */
-siteMap.isInWords = (sites) => sites.length <= FEW && roomy.matches;
+siteMap.isInWords = (/** @type {Api.SiteColumn[]} */ sites) => sites.length <= FEW && roomy.matches;
 
 /** Calls `draw` when that changes; returns what ends it. */
 siteMap.onChange = (draw) => {
@@ -75,7 +76,7 @@ siteMap.onChange = (draw) => {
   return () => roomy.removeEventListener("change", draw);
 };
 
-siteMap.heading = (sites) =>
+siteMap.heading = (/** @type {Api.SiteColumn[]} */ sites) =>
   !siteMap.isInWords(sites)
     ? ""
     : element(
@@ -84,7 +85,10 @@ siteMap.heading = (sites) =>
         sites.map((one) => element("span", { title: one.name }, one.name, element("small", {}, one.jurisdiction))),
       );
 
-/** What the symbols mean; `unit`: what each of `sites` stands for. */
+/**
+ * What the symbols mean; `unit`: what each of `sites` stands for.
+ * @param {Api.SiteColumn[]} sites
+ */
 export function legend(sites, unit) {
   if (siteMap.isInWords(sites)) return [];
   const places = new Map();
@@ -101,6 +105,7 @@ export function legend(sites, unit) {
   return [key];
 }
 
+/** @param {Api.SiteColumn[]} sites */
 function inWords(letters, sites) {
   const groups = {};
   [...letters].forEach((letter, index) => WORDS[letter] && (groups[letter] ??= []).push(sites[index].name));

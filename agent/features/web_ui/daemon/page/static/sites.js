@@ -30,17 +30,27 @@ const LATENCY_SCALE = { fitMax: () => 3, scaleMax: 40, drifts: true };
 const NEIGHBOURS = 3;
 const NONE = "No site matches.";
 const REGION = "region-"; // begins the key of a region's mark
+/** @param {Api.RegionSums} sums */
 const inWords = ({ states }) => STATES.filter(([kind]) => states[kind]).map(([kind, title]) => `${states[kind]} ${title.toLowerCase()}`).join(", ");
 
-/** A region in the shape of a site's row. Among hundreds of sites some are always in trouble. */
+/**
+ * A region in the shape of a site's row. Among hundreds of sites some are always in trouble.
+ * @param {Api.RegionSums} one
+ * @returns {Partial<Api.SiteRow>}
+ */
 function asRow(one) {
   const [away, troubled] = [one.states.bad ?? 0, (one.states.bad ?? 0) + (one.states.warning ?? 0)];
   const kind = 2 * away >= one.sites ? "bad" : 10 * troubled >= one.sites ? "warning" : "good";
   return { site: REGION + one.region, name: `${one.region} (${one.sites})`, region: one.region, jurisdiction: one.jurisdictions[0], kind, state: inWords(one), causes: [] };
 }
+/** @param {Api.SiteRow} row */
 const reason = (row) => row.causes[0] ?? stateName(row);
 
-/** Failing streams have a line of their own: the site's report may be older, or begin with another cause. */
+/**
+ * Failing streams have a line of their own: the site's report may be older, or begin with another cause.
+ * @param {Api.SiteRow} row
+ * @param {Api.FleetStream[]} failingRuns
+ */
 function withTrouble(row, failingRuns) {
   const streams = [...new Set(failingRuns.map((run) => run.stream))];
   const lines = [
@@ -50,7 +60,9 @@ function withTrouble(row, failingRuns) {
   return { ...row, kind: row.kind === "bad" ? "bad" : "warning", lines: lines.filter(Boolean) };
 }
 
+/** @param {Site} site */
 export function mount(root, site) {
+  /** @type {Partial<Api.SitePage>} */
   let answer = { sites: [], fleet_problems: [], places: {}, regions: [], counts: {}, total: 0, matching: 0, page: 0, page_size: 1 };
   let [region, page] = ["", 0];
   let [followed, stop] = [null, () => {}];
@@ -60,6 +72,7 @@ export function mount(root, site) {
   let details = null;
   let opener = null;
   let only = null; // a kind
+  /** @type {Map<string, Api.FleetStream[]>} */
   let failing = new Map(); // runs of streams, by site
 
   const counts = new Map();
@@ -82,6 +95,7 @@ export function mount(root, site) {
   const pages = element("div", { class: "bar", hidden: true }, previous, next, everywhere, scope);
   const place = element("div", { class: "site-picture" });
   const note = element("p", { class: "hint credit" });
+  /** @type {Table<Api.SiteRow & {lines: string[]}>} */
   const inTrouble = table({
     caption: "Sites that need attention",
     key: (row) => row.site,
@@ -158,6 +172,7 @@ export function mount(root, site) {
 
   const open = (key) => (key.startsWith(REGION) ? showRegion(key.slice(REGION.length)) : site.show(answer.sites.find((one) => one.site === key).name));
 
+  /** @param {Partial<Api.SiteRow>[]} rows */
   const marks = (rows, places) =>
     rows.map((row) => {
       const [x, y, isExact] = places.get(row.site);
@@ -168,6 +183,7 @@ export function mount(root, site) {
   async function showMap() {
     const { background, countries, credit } = await readWorld();
     const made = plane({ label: "Sites on a map", background, ...MAP_SCALE, open, drawLines: drawScale });
+    /** @type {Table<Partial<Api.SiteRow>>} */
     const elsewhere = table({
       caption: "Sites that are not on the map",
       key: (row) => row.site,
@@ -180,6 +196,7 @@ export function mount(root, site) {
     return {
       ...made,
       note: `Outline: ${credit}`,
+      /** @param {Api.SiteRow[]} listed */
       update(listed, isAsked) {
         const rows = isByRegion() ? answer.regions.map(asRow) : listed;
         const places = placeSites(rows, answer.places, countries);
@@ -193,6 +210,7 @@ export function mount(root, site) {
   }
 
   async function showRegions() {
+    /** @type {Table<Api.RegionSums>} */
     const made = table({
       caption: "Regions",
       key: (row) => row.region,
@@ -218,6 +236,7 @@ export function mount(root, site) {
       const chosen = answer.sites.find((one) => one.name === site.item);
       lines.replaceChildren(...drawRings(camera, farthestOf(answer.sites)), ...(chosen ? links(chosen, at) : []));
     }
+    /** @param {Api.SiteRow} chosen */
     function links(chosen, at) {
       const from = at(chosen.site);
       return neighbours(chosen, answer.sites, NEIGHBOURS).flatMap(([, other]) => {
@@ -228,12 +247,13 @@ export function mount(root, site) {
     return {
       ...made,
       note: `Distance from the centre: round trip from ${site.name}. Direction: sites that are near each other lie together.`,
-      update: (rows, isAsked) => made.update(marks(rows, placeByLatency(rows, angles)), isAsked),
+      update: (/** @type {Api.SiteRow[]} */ rows, isAsked) => made.update(marks(rows, placeByLatency(rows, angles)), isAsked),
       select: (name) => made.select(keyOf(name)),
     };
   }
 
   async function showTable() {
+    /** @type {Table<Api.SiteRow>} */
     const made = table({
       caption: "Sites",
       sortBy: 1,
@@ -259,6 +279,7 @@ export function mount(root, site) {
   }
 
   async function showNetwork() {
+    /** @type {Table<Api.SiteRow>} */
     const made = table({
       caption: `How ${site.name} reaches each site`,
       key: (row) => row.site,
@@ -279,8 +300,11 @@ export function mount(root, site) {
   }
 
   async function showFirmware() {
+    /** @type {(title: string, name: string) => Column<Api.SiteRow>} */
     const version = (title, name) => ({ title, value: (row) => row.firmware?.versions[name] ?? "" });
+    /** @param {Api.SiteRow} row */
     const differences = (row) => row.firmware?.differences.join("; ") ?? "";
+    /** @type {Table<Api.SiteRow>} */
     const made = table({
       caption: "Firmware and drivers",
       sortBy: 1,

@@ -10,8 +10,12 @@ const LOOK_MS = 4_000;
 const LOOKS_MAX = 30; // then it pauses: a forgotten tab would fill the link and the audit log
 const STALE_S = 30;
 
-/** Returns {element, stop()}. */
+/**
+ * Returns {element, stop()}.
+ * @param {Site} site
+ */
 export function livePanels(site, stream, at, source) {
+  /** @type {<Action extends string>(action: Action, body: object) => Promise<Answer<"POST", `1/sources/${string}/${Action}`>>} */
   const ask = (action, body) => site.post(`1/sources/${encodeURIComponent(`${source}@${at}`)}/${action}`, body);
   let [timer, looksLeft, isEnded, stopFigures, oldest] = [0, LOOKS_MAX, false, null, null];
   let isBrowsing = false; // earlier events are shown, and stay
@@ -36,7 +40,9 @@ export function livePanels(site, stream, at, source) {
   const newest = button("Newest", renew, { hidden: true });
   const events = element("section", { class: "panel stack" }, element("div", { class: "bar" }, element("h2", {}, "Latest events"), earlier, newest), list, kept);
 
+  /** @param {Api.ShownEvent[]} found */
   function showEvents(found, nothing = "No events yet.") {
+    /** @param {Api.ShownEvent} event */
     const open = (event) => button("Snapshot", () => site.attempt(() => showSnapshot(event)), { class: "link", value: event.id });
     const items = found.map((event) => eventItem(site, event, time(event.at), event.has_snapshot && open(event)));
     setChildren(list, items.length ? items : [element("li", { class: "empty" }, nothing)]);
@@ -44,7 +50,10 @@ export function livePanels(site, stream, at, source) {
     [earlier.hidden, newest.hidden] = [!oldest || Boolean(stopFigures), !isBrowsing];
   }
 
-  /** Sites of 0.4 send neither `matching` nor `normal`. */
+  /**
+   * Sites of 0.4 send neither `matching` nor `normal`.
+   * @param {Api.Devices} devices
+   */
   function showDevices({ devices: rows, matching, normal, now }) {
     setChildren(devices, (rows ?? []).map((row) => deviceItem({ stream, site: at, source }, row, now)));
     const notes = [rows?.length === 0 && "No device matches.", matching > rows?.length && `These are the most urgent of ${number(matching)} devices.`, normal?.length === 0 && NO_NORMAL_ANSWERS];
@@ -58,6 +67,7 @@ export function livePanels(site, stream, at, source) {
     showEvents((await ask("events", { stream, event: oldest })).events, "No earlier events.");
   }
 
+  /** @param {Api.ShownEvent} event */
   async function showSnapshot(event) {
     const { jpeg } = await ask("snapshot", { stream, event: event.id });
     if (!jpeg) throw new Error("This snapshot has expired or was deleted");
@@ -77,6 +87,7 @@ export function livePanels(site, stream, at, source) {
   async function look() {
     clearTimeout(timer);
     if (document.hidden) return void (timer = setTimeout(look, LOOK_MS));
+    /** @type {[number, OrError<Api.SourceView>]} */
     const [saves, found] = [editor.saves(), await ask("frame", { stream, find }).catch((error) => ({ error }))];
     if (isEnded) return;
     [refusal.hidden, editor.element.hidden] = [Boolean(found.jpeg || found.devices), !found.jpeg];

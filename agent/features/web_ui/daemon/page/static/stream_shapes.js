@@ -13,7 +13,12 @@ const EDGE = 0.015; // nearer than this means the edge itself, which a finger ca
 const share = (value) => (value < EDGE ? 0 : value > 1 - EDGE ? 1 : Math.round(1000 * value) / 1000);
 const percent = (value) => `${100 * value}%`;
 export const button = (title, onclick, more) => element("button", { type: "button", onclick, ...more }, title);
+/**
+ * @param {number[]} points
+ * @param {string} [kind]
+ */
 const dot = ([x, y], kind) => svg("circle", { cx: percent(x), cy: percent(y), r: 5, class: kind });
+/** @param {Api.Shapes} shapes */
 const toml = (shapes) =>
   ["lines", "inside", "zones"]
     .map((kind) => `${kind} = {${Object.entries(shapes[kind]).map(([name, points]) => ` "${name}" = ${JSON.stringify(points).replaceAll(",", ", ")}`)} }`)
@@ -22,6 +27,7 @@ const toml = (shapes) =>
 export const jpegImage = (jpeg, alt) =>
   element("img", { alt, src: URL.createObjectURL(new Blob([fromBase64(jpeg)], { type: "image/jpeg" })), onload: ({ target }) => URL.revokeObjectURL(target.src) });
 
+/** @param {Api.FoundObject | Api.ShownEvent} object */
 export function boxFigure({ box: [left, top, right, bottom], class: name }) {
   const corner = { x: percent(left), y: percent(top) };
   return svg("g", { class: "found" }, svg("rect", { ...corner, width: percent(right - left), height: percent(bottom - top) }), svg("text", { ...corner, dy: -4 }, name));
@@ -33,7 +39,10 @@ function figure(points, name, kind) {
   return svg("g", { class: kind }, outline, points.map((one) => dot(one)), name && svg("text", { x: place(0), y: place(1) }, name));
 }
 
-/** An arrow across the middle of a line, towards its inside. */
+/**
+ * An arrow across the middle of a line, towards its inside.
+ * @param {number[][]} points
+ */
 function arrow([[x0, y0], [x1, y1]], side, aspect) {
   const normal = [y0 - y1, (x1 - x0) * aspect];
   const sign = Math.sign(normal[0] * SIDES[side][0] + normal[1] * SIDES[side][1]);
@@ -46,9 +55,14 @@ function arrow([[x0, y0], [x1, y1]], side, aspect) {
   );
 }
 
-/** Returns {element, show({jpeg, boxes, shapes}), saves()}. `store(shapes)` saves them at the source's site. */
+/**
+ * Returns {element, show({jpeg, boxes, shapes}), saves()}. `store(shapes)` saves them at the source's site.
+ * @param {Site} site
+ */
 export function shapeEditor(site, source, store) {
+  /** @type {[Api.FoundObject[], number, boolean]} */
   let [boxes, saves, isFlipped] = [[], 0, false];
+  /** @type {Api.SourceShapes} */
   let shapes = null;
   let kind = "lines";
   let draft = [];
@@ -100,6 +114,7 @@ export function shapeEditor(site, source, store) {
     save({ [kind]: { ...shapes[kind], [title]: draft }, inside: { ...shapes.inside, ...(kind === "lines" && { [title]: draftInside() }) } });
   }
 
+  /** @param {Partial<Api.Shapes>} changes */
   const save = (changes) =>
     site.attempt(async () => {
       const { lines, zones, inside } = { ...shapes, ...changes };
@@ -108,6 +123,7 @@ export function shapeEditor(site, source, store) {
       draw();
       site.tell(`Saved. The streams of ${source} now use these lines and zones.`);
     });
+  /** @param {Partial<Api.Shapes>} changes */
   const saveIf = async (question, answer, changes) => (await site.confirm(question, answer)) && save(changes);
 
   function removal(group, title) {
@@ -140,6 +156,7 @@ export function shapeEditor(site, source, store) {
     setText(text, toml(shapes));
   }
 
+  /** @param {Partial<Api.SourceView>} found */
   async function show(found) {
     shapes = found.shapes;
     const next = jpegImage(found.jpeg, `The image of ${source}`);

@@ -15,20 +15,28 @@ const CURVES = [
   { title: "Events", y: "per 30 s", value: (point) => point[3] },
 ];
 
+/** @param {Site} site */
 export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 
+/** @param {Api.FleetStream} row */
 export const key = (row) => [row.stream, row.site, row.source].join(":");
+/** @param {Api.FleetStream} row */
 const problemOf = (row) => [row.problem, row.delivery?.problem && `sink ${row.sink}: ${row.delivery.problem}`].filter(Boolean).join(". ");
+/** @param {Api.FleetStream} row */
 const isWithheld = (row) => row.state === "withheld";
 const WITHHELD = "A source with a residency shows its state and metrics only at sites within it.";
+/** @param {Api.FleetStream} row */
 const recent = (row) => row.history.reduce((sum, point) => sum + point[3], 0);
 
+/** @param {Api.FleetStream} row */
 function state(row) {
   if (hasSensorFault(row)) return badge("sensor", "sensor fault");
   return row.state === "running" && problemOf(row) ? badge("warning", "not delivering") : badge(KINDS[row.state] ?? "off", row.state);
 }
 
+/** @param {Api.FleetListing} listing */
 function summary({ streams, unanswered, metered, asked, site_count: count }) {
+  /** @param {keyof Api.FleetStream} part */
   const distinct = (part) => new Set(streams.map((row) => row[part])).size;
   return [
     `${plural(distinct("stream"), "stream")} at ${plural(distinct("site"), "site")}.`,
@@ -39,9 +47,11 @@ function summary({ streams, unanswered, metered, asked, site_count: count }) {
   ].filter(Boolean).join(" ");
 }
 
+/** @param {Site} site */
 function showAll(place, site) {
   const hint = element("p", { class: "hint", role: "status" }, "Asking the sites …");
   const problem = element("p", { class: "problem", role: "alert" });
+  /** @type {Table<Api.FleetStream>} */
   const list = table({
     caption: "Streams at each site",
     key,
@@ -68,8 +78,12 @@ function showAll(place, site) {
   });
 }
 
-/** Hidden unless the stream counts: {element, stop()}. */
+/**
+ * Hidden unless the stream counts: {element, stop()}.
+ * @param {Site} site
+ */
 function todayPanel(site, stream, at, source) {
+  /** @type {[Map<string, Api.CountRow[]>, string]} */
   let [series, shown] = [new Map(), ""]; // until somebody chooses one, the busiest line is shown
   const [shapes, body, note] = [element("div"), element("div", { class: "stack" }), element("p", { class: "hint" })];
   const heading = element("div", { class: "bar" }, element("h2", {}, "Today"), shapes, element("a", { href: `#/counts/${at}` }, "Other days"));
@@ -98,6 +112,7 @@ function todayPanel(site, stream, at, source) {
   return { element: panel, stop };
 }
 
+/** @param {Site} site */
 function showOne(place, site, item) {
   const [stream, at, source, ...device] = item.split(":"); // a device's name may have colons
   if (device.length) return showDevice(place, site, { stream, at, source, device: device.join(":") });

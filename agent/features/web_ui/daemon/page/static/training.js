@@ -26,8 +26,10 @@ const LINES = 7;
 const MEAN = "mean over sites";
 const OWN_KEYS = new Set(["site", "name", "update", "samples", "round", "region", "until", "left_out"]);
 
+/** @param {Site} site */
 export const mount = (root, site) => mountItems(root, site, showAll, showJob);
 
+/** @param {Site} site */
 function showAll(place, site) {
   const empty = element("p", { class: "empty", hidden: true }, "There are no training jobs yet. ", element("code", {}, "atoll job submit"), " starts one.");
   const jobs = table({
@@ -71,6 +73,7 @@ function rounds(row) {
 }
 
 // --- one job -----------------------------------------------------------------------------------
+/** @param {Site} site */
 function showJob(place, site, id) {
   const state = element("span");
   const facts = element("p", { class: "hint" });
@@ -294,6 +297,7 @@ function drawResult(place, job) {
   );
 }
 
+/** @param {Site} site */
 function cancelJob(site, id) {
   return site.attempt(async () => {
     const why = "Every site stops training for it. Completed rounds are kept, but the job cannot be resumed.";

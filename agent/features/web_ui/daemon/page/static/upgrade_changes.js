@@ -6,7 +6,11 @@
 import { element } from "./elements.js";
 import { stageBadge } from "./rollouts.js";
 
-/** Adds a site to the newest upgrade, or says how it gets one: the page has no package. */
+/**
+ * Adds a site to the newest upgrade, or says how it gets one: the page has no package.
+ * @param {Site} site
+ * @param {Api.ShownRelease} release
+ */
 export function upgradeSite(site, name, version, release) {
   const isOffered = release && !release.is_withdrawn && release.version !== version;
   const stage = isOffered && release.waves.flat().find((one) => one.name === name)?.stage;
@@ -20,7 +24,10 @@ export function upgradeSite(site, name, version, release) {
   );
 }
 
-/** Asks, has an admin's key sign the change, and submits it. */
+/**
+ * Asks, has an admin's key sign the change, and submits it.
+ * @param {Site} site
+ */
 export const changeUpgrade = (site, change, question, answer, body = {}) =>
   site.attempt(async () => {
     if (!(await site.confirm(question, answer))) return;

@@ -5,6 +5,8 @@ import { aboutHere, changeButtons, failure, stageBadge, waves } from "./rollouts
 import { downloadsPanel } from "./downloads.js";
 import { changeUpgrade } from "./upgrade_changes.js";
 
+/** @typedef {Pick<Api.SiteRow, "name" | "version"> & {stage?: string, wave?: number, why: string}} Row */
+
 const QUESTIONS = {
   pause: (version) => `Pause the upgrade to ${version}?`,
   resume: (version) => `Continue the upgrade to ${version}?`,
@@ -14,7 +16,9 @@ const QUESTIONS = {
 const COMMANDS = ["atoll upgrade pause", "atoll upgrade resume", "atoll upgrade resume --again", "atoll upgrade back"];
 const isDone = (stage) => stage === "passed" || stage === "ended";
 
+/** @param {Site} site */
 export function mount(root, site) {
+  /** @type {[Api.ShownRelease, Api.SiteRow[], () => void]} */
   let [release, sites, stop] = [null, [], () => {}];
   const heading = element("h2");
   const state = element("span");
@@ -23,6 +27,7 @@ export function mount(root, site) {
   const bars = waves();
   const here = element("p", { class: "hint" });
   const terms = element("p", { class: "hint" });
+  /** @type {Table<Row>} */
   const rows = table({
     caption: "Sites and their versions",
     key: (row) => row.name,
@@ -63,6 +68,7 @@ export function mount(root, site) {
   }
   follow("");
 
+  /** @param {Api.UpgradePage} answer */
   function show(answer, error) {
     if (!answer) return site.tell(explanation(error), "bad");
     release = answer.release;
@@ -92,14 +98,17 @@ export function mount(root, site) {
   }
 }
 
+/** @param {Row} row */
 const order = (row) => ["failed", "alone", "stopped", "trying", "unable", "waiting", "passed", "ended", undefined].indexOf(row.stage);
 
+/** @param {Api.ShownRelease} release */
 function stateOf(release, isOver) {
   if (release.is_stopped) return ["bad", "stopped after a failure"];
   if (isOver) return ["good", "done"];
   return release.is_paused ? ["warning", "paused"] : ["off", "under way"];
 }
 
+/** @param {Api.ShownRelease} release */
 function changesOf(release) {
   const back = release.is_withdrawn ? [] : ["back"];
   if (release.is_stopped) return ["again", ...back];

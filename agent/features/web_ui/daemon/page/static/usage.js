@@ -4,22 +4,40 @@ import { grouped, tiles } from "./count_charts.js";
 import { badge, choice, element, explanation, instant, number, offer, saveCsv, setChildren, setText, someNames, table, unansweredWhy, withQuery } from "./elements.js";
 import { lineChart } from "./plots.js";
 
+/** @typedef {{name: string, rows: Api.UsageRow[]}} Part */
+
 const MONTHS = 15;
 const LINES_MAX = 5; // with one more for all others
 const GROUPS = { application: "Application", model: "Model", requested_model: "Requested model", site: "Site", served_by: "Served by" };
 
+/**
+ * @param {Api.UsageRow[]} rows
+ * @param {NumberKey<Api.UsageRow>} key
+ */
 const sum = (rows, key) => rows.reduce((all, row) => all + row[key], 0);
+/** @param {Api.UsageRow[]} rows */
 const ended = (rows, ...outcomes) => rows.filter((row) => outcomes.includes(row.outcome));
+/** @param {Api.UsageRow[]} rows */
 const count = (rows, ...outcomes) => sum(ended(rows, ...outcomes), "requests");
+/**
+ * @param {Api.UsageRow[]} rows
+ * @param {NumberKey<Api.UsageRow>} key
+ */
 const used = (rows, key) => sum(ended(rows, "completed", "stopped", "rejected"), key);
+/** @param {Api.UsageRow[]} rows */
 const tokens = (rows) => used(rows, "prompt_tokens") + used(rows, "answer_tokens");
+/** @param {Api.UsageRow[]} rows */
 const marked = (rows, value) => (used(rows, "estimated_tokens") || used(rows, "unmeasured") ? "~" : "") + number(value);
 
-/** Rounded down, so that a miss never looks like 100 %. */
+/**
+ * Rounded down, so that a miss never looks like 100 %.
+ * @param {Api.UsageRow[]} rows
+ */
 function percentMet(rows) {
   const judged = sum(rows, "target_met") + sum(rows, "target_missed");
   return judged ? Math.floor((100_000 * sum(rows, "target_met")) / judged) / 1000 : null;
 }
+/** @param {Api.UsageRow[]} rows */
 const metText = (rows) => (percentMet(rows) === null ? "–" : `${percentMet(rows)} %`);
 
 const CHARTS = [
@@ -36,8 +54,10 @@ function listMonths() {
   return Array.from({ length: MONTHS }, (_, back) => new Date(Date.UTC(now.getUTCFullYear(), now.getUTCMonth() - back)).toISOString().slice(0, 7));
 }
 
+/** @param {Site} site */
 export function mount(root, site) {
   let group = "application";
+  /** @type {Api.UsageReport} */
   let shown = null;
   let asked = 0;
   const select = (id, values, onchange) => element("select", { id: `usage-${id}`, onchange }, values.map((value) => element("option", { value }, value)));
@@ -80,6 +100,7 @@ export function mount(root, site) {
     }
   }
 
+  /** @param {Api.UsageReport} report */
   function show(report) {
     shown = report;
     const { rows } = report;
@@ -103,11 +124,13 @@ export function mount(root, site) {
   return () => ++asked;
 }
 
+/** @param {Api.UsageReport} report */
 function gapsText({ unanswered, problems }) {
   const gaps = [...unanswered.map((group) => [someNames(group.sites), unansweredWhy(group)]), ...Object.entries(problems)];
   return gaps.length ? `Incomplete. ${gaps.map(([sites, why]) => `${sites}: ${why}.`).join(" ")}` : "";
 }
 
+/** @param {Api.UsageReport} report */
 function notesText({ rows, copied_until }) {
   const copies = Object.entries(copied_until).map(([name, at]) => `${name} (until ${instant(at)})`);
   const estimated = used(rows, "estimated_tokens");
@@ -120,7 +143,10 @@ function notesText({ rows, copied_until }) {
   ].filter(Boolean).join(" ");
 }
 
-/** The days or hours of the report that have begun, in its own time zone. */
+/**
+ * The days or hours of the report that have begun, in its own time zone.
+ * @param {Api.UsageReport} report
+ */
 function listSteps({ by, until, time_zone }) {
   const now = new Date().toLocaleString("sv", { timeZone: time_zone }); // like 2026-03-29 14:00:00
   const last = now < `${until} 24` ? now : `${until} 23`;
@@ -129,6 +155,10 @@ function listSteps({ by, until, time_zone }) {
 }
 const stepOf = (time, period) => Number(period === "day" ? time.slice(8, 10) : time.slice(11, 13));
 
+/**
+ * @param {Api.UsageReport} report
+ * @param {Part[]} parts
+ */
 function drawCharts(report, parts) {
   const period = report.by[1];
   const steps = listSteps(report);
@@ -146,9 +176,16 @@ function drawCharts(report, parts) {
   return element("div", { class: "curves" }, charts);
 }
 
+/**
+ * @param {Api.UsageReport} report
+ * @param {Part[]} parts
+ * @param {Site} site
+ */
 function listParts({ by: [group], targets }, parts, site) {
   const goals = new Map(targets.map((target) => [target[group] || "(none)", target.target_share]));
+  /** @type {(title: string, figure: (rows: Api.UsageRow[]) => number, spell?: Function) => Column<Part>} */
   const column = (title, figure, spell = (_, value) => number(value)) => ({ title, numeric: true, value: ({ rows }) => figure(rows), show: ({ rows }) => spell(rows, figure(rows)) });
+  /** @param {Part} part */
   function verdict({ name, rows }) {
     const goal = goals.get(name);
     if (!goal) return metText(rows);
@@ -156,6 +193,7 @@ function listParts({ by: [group], targets }, parts, site) {
     const isMet = met / (met + sum(rows, "target_missed")) >= goal;
     return badge(isMet ? "good" : "bad", `${metText(rows)}, needs ${Number((100 * goal).toFixed(4))} %`);
   }
+  /** @type {Table<Part>} */
   const list = table({
     caption: "Usage in this period",
     key: (part) => part.name,
@@ -163,6 +201,7 @@ function listParts({ by: [group], targets }, parts, site) {
     columns: [
       { title: GROUPS[group], value: (part) => part.name },
       ...["Completed", "Stopped", "Rejected", "Failed", "Refused", "Limited", "Invalid"].map((title) => column(title, (rows) => count(rows, title.toLowerCase()))),
+      // @ts-expect-error: the keys are the titles in lower case
       ...["Fallbacks", "Calls"].filter((title) => parts.some((part) => sum(part.rows, title.toLowerCase()))).map((title) => column(title, (rows) => sum(rows, title.toLowerCase()))),
       column("Prompt tokens", (rows) => used(rows, "prompt_tokens"), marked),
       column("Response tokens", (rows) => used(rows, "answer_tokens"), marked),
@@ -174,6 +213,7 @@ function listParts({ by: [group], targets }, parts, site) {
   return element("section", { class: "panel long" }, list.element);
 }
 
+/** @param {Api.UsageReport} report */
 function download({ rows, since, until, is_complete }) {
   saveCsv(`usage-${since}-to-${until}${is_complete ? "" : "-INCOMPLETE"}.csv`, Object.keys(rows[0]), rows.map(Object.values));
 }

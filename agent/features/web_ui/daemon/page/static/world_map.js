@@ -52,9 +52,11 @@ function path([x, y, steps]) {
 /**
  * The place of each site as [x, y, isExact]: its own or its region's by the setting `page.places`; otherwise its country, with the regions
  * around the middle. Sites whose country is unknown have none.
+ * @param {Partial<Api.SiteRow>[]} sites
  */
 export function placeSites(sites, places, countries) {
   const regions = new Map(); // country -> regions without a place
+  /** @param {Partial<Api.SiteRow>} site */
   const countryOf = (site) => site.jurisdiction.toUpperCase().split("-")[0];
   for (const site of sites) {
     if (places[site.name] || places[site.region]) continue;
