@@ -61,8 +61,8 @@ OTHER_OVERWRITES = {
     "features/launcher/drivers/rank.py": 2,
     "drivers/processes/files_passed_to_workers.py": 1,
     "drivers/training/row_files.py": 1,
-    "drivers/training/secure_sums.py": 2,
-    "drivers/training/isolated_training.py": 1,
+    "features/privacy/drivers/secure_sums.py": 2,
+    "features/privacy/drivers/isolated_training.py": 1,
     "drivers/blobs/file_writing.py": 1,  # the map of a download
     "features/learning/drivers/sample_store.py": 1,  # a new picture
     "drivers/processes/job_logs.py": 1,  # a log that a process has open

@@ -6,7 +6,7 @@ from agent.cli.jobs.trial import _export, _Results, _too_few_sites
 from agent.cli.jobs.trial_runner import SiteFailed
 from agent.features.privacy.cli.noise_cost import NoiseCost
 from agent.logic.training.trainer_messages import AttemptFailed
-from tests.unit.features.privacy.logic.test_job_spec_privacy_keys import job_of
+from tests.unit.features.privacy.logic.test_privacy_job_keys import job_of
 
 
 class Unexportable:

@@ -37,6 +37,7 @@ from agent.foundation.errors import (
 from agent.foundation.ids import JobId, SiteId
 from agent.logic.federation.job_spec import JobSpec
 from agent.wire.answers.blobs import StoredBlob
+from agent.wire.answers.catalog import SubmittedDocument
 from agent.wire.catalog_documents import Job, Stamp
 from agent.wire.documents.kinds import BODIES
 from tests.unit.daemon.fake_admin_routes import basic_routes
@@ -97,9 +98,9 @@ class Site:
     def clock(self) -> Json:
         return {"clock_ahead_s": 0.0, "clocks_heard": 2}
 
-    async def submit(self, documents: Sequence[bytes]) -> list[Json]:
+    async def submit(self, documents: Sequence[bytes]) -> list[SubmittedDocument]:
         self._note("submit", list(documents))
-        return [{"kind": "model", "name": "m:1", "accepted": True} for _ in documents]
+        return [SubmittedDocument(kind="model", name="m:1", accepted=True) for _ in documents]
 
     async def job_warning(self, job: Job) -> str:
         return f"no {job.dataset} here"
