@@ -5,6 +5,7 @@ from types import MappingProxyType
 
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
+from agent.wire.answers.jobs import RowsVerdict
 from agent.wire.answers.models import VersionState
 
 
@@ -109,16 +110,16 @@ class BundleContent(JsonObject):
     files: list[SourceFile]
 
 
-class JobTrial(JsonObject):
-    """How a job's code has fared on this site's rows."""
+class TriedJob(JsonObject):
+    """A job whose code was tried."""
 
     id: str
     dataset: str
-    result: str
-    """A ``CheckResult``."""
-    reason: str
-    tried: int | None
-    failed: int | None
+
+
+class JobTrial(TriedJob, RowsVerdict):
+    """How a job's code has fared on this site's rows."""
+
     example: str
     """The first error."""
 
@@ -130,16 +131,21 @@ class CodeTrials(JsonObject):
     jobs: list[JobTrial]
 
 
-class WaitingSite(JsonObject):
-    """A site at which the code lacks only approval."""
+class MissingApproval(JsonObject):
+    """What some code still lacks at a site."""
 
-    site: str
     refused: bool
     """By the operator."""
     missing: int
     """The number of signatures; 0 if the site has no reviewers."""
     reviewers: list[str]
     """Some who have not signed."""
+
+
+class WaitingSite(MissingApproval):
+    """A site at which the code lacks only approval."""
+
+    site: str
 
 
 class ApprovedBefore(JsonObject):
@@ -150,12 +156,40 @@ class ApprovedBefore(JsonObject):
     by: list[str]
 
 
-class CodeReview(CodeRow):
+class AskedSites(JsonObject):
+    """Which sites have told what they wait for."""
+
+    asked: int
+    living: int
+    silent: list[str]
+    """Those that were asked in vain."""
+    unanswered: Sequence[Unanswered] = ()
+
+
+class CodeReview(CodeRow, AskedSites):
     """``GET /1/reviews/{digest}``."""
 
     waiting: list[WaitingSite]
     previous: ApprovedBefore | None
-    asked: int
-    living: int
-    silent: list[str]
-    unanswered: Sequence[Unanswered] = ()
+
+
+class ReviewedCode(CodeRow):
+    """The code of some job or model."""
+
+    waiting: int
+    """The number of sites."""
+    at: float
+    """When it first appeared, in Unix seconds."""
+
+
+class ReviewOverview(AskedSites):
+    """``GET /1/reviews``."""
+
+    code: list[ReviewedCode]
+
+
+class ReviewDraft(JsonObject):
+    """``POST /1/reviews``."""
+
+    bodies: list[str]
+    """The document to sign, in base64."""
