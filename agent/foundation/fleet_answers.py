@@ -20,6 +20,15 @@ class Unanswered(JsonObject):
     sites: list[str]
 
 
+class SiteLine(JsonObject):
+    """A line of ``POST /1/questions/{question}``: a site's answer, or else its error with the HTTP status."""
+
+    site: str
+    answer: Any = None
+    error: Mapping[str, str] | None = None
+    status: int = 0
+
+
 @dataclass
 class FleetAnswers(Generic[T]):
     """Each site is in exactly one of the fields."""

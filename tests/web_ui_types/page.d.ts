@@ -10,7 +10,7 @@ type Answer<Method extends string, Path> = Api.ByRoute<`${Method} ${Absolute<Wit
 type AnswerTo<Question> = Question extends keyof Api.ByQuestion ? Api.ByQuestion[Question] : unknown;
 
 /** A line of the answer when many sites are asked. */
-type AnswerLine<Question> = { site: string; answer?: AnswerTo<Question>; status?: number; error?: any };
+type AnswerLine<Question> = Omit<Api.SiteLine, "answer"> & { answer?: AnswerTo<Question> };
 
 /** An answer, or the error that was caught in its place. */
 type OrError<T> = Partial<T> & { error?: any };

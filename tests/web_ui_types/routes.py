@@ -15,6 +15,7 @@ from agent.features.streams.logic.answers import (
 )
 from agent.features.web_ui.logic.answers import (
     BegunPush,
+    CommandMessage,
     Drafts,
     FleetHistory,
     HistoryProgress,
@@ -26,6 +27,7 @@ from agent.features.web_ui.logic.answers import (
 )
 from agent.features.web_ui.logic.model_answers import DeploymentDraft, FleetRequests, ModelDetails, ModelOverview
 from agent.features.web_ui.logic.site_answers import SiteDetails, SiteNames, SitePage, UpgradeAtSite, UpgradePage
+from agent.foundation.fleet_answers import SiteLine
 from agent.wire import questions
 from agent.wire.answers.application_tokens import TokenList
 from agent.wire.answers.audit import Flows
@@ -60,6 +62,7 @@ ROUTES: dict[str, object] = {
     "GET /1/people": People,
     "GET /1/placement": PlacementReport,
     "GET /1/privacy": object,
+    "POST /1/questions/{question}": SiteLine,
     "GET /1/reviews": object,
     "POST /1/reviews": object,
     "GET /1/reviews/{digest}": CodeReview,
@@ -82,6 +85,7 @@ ROUTES: dict[str, object] = {
     "GET /1/streams/totals": FleetListing,
     "GET /1/trust": Trust,
     "GET /1/usage": UsageReport,
+    "POST /commands": CommandMessage,
     "GET /data/deploy": LatestPush,
     "POST /data/deploy": BegunPush,
     "GET /data/history": FleetHistory | HistoryProgress,
@@ -104,7 +108,8 @@ ROUTES: dict[str, object] = {
     "POST /sign/prepare": UnsignedDocuments,
     "POST /sign/statistics": RequestSignature,
 }
-"""The first match counts. No key can be read from the answer of a route that is missing here."""
+"""The class is that of each line if the route sends lines. The first match counts.
+No key can be read from the answer of a route that is missing here."""
 
 QUESTIONS = (
     questions.CHALLENGE,

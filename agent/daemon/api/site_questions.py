@@ -25,6 +25,7 @@ from agent.daemon.api.logins import LOGIN
 from agent.daemon.api.many_sites import ask_each
 from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import AtollError, Refused, UsageError
+from agent.foundation.fleet_answers import SiteLine
 from agent.foundation.valid_name_patterns import NAME
 from agent.wire.limits import MEMBERS_MAX, QUESTION_BYTES_MAX
 from agent.wire.mesh_calls import AdminProof
@@ -110,11 +111,11 @@ async def stream_answers(
 
     async def line_of(name: str) -> bytes:
         # Encoded here, so that an answer that cannot be is the failure of its site alone.
-        return orjson.dumps({"site": name, "answer": await ask(name)})
+        return orjson.dumps(SiteLine(site=name, answer=await ask(name)))
 
     async def write(name: str, line: bytes | AtollError) -> None:
         if isinstance(line, AtollError):
-            line = orjson.dumps({"site": name, **late_failure(line)})
+            line = orjson.dumps(SiteLine.merge(SiteLine(site=name), late_failure(line)))
         await response.write(line + b"\n")
 
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})

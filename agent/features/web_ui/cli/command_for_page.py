@@ -1,16 +1,6 @@
 """Runs a command for the web UI (``daemon/page/commands.py``), with the browser in place of a terminal.
 
-Standard output gets a line of JSON for each message. Three of them wait for a line on standard input:
-
-======================================  ===============================================
-``{"output": text}``                    what the command prints
-``{"note": text}``                      what it prints to standard error
-``{"key": true}``                       reply: the admin's public key in hexadecimal
-``{"sign": base64}``                    reply: the signature in hexadecimal
-``{"warnings": [text]}``                reply: an empty line, to go on
-``{"error": {"what", "why", "mend"}}``  the command has failed
-``{"code": number}``                    it has ended with this exit code
-======================================  ===============================================
+Standard output gets a line of JSON for each ``CommandMessage``, and standard input has a line for each reply.
 """
 
 import base64
@@ -19,7 +9,7 @@ import json
 import shlex
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from functools import cache
 from typing import TextIO
@@ -29,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from agent.cli import parser
 from agent.cli.main import verb_of
 from agent.cli.shared import unexpected_errors
+from agent.features.web_ui.logic.answers import CommandMessage
 from agent.foundation.errors import AtollError
 
 
@@ -38,15 +29,15 @@ class Browser:
     def __init__(self, replies: TextIO, messages: TextIO) -> None:
         self._replies, self._messages, self._lock = replies, messages, threading.RLock()
 
-    def tell(self, **message: object) -> None:
+    def tell(self, message: CommandMessage) -> None:
         """Send a message."""
         with self._lock:
             print(json.dumps(message), file=self._messages, flush=True)
 
-    def ask(self, **message: object) -> bytes:
+    def ask(self, message: CommandMessage) -> bytes:
         """Send a message, and return the reply."""
         with self._lock:
-            self.tell(**message)
+            self.tell(message)
             if not (line := self._replies.readline()):
                 raise AtollError("the command was stopped", why="the page does not respond")
         return bytes.fromhex(line)
@@ -57,7 +48,7 @@ class BrowserKey:
 
     def __init__(self, browser: Browser) -> None:
         self._browser = browser
-        self._public = Ed25519PublicKey.from_public_bytes(browser.ask(key=True))
+        self._public = Ed25519PublicKey.from_public_bytes(browser.ask(CommandMessage(key=True)))
 
     def public_key(self) -> Ed25519PublicKey:
         """Return the public half."""
@@ -65,16 +56,16 @@ class BrowserKey:
 
     def sign(self, data: bytes) -> bytes:
         """Return the browser's signature of ``data``."""
-        return self._browser.ask(sign=base64.b64encode(data).decode())
+        return self._browser.ask(CommandMessage(sign=base64.b64encode(data).decode()))
 
 
 class _Printed(io.StringIO):
-    def __init__(self, browser: Browser, kind: str) -> None:
+    def __init__(self, browser: Browser, make_message: Callable[[str], CommandMessage]) -> None:
         super().__init__()
-        self._browser, self._kind = browser, kind
+        self._browser, self._make_message = browser, make_message
 
     def write(self, text: str) -> int:
-        self._browser.tell(**{self._kind: text})
+        self._browser.tell(self._make_message(text))
         return len(text)
 
 
@@ -84,16 +75,18 @@ def main(arguments: Sequence[str]) -> None:
     try:
         args = parser.parse_or_raise(arguments)
         args.page_command = shlex.join(["atoll", *(argument for argument in arguments if not argument.startswith("-"))])
-        args.confirm = lambda warnings: browser.ask(warnings=warnings)
+        args.confirm = lambda warnings: browser.ask(CommandMessage(warnings=warnings))
         if getattr(args, "admin_key", None) is None:
             args.load_signer = cache(lambda: BrowserKey(browser))
-        with redirect_stdout(_Printed(browser, "output")), redirect_stderr(_Printed(browser, "note")):
-            browser.tell(code=verb_of(args.run)(args))
+        output = _Printed(browser, lambda text: CommandMessage(output=text))
+        notes = _Printed(browser, lambda text: CommandMessage(note=text))
+        with redirect_stdout(output), redirect_stderr(notes):
+            browser.tell(CommandMessage(code=verb_of(args.run)(args)))
     except Exception as error:  # noqa: BLE001 - the page shows it, as the command would
         if not isinstance(error, AtollError):
             unexpected_errors.show_traceback(error)
         told = unexpected_errors.explained(error)
-        browser.tell(error={"what": told.what, "why": told.why, "mend": told.mend})
+        browser.tell(CommandMessage(error={"what": told.what, "why": told.why, "mend": told.mend}))
 
 
 if __name__ == "__main__":

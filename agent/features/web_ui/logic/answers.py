@@ -57,6 +57,27 @@ class RequestSignature(JsonObject):
     signature: str
 
 
+class CommandMessage(JsonObject):
+    """A line of ``POST /commands``, with exactly one key. ``key``, ``sign`` and ``warnings`` wait for a reply."""
+
+    id: str = ""
+    """Comes first, and names the run in replies."""
+    output: str = ""
+    """What the command prints."""
+    note: str = ""
+    """What it prints to standard error."""
+    key: bool = False
+    """Reply with the admin's public key in hexadecimal."""
+    sign: str = ""
+    """Bytes in base64. Reply with their signature in hexadecimal."""
+    warnings: Sequence[str] = ()
+    """Reply with an empty line to go on."""
+    error: Mapping[str, str] | None = None
+    """The command has failed: ``what``, ``why`` and ``mend``."""
+    code: int = 0
+    """It has ended with this exit code."""
+
+
 class PushState(JsonObject):
     """A push of a model from the browser."""
 

@@ -25,6 +25,7 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.features.web_ui.daemon.page.server import SESSION
+from agent.features.web_ui.logic.answers import CommandMessage
 from agent.foundation.errors import Busy, NotFound, UsageError
 
 COMMANDS = {
@@ -124,7 +125,7 @@ class PageCommands:
                 with contextlib.suppress(ConnectionError, TimeoutError):  # the page notices that the end is missing
                     async with asyncio.timeout(RUN_S_MAX):
                         await response.prepare(request)
-                        await response.write(orjson.dumps({"id": run_id}) + b"\n")
+                        await response.write(orjson.dumps(CommandMessage(id=run_id)) + b"\n")
                         await _copy(process.stdout, response)
                         await process.wait()
             finally:

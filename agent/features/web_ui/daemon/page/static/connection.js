@@ -77,7 +77,12 @@ export async function requestLines(path, body) {
   return text.split("\n").filter(Boolean).map((line) => JSON.parse(line));
 }
 
-/** The same, but yields each object as it arrives. The lines just end if the connection is lost or `signal` aborts. */
+/**
+ * The same, but yields each object as it arrives. The lines just end if the connection is lost or `signal` aborts.
+ * @template {string} Path
+ * @param {Path} path
+ * @returns {AsyncGenerator<Answer<"POST", Path>>}
+ */
 export async function* streamLines(path, body, signal) {
   const sending = new AbortController();
   signal.addEventListener("abort", () => sending.abort());

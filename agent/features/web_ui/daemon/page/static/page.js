@@ -341,8 +341,9 @@ const ASKED_TOGETHER = 16; // the site asks eight at a time and waits 15 s for e
 /** @type {Site["askAll"]} */
 async function askAll(names, question, given, goesOn) {
   const [text, answers, missing] = [JSON.stringify(given), [], []];
-  /** @returns {Promise<any[]>} */
+  /** @returns {Promise<Api.SiteLine[]>} */
   async function answered(path, body) {
+    /** @type {Api.SiteLine[]} */
     const lines = await requestLines(path, body);
     for (const one of lines) if (one.error) missing.push([one.site, new SiteError(one.status, one.error)]);
     return lines.filter((one) => !one.error);
@@ -387,6 +388,7 @@ async function sign(draft) {
 }
 
 async function run(command, names, options, { print, note, warn, signal }) {
+  /** @type {[string, Api.CommandMessage]} */
   let [id, end] = [null, null];
   const reply = (text) => (signal.throwIfAborted(), request("POST", `/commands/${id}`, { reply: text }));
   for await (const message of streamLines("/commands", { command, names, options }, signal)) {
