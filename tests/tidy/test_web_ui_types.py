@@ -17,6 +17,7 @@ RENAMED = [
     ("is_kept", "site_details.js"),  # site.ask
     ("is_rejected", "enrolment.js"),  # site.askAll
     ("is_admin_key", "page.js"),  # request
+    ("final_sites", "training.js"),  # a path that depends on the role
     ("estimated_tokens", "usage.js"),  # a function that takes the name of a key
 ]
 """A key for each way in which the web UI reads one, and the file that does so."""

@@ -4,6 +4,7 @@ from agent.daemon.api.roles import View
 from agent.features.applications.logic.answers import LimitList, UsageReport
 from agent.features.fleet_settings.logic.answers import SettingsOverview
 from agent.features.learning.logic.answers import CountsByDataset, FleetLearning, Labelled, Review, SamplePage
+from agent.features.privacy.logic.answers import Statistics
 from agent.features.streams.logic.answers import (
     Devices,
     DeviceView,
@@ -32,14 +33,16 @@ from agent.wire import questions
 from agent.wire.answers.application_tokens import TokenList
 from agent.wire.answers.audit import Flows
 from agent.wire.answers.backups import FleetBackups
-from agent.wire.answers.code import BundleContent, CodeReview
+from agent.wire.answers.code import BundleContent, CodeReview, ReviewDraft, ReviewOverview
 from agent.wire.answers.downloads import DownloadList
 from agent.wire.answers.enrolment import Enrolment
 from agent.wire.answers.holdings import HoldingRows
+from agent.wire.answers.jobs import JobDetails, JobList
 from agent.wire.answers.members import Members
 from agent.wire.answers.models import GpuList
 from agent.wire.answers.moves import MovePlan, PendingMoves
 from agent.wire.answers.placement import PlacementReport
+from agent.wire.answers.privacy import LedgerList
 from agent.wire.answers.status import Report
 from agent.wire.answers.trust import People, Trust
 
@@ -53,7 +56,7 @@ ROUTES: dict[str, object] = {
     "GET /1/enrolment": Enrolment,
     "GET /1/gpus": GpuList,
     "GET /1/holdings": HoldingRows,
-    "GET /1/jobs": object,
+    "GET /1/jobs": JobList,
     "GET /1/learning": FleetLearning,
     "GET /1/limits": LimitList,
     "GET /1/members": Members,
@@ -61,10 +64,10 @@ ROUTES: dict[str, object] = {
     "POST /1/moves/plan": MovePlan,
     "GET /1/people": People,
     "GET /1/placement": PlacementReport,
-    "GET /1/privacy": object,
+    "GET /1/privacy": LedgerList,
     "POST /1/questions/{question}": SiteLine,
-    "GET /1/reviews": object,
-    "POST /1/reviews": object,
+    "GET /1/reviews": ReviewOverview,
+    "POST /1/reviews": ReviewDraft,
     "GET /1/reviews/{digest}": CodeReview,
     "GET /1/samples": CountsByDataset,
     "POST /1/samples/{name}/labels": Labelled,
@@ -79,7 +82,7 @@ ROUTES: dict[str, object] = {
     "POST /1/sources/{name}/frame": SourceView,
     "POST /1/sources/{name}/shapes": SourceShapes,
     "POST /1/sources/{name}/snapshot": Snapshot,
-    "POST /1/statistics": object,
+    "POST /1/statistics": Statistics,
     "GET /1/streams/fleet": FleetListing,
     "GET /1/streams/latest": FleetListing,
     "GET /1/streams/totals": FleetListing,
@@ -89,9 +92,9 @@ ROUTES: dict[str, object] = {
     "GET /data/deploy": LatestPush,
     "POST /data/deploy": BegunPush,
     "GET /data/history": FleetHistory | HistoryProgress,
-    "GET /data/job": object,
+    "GET /data/job": JobDetails,
     "POST /data/job/cancel": Drafts,
-    "GET /data/job/summary": object,
+    "GET /data/job/summary": JobDetails,
     "GET /data/model": ModelDetails,
     "GET /data/model/inputs": object,  # the Open Inference Protocol defines it
     "GET /data/models": ModelOverview,

@@ -25,7 +25,7 @@ function here(row) {
   return row.approved_at ? badge("good", "approved by the operator") : badge("off", "not approved");
 }
 
-/** @param {Api.CodeReview} review */
+/** @param {Api.AskedSites} sites */
 function coverage({ asked, living, unanswered }) {
   const sample = asked < living ? `A sample of ${asked} of the ${plural(living, "site")} was asked. ` : "";
   return sample + unansweredText({ unanswered });
@@ -34,7 +34,7 @@ function coverage({ asked, living, unanswered }) {
 /** @param {Site} site */
 function showAll(place, site) {
   const note = element("p", { class: "hint", role: "status" }, "Asking the sites …");
-  /** @type {Table<any>} */
+  /** @type {Table<Api.ReviewedCode>} */
   const list = table({
     caption: "Code of jobs and models",
     key: (row) => row.digest,
@@ -58,7 +58,7 @@ function showAll(place, site) {
   });
 }
 
-/** @param {Api.WaitingSite} site */
+/** @param {Api.WaitingSite} row */
 function waitsFor({ refused, missing, reviewers }) {
   if (refused) return "its operator, who has revoked this code";
   return missing ? `${plural(missing, "more signature")}: ${some(reviewers)}` : "its operator: the site names no reviewers";

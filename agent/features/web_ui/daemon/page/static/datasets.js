@@ -6,6 +6,8 @@ import { element, explanation, plural, setFacts, setText, svg, table } from "./e
 import { ledgerPanel } from "./privacy.js";
 import { shareBar } from "./plots.js";
 
+/** @typedef {Api.ColumnStatistics & {name: string}} NamedColumn */
+
 const HIDDEN = "hidden";
 const NAMED_MAX = 8;
 const ASKED_MAX = 200; // as many sites as the other views list
@@ -110,12 +112,14 @@ function value(given, kind) {
   return kind === "dates" ? (new Date(given * DAY_MS).toJSON()?.slice(0, 7) ?? "–") : DIGITS.format(given);
 }
 
+/** @param {Api.Statistics} statistics */
 function summary({ dataset, rows, sites, left_out: leftOut, labels }) {
   if (!sites.length) return `No site ${leftOut.length ? "gives statistics of" : "has"} the dataset ${dataset}.`;
   const within = labels.map((label) => ` Keep these numbers within ${label.join(", ")}.`).join("");
   return `${plural(rows, "row")} at ${plural(sites.length, "site")} (${some(sites)}). Values based on fewer than 10 rows are hidden.${within}`;
 }
 
+/** @param {Api.Statistics} found */
 function panels(found, describe) {
   const reasons = new Map();
   for (const { site, why } of found.left_out) reasons.set(why, [...(reasons.get(why) ?? []), site]);
@@ -131,9 +135,16 @@ function panels(found, describe) {
   ].filter(Boolean);
 }
 
+/**
+ * @param {Api.Statistics} found
+ * @param {NamedColumn[]} columns
+ */
 function overview(found, columns) {
+  /** @type {(title: string, read: (row: NamedColumn) => number) => Column<NamedColumn>} */
   const figure = (title, read) => ({ title, numeric: true, value: read, show: (row) => value(read(row), row.kind) });
+  /** @param {NamedColumn} row */
   const others = (row) => Object.entries(row.other_kinds).map(([kind, sites]) => `; ${kind} at ${sites}`).join("");
+  /** @type {Table<NamedColumn>} */
   const made = table({
     caption: `Columns of ${found.dataset}`,
     key: (row) => row.name,
@@ -152,12 +163,16 @@ function overview(found, columns) {
   return made.element;
 }
 
+/** @param {Api.HistogramBar} bar */
 function range({ from, to }, kind) {
   if (from === null) return `below ${value(to, kind)}`;
   return to === null ? `${value(from, kind)} or more` : `${value(from, kind)} to below ${value(to, kind)}`;
 }
 
-/** The outer bars are paler, because they have no end. A hidden bar is a question mark. */
+/**
+ * The outer bars are paler, because they have no end. A hidden bar is a question mark.
+ * @param {NamedColumn} column
+ */
 function histogram({ name, kind, histogram: bars, quantiles }) {
   const facts = element("dl", { class: "facts" });
   setFacts(facts, [
@@ -186,9 +201,13 @@ function histogram({ name, kind, histogram: bars, quantiles }) {
   return element("figure", { class: "panel plot" }, element("figcaption", {}, name), picture, element("details", {}, element("summary", {}, "Values"), facts));
 }
 
-/** Sites tell no texts, so a person lists those to count. */
+/**
+ * Sites tell no texts, so a person lists those to count.
+ * @param {NamedColumn} column
+ */
 function classes({ name, classes: counts = {}, others }, describe) {
   const names = Object.keys(counts);
+  /** @type {[string, number][]} */
   const cells = names.length ? [...Object.entries(counts), ["(others)", others]] : [];
   const most = Math.max(1, ...cells.map(([, rows]) => rows));
   const lines = cells.map(([text, rows]) => element("li", {}, element("span", {}, text), shareBar(rows / most), element("span", {}, count(rows))));

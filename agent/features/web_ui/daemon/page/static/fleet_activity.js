@@ -70,6 +70,7 @@ function streamItems(streams, totals) {
   });
 }
 
+/** @param {Api.JobRow} job */
 function jobItem(job) {
   const isOver = ENDED.includes(job.state);
   const text = [job.state, !isOver && `round ${job.round} of ${job.rounds}`, Object.keys(job.metrics ?? {}).length && measured(job.metrics, job)];

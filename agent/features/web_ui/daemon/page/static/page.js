@@ -371,6 +371,7 @@ async function prove(name, site, question, challenge, text) {
 
 const STATISTICS_MS = 3_600_000; // as long as the request is valid; a large fleet takes minutes
 
+/** @type {Site["statistics"]} */
 async function statistics(asked) {
   if (!signsHere()) await haveKey();
   const { site } = await request("POST", "/1/sites/-/challenge", {});
@@ -413,6 +414,7 @@ async function review(digest, approved) {
   connection?.refreshAll();
 }
 
+/** @param {Api.ReviewDraft} draft */
 async function signWithKey(draft) {
   const { unsigned } = await request("POST", "/sign/prepare", { ...draft, admin: keyId() });
   const documents = [];

@@ -3,20 +3,28 @@
 import { badge, element, instant, setText, table, unansweredText } from "./elements.js";
 import { shareBar } from "./plots.js";
 
+/** @typedef {Api.AccountRow & {dataset: string}} Account */
+
 const epsilon = (value) => (value === null ? "no noise" : value.toFixed(2));
+/** @type {<Row>(title: string, key: NoInfer<keyof Row>) => Column<Row>} */
 const count = (title, key) => ({ title, value: (row) => row[key], numeric: true });
+/** @type {Column<Api.SiteAccount | Account>[]} */
 const COUNTS = [count("Updates", "updates"), count("Evaluations", "evaluations")];
+/** @type {Column<Api.SiteAccount | Account>} */
 const UNIT = { title: "Holds for", value: (row) => (row.epsilon ? `a ${row.unit}` : "–") };
+/** @type {Column<Api.SiteAccount | Api.Budget>[]} */
 const BUDGET = [
   { title: "Budget", value: (row) => (row.epsilon_total ? row.spent / row.epsilon_total : -1), show: (row) => budget(row) },
   { title: "Room for a job with", value: (row) => row.room, show: (row) => room(row) },
 ];
 
+/** @param {Api.SiteAccount | Api.Budget} row */
 function budget(row) {
   if (!row.epsilon_total) return "none";
   return element("span", { class: "with-line" }, shareBar(Math.min(1, row.spent / row.epsilon_total)), `epsilon ${epsilon(row.spent)} of ${row.epsilon_total} spent for a ${row.spent_unit}`);
 }
 
+/** @param {Api.SiteAccount | Api.Budget} row */
 function room(row) {
   if (row.is_in_doubt) return badge("bad", "ledger not confirmed");
   return row.room === null ? "–" : `about ${epsilon(row.room)}`;
@@ -25,6 +33,7 @@ function room(row) {
 /** For a job with a protection: what each site has given it. */
 export function accountsPanel() {
   let hasNoise = false;
+  /** @type {Table<Api.SiteAccount>} */
   const sites = table({
     caption: "What left each site",
     key: (row) => row.name,
@@ -41,6 +50,7 @@ export function accountsPanel() {
   const panel = element("section", { class: "panel long job-accounts", hidden: true }, element("h3", {}, "What left each site"), sites.element, missing);
   return {
     element: panel,
+    /** @param {Api.JobProtection} privacy */
     update(privacy) {
       hasNoise = privacy.epsilon > 0;
       panel.hidden = !hasNoise && !privacy.secure_sum;
@@ -52,6 +62,7 @@ export function accountsPanel() {
 
 /** The ledgers of the site `name`: a row for each data set, and one for each of their accounts. */
 export function ledgerPanel(name) {
+  /** @type {Table<Api.LedgerReport>} */
   const budgets = table({
     caption: "Privacy budgets",
     key: (row) => row.dataset,
@@ -61,6 +72,7 @@ export function ledgerPanel(name) {
       { title: "Left without noise", value: (row) => Number(row.has_exact), show: (row) => (row.has_exact ? badge(row.epsilon_total ? "warning" : "off", "yes") : "no") },
     ],
   });
+  /** @type {Table<Account>} */
   const accounts = table({
     caption: "What left the datasets",
     key: (row) => `${row.dataset} ${row.name}`,
@@ -79,6 +91,7 @@ export function ledgerPanel(name) {
   const panel = element("section", { class: "panel long stack ledgers", hidden: true }, element("h2", {}, `Privacy ledgers of ${name}`), budgets.element, accounts.element);
   return {
     element: panel,
+    /** @param {Api.LedgerReport[]} datasets */
     update(datasets) {
       panel.hidden = !datasets.length;
       budgets.update(datasets);

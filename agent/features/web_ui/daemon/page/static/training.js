@@ -4,6 +4,8 @@ import { badge, byName, duration, element, explanation, mountItems, number, offe
 import { lineChart, shareBar } from "./plots.js";
 import { accountsPanel } from "./privacy.js";
 
+/** @typedef {{name: string, state: string, reason: string, rounds: number, samples: number, metrics: Record<string, number>, marks: Map<number, string>}} Contribution */
+
 export const KINDS = { running: "good", finished: "good", waiting: "off", paused: "warning", cancelled: "off", failed: "bad" };
 const DOING = {
   invited: ["off", "invited"],
@@ -32,6 +34,7 @@ export const mount = (root, site) => mountItems(root, site, showAll, showJob);
 /** @param {Site} site */
 function showAll(place, site) {
   const empty = element("p", { class: "empty", hidden: true }, "There are no training jobs yet. ", element("code", {}, "atoll job submit"), " starts one.");
+  /** @type {Table<Api.JobRow>} */
   const jobs = table({
     caption: "Training jobs",
     key: (row) => row.id,
@@ -57,12 +60,15 @@ function showAll(place, site) {
   });
 }
 
+/** @param {Api.JobRow | Api.JobDetails} row */
 const left = (row) => (row.left_s && !ENDED.includes(row.state) ? `about ${duration(row.left_s)} left` : "");
+/** @param {Api.MetricNotes} job */
 export function measured(metrics, job = {}) {
   const remarks = (name) => (job.mean_over_sites?.includes(name) ? ` (${MEAN})` : "") + (job.unreliable_metrics?.includes(name) ? " (unreliable: may be noise)" : "");
   return Object.entries(metrics ?? {}).slice(0, 2).map(([name, value]) => `${name} ${name === "accuracy" ? percent(value) : number(value)}${remarks(name)}`).join(", ") || "–";
 }
 
+/** @param {Api.JobRow} row */
 function rounds(row) {
   return element(
     "span",
@@ -89,6 +95,7 @@ function showJob(place, site, id) {
   const whose = element("select", { id: "curves-of" });
   const few = element("span", { class: "choose", hidden: true }, element("label", { for: "curves-of" }, "Site"), whose);
   const curve = lineChart({ title: "By round and site", x: "round", y: "value", height: 260 });
+  /** @type {Table<Contribution>} */
   const sites = table({
     caption: `Sites of ${id}`,
     key: (row) => row.name,
@@ -120,6 +127,7 @@ function showJob(place, site, id) {
     ),
     accounts.element,
   );
+  /** @type {Api.JobDetails} */
   let job = null;
   for (const control of [which, whose]) control.addEventListener("change", drawCurve);
 
@@ -174,20 +182,27 @@ function showJob(place, site, id) {
   });
 }
 
-/** The sites whose update of this round has not arrived, and what they do. */
+/**
+ * The sites whose update of this round has not arrived, and what they do.
+ * @param {Api.ParticipantRow[]} participants
+ */
 function outstanding(participants) {
   const late = participants.filter((one) => OUTSTANDING.includes(one.state)).sort((a, b) => byName(a.name, b.name));
   const named = late.slice(0, NAMED_MAX).map((one) => `${one.name} (${DOING[one.state][1]})`);
   return [...named, ...(late.length > NAMED_MAX ? [`${late.length - NAMED_MAX} more`] : [])].join(", ") || "–";
 }
 
+/** @param {Contribution} row */
 function doing(row) {
   if (["–", "over"].includes(row.state)) return "–";
   const shown = badge(...(DOING[row.state] ?? ["off", row.state]));
   return row.reason ? element("div", {}, shown, element("span", { class: "why" }, row.reason)) : shown;
 }
 
-/** All hold-outs together, then the site `only` or those with most samples. The updates of a round judge the parameters before it. */
+/**
+ * All hold-outs together, then the site `only` or those with most samples. The updates of a round judge the parameters before it.
+ * @param {Api.JobDetails} job
+ */
 export function curves(job, metric, only) {
   const done = job.rounds_done;
   const whole = { name: job.mean_over_sites?.includes(metric) ? MEAN : "all sites", points: done.map((one) => [one.round, one.metrics[metric] ?? null]) };
@@ -208,8 +223,12 @@ export function curves(job, metric, only) {
   return [whole, ...shown.sort((a, b) => byName(a.name, b.name))];
 }
 
-/** A row for each site: what it does now, and what it has given so far. */
+/**
+ * A row for each site: what it does now, and what it has given so far.
+ * @param {Api.JobDetails} job
+ */
 export function contributions(job) {
+  /** @type {Map<string, Contribution>} */
   const rows = new Map();
   const row = (name) => {
     if (!rows.has(name)) rows.set(name, { name, state: "–", reason: "", rounds: 0, samples: 0, metrics: {}, marks: new Map() });
@@ -232,7 +251,11 @@ export function contributions(job) {
   return [...rows.values()];
 }
 
-/** A mark for each round, in one path for each kind. */
+/**
+ * A mark for each round, in one path for each kind.
+ * @param {Contribution} row
+ * @param {Api.JobDetails} job
+ */
 function roundsOf(row, job) {
   const known = job.rounds_done.map((one) => one.round);
   if (!known.length) return "–";
@@ -253,14 +276,20 @@ function roundsOf(row, job) {
   );
 }
 
-/** A warning for each site whose updates a robust rule found far from most others. */
+/**
+ * A warning for each site whose updates a robust rule found far from most others.
+ * @param {Pick<Api.RegionJob, "rounds_done">} job
+ */
 function outliers(job) {
   const counts = new Map();
   for (const name of job.rounds_done.flatMap((one) => one.outliers ?? [])) counts.set(name, (counts.get(name) ?? 0) + 1);
   return [...counts].map(([name, count]) => ({ name, text: `an outlier in ${count} of ${job.rounds_done.length} rounds` }));
 }
 
-/** Each warning about data or GPUs once, with the sites that it is about. */
+/**
+ * Each warning about data or GPUs once, with the sites that it is about.
+ * @param {Pick<Api.SiteWarning, "name" | "text">[]} warnings
+ */
 function drawWarnings(place, warnings) {
   const key = JSON.stringify(warnings);
   if (place.dataset.key === key) return;
@@ -271,6 +300,7 @@ function drawWarnings(place, warnings) {
   place.replaceChildren(element("h3", {}, "Warnings"), element("ul", {}, texts.map((text) => element("li", {}, `${names(text)}: ${text}`))));
 }
 
+/** @param {Api.JobDetails} job */
 function drawResult(place, job) {
   const key = JSON.stringify([job.state, job.final, job.best, job.published, job.checks]);
   if (place.dataset.key === key) return;
