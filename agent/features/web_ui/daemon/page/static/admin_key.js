@@ -6,6 +6,7 @@ let key = null; // {id, public, secret}
 
 export const hex = (data) => Array.from(new Uint8Array(data), (byte) => byte.toString(16).padStart(2, "0")).join("");
 const fromHex = (text) => Uint8Array.from(text.match(/../g), (pair) => parseInt(pair, 16));
+/** @param {string} text */
 export const fromBase64 = (text) => Uint8Array.from(atob(text), (one) => one.charCodeAt(0));
 
 /** Reads a file that `atoll admin key` or `atoll init` has made. */

@@ -388,6 +388,12 @@ async function sign(draft) {
   return signWithKey(draft);
 }
 
+/**
+ * @param {string} command
+ * @param {string[]} names
+ * @param {object} options
+ * @param {{print(text: string): void, note(text: string): void, warn(texts: string[]): Promise<void>, signal: AbortSignal}} progress
+ */
 async function run(command, names, options, { print, note, warn, signal }) {
   /** @type {[string, Api.CommandMessage]} */
   let [id, end] = [null, null];
