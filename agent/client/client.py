@@ -10,6 +10,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 from urllib.parse import quote
 
+from agent.cli.jobs.status import read_job
 from agent.cli.models.catalog_changes import ApplyOptions, CatalogChanges
 from agent.cli.shared.context_choice import chosen_context
 from agent.client import frames
@@ -23,8 +24,9 @@ from agent.client.values import is_a
 from agent.drivers.system.extras import require
 from agent.features.streams.cli.counts import count_rows
 from agent.features.streams.cli.watch import newest_id, read_events
+from agent.features.streams.logic.answers import FleetCounts
 from agent.foundation.errors import Unreachable, UsageError
-from agent.wire.answers.streams import CountPage
+from agent.wire.answers.jobs import MeasuredRound
 
 if TYPE_CHECKING:
     from pandas import DataFrame, Series
@@ -212,12 +214,14 @@ class Client:
         """
         first, last = (f"{day:%Y-%m-%d}" if isinstance(day, date) else day for day in (since, until))
         named = [] if stream is None else [stream]
-        found = self.run("stream counts", *named, by=by, since=first, until=last, fleet=fleet, check=False, **options)
-        silent = [f"{name}: {why}" for name, why in found["silent"].items()]
+        found = FleetCounts.read(
+            self.run("stream counts", *named, by=by, since=first, until=last, fleet=fleet, check=False, **options)
+        )
+        silent = [f"{name}: {why}" for name, why in found.silent.items()]
         if silent and not partial:
             raise Unreachable("the totals lack sites", why="; ".join(silent), mend="partial=True returns the others")
-        warn(*(f"atoll: {site['site']}: {note}" for site in found["sites"] for note in site["notes"]))
-        return frames.counts(count_rows([CountPage.read(site) for site in found["sites"]], found["silent"]))
+        warn(*(f"atoll: {site.site}: {note}" for site in found.sites for note in site.notes))
+        return frames.counts(count_rows(found.sites, found.silent))
 
     def usage(self, *, partial: bool = False, **options: object) -> "DataFrame":
         """Return the rows of ``atoll usage``, with the report's other keys in ``attrs``.
@@ -294,7 +298,7 @@ class Client:
                 raise UsageError(f"a job cannot read a {type(data).__name__}", mend="give a path or a DataFrame")
             found = self._commands.run("job try", [file], {"data": data, **options}, scratch=scratch)
         warn(*(f"WARNING: {text}" for text in found["warnings"]))
-        return frames.rounds(found.pop("rounds"), **found)
+        return frames.rounds(map(MeasuredRound.read, found.pop("rounds")), **found)
 
     def submit(self, file: File, *, wait: bool = True, replace: bool = False) -> Job:
         """Submit a job file and, with ``wait``, call ``Job.wait``. Interrupting that does not cancel the job.
@@ -313,7 +317,7 @@ class Client:
         """Return a job that was submitted earlier; ``run("job list")`` has the ids."""
         commands = self._local()
         admin = commands.admin()
-        return Job(admin.get(f"/1/jobs/{job_id}")["id"], admin, commands)
+        return Job(read_job(admin, job_id).id, admin, commands)
 
     def run(self, command: str, /, *arguments: object, check: bool = True, **options: object) -> Any:
         """Run any command, as in ``run("apply", "fleet.toml", yes=True)``, and return what it prints with ``--json``.

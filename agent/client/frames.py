@@ -11,6 +11,7 @@ from agent.drivers.system.extras import require
 from agent.features.streams.cli.counts import COLUMNS
 from agent.features.streams.logic.total_periods import FIGURES
 from agent.logic.bundles.column_kinds import column_name
+from agent.wire.answers.jobs import JobDetails, MeasuredRound
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -85,25 +86,22 @@ def as_spelt(described: "DataFrame", options: Mapping[str, Any]) -> "DataFrame":
     return described.rename(index={column_name(name): name for name in names})
 
 
-def rounds(found: Iterable[Json], /, **attrs: Any) -> "DataFrame":
+def rounds(found: Iterable[MeasuredRound], /, **attrs: Any) -> "DataFrame":
     """Return the metrics after each round."""
-    return table(({**metrics_of(row), "round": row["round"]} for row in found), ("round",), **attrs).set_index("round")
+    return table(({**metrics_of(row), "round": row.round} for row in found), ("round",), **attrs).set_index("round")
 
 
-def site_rounds(job: Json) -> "DataFrame":
+def site_rounds(job: JobDetails) -> "DataFrame":
     """Return each site's metrics after each round. A site measures them when it begins the next round."""
-    names = names_in(job["rounds_done"])
-    rows = [
-        {name: site.get(name) for name in names}
-        | {"round": (site.get("round") or row["round"]) - 1, "site": site["name"]}
-        for row in job["rounds_done"]
-        for site in row["counted"]
+    names = names_in(job.rounds_done)
+    rows: list[Json] = [
+        {**{name: site.find_metric(name) for name in names}, "round": (site.round or row.round) - 1, "site": site.name}
+        for row in job.rounds_done
+        for site in row.counted
         if any(name in site for name in names)
     ]
-    final = [
-        site["metrics"] | {"round": job["round"], "site": site["name"]}
-        for site in job.get("final_sites", ())
-        if site["metrics"]
+    final: list[Json] = [
+        {**site.metrics, "round": job.round, "site": site.name} for site in job.final_sites if site.metrics
     ]
-    rows = final if final and job.get("evaluate_only") else rows + final
+    rows = final if final and job.evaluate_only else rows + final
     return table(rows, ("round", "site", *names)).set_index(["round", "site"]).sort_index()

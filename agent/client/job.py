@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any, Self
 from agent.cli.jobs.metrics_formatting import listed, means_in, metrics_of, time_left
 from agent.cli.jobs.status import ENDED, RECONNECT_S, cautions, outcome
 from agent.cli.jobs.withheld_metrics import check_not_withheld
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.model_queries import list_rollouts
 from agent.cli.shared.output import clean
 from agent.client import frames
 from agent.client.commands import Commands
 from agent.client.progress import Progress, warn
 from agent.foundation.errors import AtollError, Busy, Unreachable
+from agent.wire.answers.jobs import JobDetails
 from agent.wire.answers.models import ModelList
 
 if TYPE_CHECKING:
@@ -63,26 +64,26 @@ class Job:
         with closing(Progress(is_quiet=self._commands.is_quiet)) as progress:
             while True:
                 status, took_s = self._status_by(min(give_up_at, time.monotonic() + RECONNECT_S))
-                done = max(done, status["round"] + (status.get("trained") or 0))
-                progress.show(done, status["rounds"], _summary(status))
+                done = max(done, status.round + (status.trained or 0))
+                progress.show(done, status.rounds, _summary(status))
                 if _has_ended(status):
                     break
-                progress.explain(status["reason"], time.monotonic())
+                progress.explain(status.reason, time.monotonic())
                 if time.monotonic() >= give_up_at:
-                    what = f"{self.id} is still {status['state']} after {timeout_s:g} s"
-                    raise Busy(what, why=status["reason"], mend="wait() again, or cancel() it")
+                    what = f"{self.id} is still {status.state} after {timeout_s:g} s"
+                    raise Busy(what, why=status.reason, mend="wait() again, or cancel() it")
                 time.sleep(max(POLL_S, POLL_RATIO * took_s))
             progress.say(*outcome(status))
         warn(*cautions(status))
-        if status["state"] == "resting" and status.get("is_held_back"):
-            warn(f"atoll: {clean(status['reason'])}")
+        if status.state == "resting" and status.is_held_back:
+            warn(f"atoll: {clean(status.reason)}")
         if failure := _failure(status):
             what = f"{self.id} {failure}"
-            error = JobFailed(what, why=status["reason"], mend=f"`atoll job show {self.id}` has each site's state")
+            error = JobFailed(what, why=status.reason, mend=f"`atoll job show {self.id}` has each site's state")
             error.job = self
             raise error
-        if status["state"] == "finished" and status.get("published"):
-            self._wait_until_served(status, min(give_up_at, time.monotonic() + SERVED_S))
+        if status.state == "finished" and status.published:
+            self._wait_until_served(status, status.published, min(give_up_at, time.monotonic() + SERVED_S))
         return self
 
     def metrics(self, *, by_site: bool = False) -> "DataFrame":
@@ -91,14 +92,14 @@ class Job:
         Raises:
             Refused: no site of the login that answers is within the job's residency.
         """
-        status = self.status()
-        if status.get("withheld"):
+        status = JobDetails.read(self.status())
+        if status.withheld:
             self._admin = self._admin.for_job(self.id)  # a site within it may be back
-            status = self.status()
+            status = JobDetails.read(self.status())
             check_not_withheld(self._admin, status)
         if by_site:
             return frames.site_rounds(status)
-        return frames.rounds(status["rounds_done"], mean_over_sites=means_in(status))
+        return frames.rounds(status.rounds_done, mean_over_sites=means_in(status))
 
     def download(self, folder: str | PathLike[str] | None = None, **options: object) -> Path:
         """Write parameters, model and metrics into a folder, and return it; the options are those of ``job result``."""
@@ -108,12 +109,12 @@ class Job:
         """Cancel the job permanently, at every site."""
         self._commands.run("job cancel", [self.id], {})
 
-    def _wait_until_served(self, status: Json, give_up_at: float) -> None:
+    def _wait_until_served(self, status: JobDetails, published: str, give_up_at: float) -> None:
         """Otherwise the next request could find no model, or get the previous version's answer."""
-        name, _, version = status["published"].partition(":")
-        trainers = (site["name"] for row in status["rounds_done"][-1:] for site in row["counted"])
-        barred = status.get("barred_deploy_sites", ())
-        expected = {site: "waiting" for site in status.get("deploy_sites") or trainers if site not in barred}
+        name, _, version = published.partition(":")
+        trainers = (site.name for row in status.rounds_done[-1:] for site in row.counted)
+        barred = status.barred_deploy_sites
+        expected = {site: "waiting" for site in status.deploy_sites or trainers if site not in barred}
         while True:
             rows = ModelList.read(self._admin.get("/1/models", model=name)).models
             ours = next((row for row in rows if row.version == version), None)
@@ -133,30 +134,32 @@ class Job:
             return f"its rollout waits for a condition that is not measured, see atoll rollout status {model}"
         return "see atoll model status"
 
-    def _status_by(self, give_up_at: float) -> tuple[Json, float]:
+    def _status_by(self, give_up_at: float) -> tuple[JobDetails, float]:
         """Return the status and the time that its answer took; the site may be restarting."""
         while True:
             asked_at = time.monotonic()
             try:
-                return self.status(), time.monotonic() - asked_at
+                return JobDetails.read(self.status()), time.monotonic() - asked_at
             except (Unreachable, Busy):
                 if time.monotonic() >= give_up_at:
                     raise
             time.sleep(POLL_S)
 
 
-def _has_ended(status: Json) -> bool:
+def _has_ended(status: JobDetails) -> bool:
     """A standing job also rests before its first cycle."""
-    return status["state"] in ENDED or (status["state"] == "resting" and status["repeat"]["cycle"] > 0)
+    return status.state in ENDED or (
+        status.state == "resting" and status.repeat is not None and status.repeat.cycle > 0
+    )
 
 
-def _failure(status: Json) -> str:
-    if status["state"] == "resting" and status["repeat"]["completed_cycle"] < status["repeat"]["cycle"]:
+def _failure(status: JobDetails) -> str:
+    if status.state == "resting" and status.repeat and status.repeat.completed_cycle < status.repeat.cycle:
         return "has not completed its cycle"
-    return {"failed": "has failed", "cancelled": "was cancelled"}.get(status["state"], "")
+    return {"failed": "has failed", "cancelled": "was cancelled"}.get(status.state, "")
 
 
-def _summary(status: Json) -> str:
-    newest = next(filter(None, map(metrics_of, reversed(status["rounds_done"]))), dict[str, float]())
+def _summary(status: JobDetails) -> str:
+    newest = next(filter(None, map(metrics_of, reversed(status.rounds_done))), dict[str, float]())
     first = dict([*newest.items()][:1])
-    return "  ".join(filter(None, (listed(first), time_left(status) or status["state"])))
+    return "  ".join(filter(None, (listed(first), time_left(status) or status.state)))

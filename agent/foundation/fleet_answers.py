@@ -1,8 +1,8 @@
 """The result of asking many sites: each site that was meant has an answer, or a reason why it has none."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from agent.foundation.errors import AtollError, Refused, TooOld, Withheld
 from agent.foundation.json_object import JsonObject
@@ -70,11 +70,11 @@ class FleetAnswers(Generic[T]):
         return {site: str(error) for site, error in self.failures.items()}
 
 
-def merge_unanswered(parts: Iterable[Mapping[str, Any]]) -> list[Unanswered]:
+def merge_unanswered(parts: Iterable[Iterable[Unanswered]]) -> list[Unanswered]:
     """Return ``unanswered`` for a whole report, from that key of its parts."""
     groups: dict[tuple[str, str], set[str]] = {}
     for part in parts:
-        for group in map(Unanswered.read, part.get("unanswered", ())):
+        for group in part:
             groups.setdefault((group.reason, group.why), set()).update(group.sites)
     return [Unanswered(reason=reason, why=why, sites=sorted(sites)) for (reason, why), sites in groups.items()]
 

@@ -305,7 +305,7 @@ class SuccessionWanted(TypedDict):
     is_successor: bool
 
 
-class SettledSpending(TypedDict):
+class SettledSpending(JsonObject):
     """Epsilon by data set."""
 
     spent: dict[str, float]

@@ -258,5 +258,5 @@ def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:
         if sites:
             names = abridged([clean(site.site) for site in sites], ROWS_MAX)
             print(f"it does not count at these sites, whose operators {why}: {names}")
-    print_unanswered(before, "it is not known whether it counts at")
+    print_unanswered(before.unanswered, "it is not known whether it counts at")
     return 0

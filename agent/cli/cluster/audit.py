@@ -5,7 +5,7 @@ import json
 import os
 import sys
 from collections.abc import Iterator, Sequence
-from typing import Any, TextIO
+from typing import TextIO
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client, settings
@@ -30,6 +30,7 @@ from agent.wire.answers.audit import (
     SentRow,
     Transfers,
 )
+from agent.wire.answers.privacy import AccountRow, LedgerList, LedgerReport
 
 WITNESSES_ASKED = 12
 """A site has three witnesses; others may have taken their place since."""
@@ -252,21 +253,23 @@ def _print_sent(sent: Sequence[SentRow]) -> None:
     print("\nWhether the residency labels allowed it:")
 
 
-def _ledgers(args: argparse.Namespace) -> list[dict[str, Any]]:
+def _ledgers(args: argparse.Namespace) -> list[LedgerReport]:
     """Return the data sets' ledgers, with only the accounts that were used in the period.
 
     The budget is not limited to the period.
     """
     try:
-        ledgers = admin_client(args).get("/1/privacy")["datasets"]
+        ledgers = LedgerList.read(admin_client(args).get("/1/privacy")).datasets
     except NotFound:  # the agent is of an older release, or keeps no ledgers
         return []
 
-    def is_within(one: dict[str, Any]) -> bool:
-        is_before = args.since is not None and one["last_at"] < args.since.timestamp()
-        return not is_before and (args.until is None or one["first_at"] <= args.until.timestamp())
+    def is_within(account: AccountRow) -> bool:
+        is_before = args.since is not None and account.last_at < args.since.timestamp()
+        return not is_before and (args.until is None or account.first_at <= args.until.timestamp())
 
-    return [ledger | {"accounts": [*filter(is_within, ledger["accounts"])]} for ledger in ledgers]
+    for ledger in ledgers:
+        ledger.accounts = [*filter(is_within, ledger.accounts)]
+    return ledgers
 
 
 def _print_reviews(reviews: Sequence[ReviewRow]) -> None:

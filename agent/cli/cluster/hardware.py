@@ -12,6 +12,7 @@ from agent.logic.hardware.facts import source_of
 from agent.logic.hardware.fleet_drift import UNPROFILED, differences, read_report
 from agent.logic.hardware.machine_type_profiles import GENERIC
 from agent.logic.hardware.runtime_settings import Hardware
+from agent.wire.answers.status import Report
 from agent.wire.questions import NOTHING, REPORT
 
 SHOWN_CHARS_MAX = 100
@@ -64,7 +65,7 @@ def _fleet(args: argparse.Namespace) -> int:
     client = admin_client(args)
     names = [member.name for member in list_members(client)]
     found = client.ask_fleet(names, REPORT, NOTHING)
-    sites = [read_report(name, answer.get("hardware")) for name, answer in found.answers.items()]
+    sites = [read_report(name, Report.read(answer).hardware) for name, answer in found.answers.items()]
     notes = differences(sites)
     problems = found.describe_failures()
     if args.json:

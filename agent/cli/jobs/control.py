@@ -13,6 +13,7 @@ from agent.cli.shared.reporting import reporting_to
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, UsageError
 from agent.logic.federation.job_spec import BEGIN_WITHIN_DAYS, DAY_S
+from agent.wire.answers.jobs import JobList
 from agent.wire.catalog_documents import Job
 
 
@@ -97,7 +98,7 @@ def _print_change(change: JobChange, *, as_json: bool) -> int:
 
 def _find(client: AdminClient, name: str) -> tuple[str, Job]:
     """The job's state at this site, and its document."""
-    states = {row["id"]: row["state"] for row in client.get("/1/jobs")["jobs"]}
+    states = {row.id: row.state for row in JobList.read(client.get("/1/jobs")).jobs}
     job = find_body(client, Job, "job", name)
     if job is None or name not in states:
         raise NotFound(f"there is no job {name!r}", mend="see atoll job list")

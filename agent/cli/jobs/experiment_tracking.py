@@ -3,13 +3,14 @@
 import logging
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 from agent.cli.jobs.metrics_formatting import means_in, metrics_of
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
+from agent.wire.answers.jobs import JobDetails
 from agent.wire.catalog_documents import Job
 
 JOB_TAG = "atoll.job"
@@ -40,16 +41,16 @@ Step = tuple[int, float, dict[str, float]]
 """A round, its Unix time, and its metrics."""
 
 
-def steps_of(answer: Mapping[str, Any]) -> Iterator[Step]:
+def steps_of(answer: JobDetails) -> Iterator[Step]:
     """Return the metrics of each round that has any; a metric that is a mean over sites gets a name that says so."""
     means = means_in(answer)
-    for row in answer["rounds_done"]:
+    for row in answer.rounds_done:
         found = {f"{name}_mean_over_sites" if name in means else name: value for name, value in metrics_of(row).items()}
         if found:
-            yield row["round"], row["committed_at"] or 0.0, found
+            yield row.round, row.committed_at or 0.0, found
 
 
-def log_to_mlflow(place: str, answer: Mapping[str, Any], job: Job | None) -> str:
+def log_to_mlflow(place: str, answer: JobDetails, job: Job | None) -> str:
     """Add the job as a run of the experiment with the job's name, unless it is there; return the store's URI.
 
     Args:
@@ -81,24 +82,24 @@ def log_to_mlflow(place: str, answer: Mapping[str, Any], job: Job | None) -> str
     return re.sub(r"://[^/@]*@", "://", uri)
 
 
-def _log_run(mlflow: Any, uri: str, answer: Mapping[str, Any], job: Job | None) -> None:
+def _log_run(mlflow: Any, uri: str, answer: JobDetails, job: Job | None) -> None:
     client, steps = mlflow.MlflowClient(uri), [*steps_of(answer)]
-    name = re.sub(r"-[0-9a-f]{8}.*", "", answer["id"])
+    name = re.sub(r"-[0-9a-f]{8}.*", "", answer.id)
     known = client.get_experiment_by_name(name)
     experiment = known.experiment_id if known else client.create_experiment(name)
-    for earlier in client.search_runs([experiment], f"tags.`{JOB_TAG}` = '{answer['id']}'"):
+    for earlier in client.search_runs([experiment], f"tags.`{JOB_TAG}` = '{answer.id}'"):
         if earlier.info.status != "RUNNING":
             return
         client.delete_run(earlier.info.run_id)  # a command was interrupted
     times_ms: Sequence[int | None] = [round(unix_s * 1000) for _, unix_s, _ in steps] or [None]
     tags = {
-        JOB_TAG: answer["id"],
-        "atoll.code": answer.get("code"),
-        "atoll.published": answer.get("published"),
-        "atoll.best_round": (answer.get("best") or {}).get("round"),
+        JOB_TAG: answer.id,
+        "atoll.code": answer.code,
+        "atoll.published": answer.published,
+        "atoll.best_round": answer.best.round if answer.best else None,
     }
     run = client.create_run(
-        experiment, times_ms[0], {key: str(tag) for key, tag in tags.items() if tag}, answer["id"]
+        experiment, times_ms[0], {key: str(tag) for key, tag in tags.items() if tag}, answer.id
     ).info.run_id
     if job is not None:
         settings = [mlflow.entities.Param(key, str(getattr(job, key))) for key in SETTINGS]
@@ -110,7 +111,7 @@ def _log_run(mlflow: Any, uri: str, answer: Mapping[str, Any], job: Job | None) 
     ]
     for at in range(0, len(metrics), BATCH):
         client.log_batch(run, metrics[at : at + BATCH])
-    client.set_terminated(run, _STATUS.get(answer["state"], "FAILED"), times_ms[-1])
+    client.set_terminated(run, _STATUS.get(answer.state, "FAILED"), times_ms[-1])
 
 
 def _metric_name(name: str) -> str:

@@ -2,51 +2,52 @@
 
 import argparse
 import re
-from typing import Any
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.foundation.errors import NotFound
+from agent.wire.answers.jobs import JobLog
+from agent.wire.answers.models import ListedVersion, ModelList, ModelLog
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
 
 def logs(args: argparse.Namespace) -> int:
     """Print the end of a job's log."""
-    answer = admin_client(args).get(f"/1/jobs/{args.job}/log")
+    answer = JobLog.read(admin_client(args).get(f"/1/jobs/{args.job}/log"))
     return _show(args, answer, "The job's code has printed nothing at this site.")
 
 
 def logs_of_model(args: argparse.Namespace) -> int:
     """Print the end of the log of a model that is code."""
     client = admin_client(args)
-    answer = client.get(f"/1/models/{args.model}/log")
+    answer = ModelLog.read(client.get(f"/1/models/{args.model}/log"))
     nothing = ""
-    if not answer["log"]:
-        nothing = _why_nothing(args.model, client.get("/1/models")["models"])
+    if not answer.log:
+        nothing = _why_nothing(args.model, ModelList.read(client.get("/1/models")).models)
     return _show(args, answer, nothing)
 
 
-def _why_nothing(model: str, known: list[dict[str, Any]]) -> str:
+def _why_nothing(model: str, known: list[ListedVersion]) -> str:
     """Say why the log of a model is empty.
 
     Raises:
         NotFound: the catalog has no such model.
     """
-    versions = [row for row in known if row["name"] == model]
+    versions = [row for row in known if row.name == model]
     if not versions:
         raise NotFound(f"there is no model {model!r}", mend="atoll model list shows all models")
-    if not any(row["is_code"] for row in versions):
+    if not any(row.is_code for row in versions):
         return f"{model} is not Python code, so it prints nothing."
-    sites = {site["name"] for row in versions for site in row["sites"] if site["state"] in ("ready", "failing")}
+    sites = {site.name for row in versions for site in row.sites if site.state in ("ready", "failing")}
     where = f" It runs at {clean(', '.join(sorted(sites)))}; each site has its own log." if sites else ""
     return f"The model's code has printed nothing at this site.{where}"
 
 
-def _show(args: argparse.Namespace, answer: dict[str, Any], nothing: str) -> int:
+def _show(args: argparse.Namespace, answer: JobLog | ModelLog, nothing: str) -> int:
     """Print the log. A stranger's code wrote it, so no control character reaches the terminal."""
     # The log of shards is padded with blanks, so that its size tells nothing.
-    unpadded = (line.rstrip(" ") for line in COLOUR.sub("", answer["log"]).splitlines())
+    unpadded = (line.rstrip(" ") for line in COLOUR.sub("", answer.log).splitlines())
     lines = [clean(line.expandtabs()) if line else "" for line in unpadded]
     if args.json:
         print_json({**answer, "log": "\n".join(lines)})

@@ -16,6 +16,7 @@ from agent.logic.serving.inheritance.rows import displaced_keys, inherited_names
 from agent.logic.serving.inheritance.tensors import sources_of
 from agent.logic.serving.model_signature import PYTHON, Signature, signature_of_metadata
 from agent.logic.serving.named.model_names import ANY_COLUMN, CLASS, DATE, IMAGE, NUMBER, TEXT, ModelNames, names_of
+from agent.wire.answers.jobs import ServedContract
 from agent.wire.data_report import ColumnInfo
 
 MANUAL = "docs/train/predict.md, Replace a served model"
@@ -111,22 +112,21 @@ def replaced_version(
     client: AdminClient, spec: JobSpec, raw: Mapping[str, Any], *, has_predict: bool
 ) -> ReplacedVersion:
     """Ask the site's agent; ``raw``: the job file. Raises as ``AdminClient.post``."""
-    if not spec.inherit:
+    if not (spec.inherit and spec.publish and (spec.code or spec.trees)):
         return ReplacedVersion()
     try:
-        found = client.post("/1/contracts", dict(raw)) if spec.publish and (spec.code or spec.trees) else {}
+        found = ServedContract.read(client.post("/1/contracts", dict(raw)))
     except NotFound:  # an older agent
-        found = {}
+        return ReplacedVersion()
     if not found:
         return ReplacedVersion()
-    signature = signature_of_metadata(found["metadata"]) if "metadata" in found else None
+    signature = signature_of_metadata(found.metadata) if "metadata" in found else None
     name = f"{spec.publish}:{signature.version}" if signature else spec.publish
-    contract = found.get("contract", "")
+    contract = found.contract
     # Older sites serve inherited tensors, but their check of the file fails unless the job has ``predict``.
-    if contract and found["has_older_sites"] and not (has_predict and read_contract(contract).inputs):
-        older = found.get("older_sites", "those before 0.4")  # an agent of 0.4 names none
-        return ReplacedVersion(name, signature, problem=f"{OLDER_SITES}: {older}")
-    return ReplacedVersion(name, signature, contract, found["problem"], column_name(found["target"] or "label"))
+    if contract and found.has_older_sites and not (has_predict and read_contract(contract).inputs):
+        return ReplacedVersion(name, signature, problem=f"{OLDER_SITES}: {found.older_sites}")
+    return ReplacedVersion(name, signature, contract, found.problem, column_name(found.target or "label"))
 
 
 def _between_trained(served: ModelNames, names: ModelNames) -> Iterator[str]:

@@ -5,16 +5,16 @@ import errno
 import json
 import shutil
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import MEAN, means_in, metrics_of, names_in, note_on, number
+from agent.cli.jobs.status import read_job
 from agent.cli.jobs.tensorboard_events import event_file
 from agent.cli.jobs.withheld_metrics import check_not_withheld
 from agent.cli.shared.caller import Caller, command_caller
@@ -26,6 +26,7 @@ from agent.cli.shared.reporting import reporting_to, show_activity
 from agent.cli.shared.svg_line_chart import Chart, svg
 from agent.drivers.system.state_files import BY_UMASK, open_replacement
 from agent.foundation.errors import AtollError, Busy, NotFound, Unreachable, UsageError
+from agent.wire.answers.jobs import JobDetails, RoundRow
 from agent.wire.catalog_documents import Job
 
 ABOUT = "job.json"
@@ -69,7 +70,7 @@ class ResultOptions:
 class JobResult:
     """A job's result on this machine."""
 
-    status: Json
+    status: JobDetails
     """The job as ``atoll job show --json`` prints it."""
     written: WrittenFiles
 
@@ -77,16 +78,16 @@ class JobResult:
         """Return what ``--json`` prints."""
         status, written = self.status, self.written
         return {
-            "id": status["id"],
-            "state": status["state"],
+            "id": status.id,
+            "state": status.state,
             "folder": str(written.folder.absolute()),
             "files": [path.relative_to(written.folder).as_posix() for path in written.files],
             "missing": {name: str(error) for name, error in written.missing.items()},
             "left_out": written.left_out,
             **written.runs,
-            "final": status.get("final"),
-            "best": status.get("best"),
-            "checks": status.get("checks", []),
+            "final": status.final,
+            "best": status.best,
+            "checks": [*status.checks],
             "mean_over_sites": means_in(status),
         }
 
@@ -113,44 +114,43 @@ def write_result(options: ResultOptions, caller: Caller) -> JobResult:
 
 
 def _write_result(client: AdminClient, options: ResultOptions) -> JobResult:
-    answer = client.get(f"/1/jobs/{options.job}")
+    answer = read_job(client, options.job)
     answer.pop("rows_here", None)  # it has no noise, and the folder is made to be passed on
-    repeat = answer.get("repeat") or {}
-    if answer["state"] == "paused" and repeat.get("completed_cycle"):
-        if repeat["completed_cycle"] < repeat["cycle"]:
-            answer["best"] = None  # it belongs to the open cycle
-    elif answer["state"] in OPEN:
+    repeat = answer.repeat
+    if answer.state == "paused" and repeat and repeat.completed_cycle:
+        if repeat.completed_cycle < repeat.cycle:
+            answer.best = None  # it belongs to the open cycle
+    elif answer.state in OPEN:
         raise UsageError(
-            f"{options.job} is not over: {clean(answer['state'])}, {answer['round']} of"
-            f" {answer['rounds']} rounds are done",
-            why=clean(answer["reason"]) if answer["reason"] else "",
+            f"{options.job} is not over: {clean(answer.state)}, {answer.round} of {answer.rounds} rounds are done",
+            why=clean(answer.reason) if answer.reason else "",
             mend=f"atoll job watch {options.job} follows it to its end",
         )
-    if not answer["round"]:
+    if not answer.round:
         raise NotFound(
-            f"{options.job} has no result: it has {clean(answer['state'])} before its first round",
-            why=clean(answer["reason"]) if answer["reason"] else "",
+            f"{options.job} has no result: it has {clean(answer.state)} before its first round",
+            why=clean(answer.reason) if answer.reason else "",
         )
     check_not_withheld(client, answer)
     done = WrittenFiles(options.out or Path(options.job))
     tables = dict(_tables(answer))
-    _prepare_folder(done.folder, answer["id"], {*tables, *PARTS, FINE_TUNED})
+    _prepare_folder(done.folder, answer.id, {*tables, *PARTS, FINE_TUNED})
     for name, text in tables.items():
         _write(done, name, [text.encode()])
-    for name, part in () if answer.get("evaluate_only") else PARTS.items():
-        if part != "model" or not answer.get("publish_as"):
+    for name, part in () if answer.evaluate_only else PARTS.items():
+        if part != "model" or not answer.publish_as:
             _fetch(client, done, name, part, answer)
-    if answer.get("has_base") and not answer.get("evaluate_only"):
+    if answer.has_base and not answer.evaluate_only:
         _fetch_folder(client, done, answer)
     _track(client, done, answer, options)
     return JobResult(answer, done)
 
 
-def _track(client: AdminClient, done: WrittenFiles, answer: dict[str, Any], options: ResultOptions) -> None:
+def _track(client: AdminClient, done: WrittenFiles, answer: JobDetails, options: ResultOptions) -> None:
     """Hand the metrics to the tools that the command names."""
     if options.tensorboard is not None:
         run = WrittenFiles(options.tensorboard / options.job)
-        _prepare_folder(run.folder, answer["id"], set())
+        _prepare_folder(run.folder, answer.id, set())
         _write(run, EVENTS, event_file(steps_of(answer)))
         if run.files:
             done.runs["tensorboard"] = str(run.folder.absolute())
@@ -158,7 +158,7 @@ def _track(client: AdminClient, done: WrittenFiles, answer: dict[str, Any], opti
             done.left_out["TensorBoard run"] = "the job has no metrics"
     if options.mlflow:
         try:
-            job = find_body(client, Job, "job", answer["id"])
+            job = find_body(client, Job, "job", answer.id)
             done.runs["mlflow"] = log_to_mlflow(options.mlflow, answer, job)
         except UsageError as error:
             done.missing["MLflow run"] = error
@@ -199,20 +199,20 @@ def job_in(path: Path) -> str:
 
 
 # --- tables and charts -----------------------------------------------------------------------------
-def _tables(answer: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _tables(answer: JobDetails) -> Iterator[tuple[str, str]]:
     """Names and contents of the text files; ``ABOUT`` comes first."""
-    rows = answer["rounds_done"]
+    rows = answer.rounds_done
     names = names_in(rows)
     others = [name for name in names if name not in ("accuracy", "loss")]
     yield ABOUT, json.dumps(answer, indent=2, ensure_ascii=False) + "\n"
     notes = [note] if (note := note_on(means_in(answer))) else []
     columns = _distinct([*others, *["note"] * len(notes)], _ROUND)
     yield ("metrics.csv", csv_text((*_ROUND, *columns), ((*_round(row, others), *notes) for row in rows)))
-    sites = [_site(row["round"], update, others) for row in rows for update in row["counted"]]
+    sites = [_site(row.round, update, others) for row in rows for update in row.counted]
     sites += [  # no round starts from the last parameters; they have the number of the one that would
-        _site(answer["round"] + 1, {**site["metrics"], "name": site["name"]}, others)
-        for site in answer.get("final_sites", [])
-        if not answer.get("evaluate_only")  # its round has the same numbers
+        _site(answer.round + 1, {**site.metrics, "name": site.name}, others)
+        for site in answer.final_sites
+        if not answer.evaluate_only  # its round has the same numbers
     ]
     yield "sites.csv", csv_text((*_SITE, *(f"{name}_before" for name in others)), sites)
     for name, file in zip(names, _distinct(map(_file_name, names)), strict=True):
@@ -238,65 +238,57 @@ def _distinct(names: Iterable[str], taken: Iterable[str] = ()) -> list[str]:
     return found[first:]
 
 
-def _round(row: dict[str, Any], others: list[str]) -> tuple[object, ...]:
-    at, metrics = row["committed_at"], metrics_of(row)
+def _round(row: RoundRow, others: list[str]) -> tuple[object, ...]:
+    at, metrics = row.committed_at, metrics_of(row)
     return (
-        row["round"],
-        row["accuracy"],
-        row.get("loss"),
-        len(row["counted"]),
-        sum(update["samples"] for update in row["counted"]),
-        row["epoch"],
-        row["aggregator"],
+        row.round,
+        row.accuracy,
+        row.loss,
+        len(row.counted),
+        sum(update.samples for update in row.counted),
+        row.epoch,
+        row.aggregator,
         None if at is None else datetime.fromtimestamp(at, UTC).isoformat(timespec="seconds"),
-        row["parameters"],
+        row.parameters,
         *(metrics.get(name) for name in others),
     )
 
 
-def _site(round_: int, one: dict[str, Any], others: list[str]) -> tuple[object, ...]:
-    return (
-        round_,
-        one["name"],
-        one.get("samples"),
-        one.get("train_s"),
-        one.get("accuracy"),
-        one.get("loss"),
-        *(one.get(name) for name in others),
-    )
+def _site(round_: int, figures: Mapping[str, object], others: list[str]) -> tuple[object, ...]:
+    return (round_, *map(figures.get, ("name", "samples", "train_s", "accuracy", "loss", *others)))
 
 
-def _chart(answer: dict[str, Any], name: str) -> str:
+def _chart(answer: JobDetails, name: str) -> str:
     """The chart of one metric by round; empty if no round has a number that can be drawn."""
-    rows = ((float(row["round"]), metrics_of(row).get(name)) for row in answer["rounds_done"])
+    rows = ((float(row.round), metrics_of(row).get(name)) for row in answer.rounds_done)
     known = [(at, value) for at, value in rows if value is not None and abs(value) < DRAWN_MAX]
     if not known:
         return ""
-    best, final = answer.get("best") or {}, answer.get("final") or {}
-    marks = [(at, value, f"best: {number(value)}") for at, value in known if at == best.get("round")]
-    chance = final.get("chance") if name == "accuracy" else None
+    best, final = answer.best, answer.final
+    marks = [(at, value, f"best: {number(value)}") for at, value in known if best and at == best.round]
+    chance = final.chance if final and name == "accuracy" else None
     level = None if chance is None else (float(chance), "guessing")
     label = f"{name} on samples held out" + f", {MEAN}" * (name in means_in(answer))
-    return svg(Chart(f"{answer['id']}: {name}", "round", label, known, marks, level))
+    return svg(Chart(f"{answer.id}: {name}", "round", label, known, marks, level))
 
 
 # --- files -----------------------------------------------------------------------------------------
-def _fetch(client: AdminClient, done: WrittenFiles, name: str, part: str, answer: dict[str, Any]) -> None:
+def _fetch(client: AdminClient, done: WrittenFiles, name: str, part: str, answer: JobDetails) -> None:
     """Download one part of the result, or note why it is missing."""
-    if part == "best" and answer.get("best") is None:
+    if part == "best" and answer.best is None:
         return  # no round was evaluated
-    is_personal = (answer.get("final") or {}).get("is_personal")
-    if part == "model" and is_personal and answer["state"] == "finished":  # else it has ``publish``
+    is_personal = answer.final and answer.final.is_personal
+    if part == "model" and is_personal and answer.state == "finished":  # else it has ``publish``
         done.left_out[name] = PERSONAL
         return
-    if part == "model" and not answer.get("published"):
+    if part == "model" and not answer.published:
         show_activity("exporting the model to ONNX ...")
     try:
-        _write(done, name, client.download(f"/1/jobs/{answer['id']}/result/{part}"))
+        _write(done, name, client.download(f"/1/jobs/{answer.id}/result/{part}"))
     except _Unwritable:
         raise
     except AtollError as error:
-        if part == "model" and _has_no_exporter(client, answer["id"], error):
+        if part == "model" and _has_no_exporter(client, answer.id, error):
             done.left_out[name] = str(error)
         else:
             done.missing[name] = error
@@ -310,17 +302,17 @@ def _has_no_exporter(client: AdminClient, job: str, error: AtollError) -> bool:
     return submitted is not None and not submitted.publish
 
 
-def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: dict[str, Any]) -> None:
+def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: JobDetails) -> None:
     """Download the folder for transformers, if the job has one; it accompanies or replaces ``model.onnx``."""
-    is_only_model = bool(answer.get("publish_as"))
-    if is_only_model and (answer.get("final") or {}).get("is_personal") and answer["state"] == "finished":
+    is_only_model = bool(answer.publish_as)
+    if is_only_model and answer.final and answer.final.is_personal and answer.state == "finished":
         done.left_out[FINE_TUNED] = PERSONAL
         return
     if is_only_model:
         show_activity("merging the model ...")
     archive, target = done.folder / f".{FINE_TUNED}.tar", done.folder / FINE_TUNED
     try:
-        _write(WrittenFiles(done.folder), archive.name, client.download(f"/1/jobs/{answer['id']}/result/folder"))
+        _write(WrittenFiles(done.folder), archive.name, client.download(f"/1/jobs/{answer.id}/result/folder"))
         unpack_folder(archive, target)
         done.files += sorted(path for path in target.rglob("*") if path.is_file())
     except _Unwritable:

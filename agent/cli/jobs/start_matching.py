@@ -13,6 +13,7 @@ from pathlib import Path
 from agent.cli.jobs.checks_without_data import LOGS
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.start_parameters import Start
+from agent.cli.jobs.status import read_job
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
@@ -24,6 +25,8 @@ from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.logic.distribution.manifest import build, digest_of, encode
 from agent.logic.training.trainer_messages import DataOutline, InputOrderReply
+from agent.wire.answers.code import BundleContent, CodeList
+from agent.wire.answers.jobs import JobColumns
 from agent.wire.catalog_documents import NO_PRIVACY, Job
 from agent.wire.data_report import ColumnInfo
 from agent.wire.limits import CHUNK_BYTES
@@ -59,8 +62,8 @@ def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base
     if [file.content for file in code.files] == [file.content for file in bundle.files]:
         return ""
     _require_comparable(client, earlier, start, bundle)
-    columns = client.for_job(earlier.id).get(f"/1/jobs/{earlier.id}/columns")["columns"]
-    outline = DataOutline(tuple(ColumnInfo(column["name"], column["kind"]) for column in columns))
+    columns = JobColumns.read(client.for_job(earlier.id).get(f"/1/jobs/{earlier.id}/columns")).columns
+    outline = DataOutline(tuple(ColumnInfo(column.name, column.kind) for column in columns))
     reply = run_blocking(_compare_inputs(earlier, code, bundle, base, start, outline))
     if reply.has_moved:
         note(clean(f"atoll: {start.job} had its inputs in another order; each keeps its weights"))
@@ -74,10 +77,10 @@ def _find_difference(client: AdminClient, start: Start, bundle: CodeBundle, base
 def _require_comparable(client: AdminClient, earlier: Job, start: Start, bundle: CodeBundle) -> None:
     if why := why_no_trainer(("torch", *bundle.needs)):
         raise UsageError(why)
-    if any(row["digest"] == earlier.code.hex() and row["refused"] for row in client.get("/1/code")["code"]):
+    if any(row.digest == earlier.code.hex() and row.refused for row in CodeList.read(client.get("/1/code")).code):
         raise UsageError(f"its code is revoked at {client.this_site}")
-    rounds = client.for_job(earlier.id).get(f"/1/jobs/{earlier.id}")["rounds_done"]
-    if _digest(start.source).hex() not in {row["parameters"] for row in rounds}:  # its author may have moved them
+    rounds = read_job(client.for_job(earlier.id), earlier.id).rounds_done
+    if _digest(start.source).hex() not in {row.parameters for row in rounds}:  # its author may have moved them
         raise UsageError("the file differs from the parameters of its rounds")
 
 
@@ -87,13 +90,13 @@ def _digest(path: Path) -> bytes:
 
 
 def _read_code(client: AdminClient, job: Job, like: CodeBundle) -> CodeBundle:
-    found = client.get(f"/1/code/{job.code.hex()}")
+    found = BundleContent.read(client.get(f"/1/code/{job.code.hex()}"))
     return CodeBundle(
-        found["main"],
-        tuple(SourceFile(file["path"], base64.b64decode(file["content"])) for file in found["files"]),
-        classes=tuple(Classes(column, tuple(names)) for column, names in found["classes"].items()),
+        found.main,
+        tuple(SourceFile(file.path, base64.b64decode(file.content)) for file in found.files),
+        classes=tuple(Classes(column, tuple(names)) for column, names in found.classes.items()),
         share=like.share,
-        types=tuple(found["types"].items()),
+        types=tuple(found.types.items()),
     )
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from agent.cli.jobs.local_trainer import why_no_trainer
 from agent.cli.jobs.result import ABOUT, PARTS, job_in
+from agent.cli.jobs.status import read_job
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
@@ -40,6 +41,7 @@ from agent.logic.training.safetensors_header import (
     start_label,
 )
 from agent.logic.training.trainer_messages import AttemptFailed
+from agent.wire.answers.code import BundleContent
 
 ClassLists = Mapping[str, Sequence[str]]
 """The classes of each column, in the order of their numbers."""
@@ -86,7 +88,7 @@ class Start:
     def upload(self, client: AdminClient, residency: tuple[str, ...]) -> str:
         """Store the file at the site, and return its digest."""
         with self.path.open("rb") as file:
-            return str(client.upload("/1/blobs", file, self.path.stat().st_size, residency)["digest"])
+            return client.upload("/1/blobs", file, self.path.stat().st_size, residency).digest
 
 
 @contextmanager
@@ -127,11 +129,11 @@ def _download(connect: Callable[[], AdminClient], spec: JobSpec, path: Path) -> 
             mend=f"write the id of a job, ID:best, ID:final, or the path of a {SUFFIX} file",
         )
     client = connect().for_job(job)
-    shown = client.get(f"/1/jobs/{job}")
-    part = part or ("best" if shown.get("patience") and shown.get("best") else "final")
+    shown = read_job(client, job)
+    part = part or ("best" if shown.patience and shown.best else "final")
     with path.open("wb") as file:
         file.writelines(client.download(f"/1/jobs/{job}/result/{part}"))
-    if (shown.get("final") or {}).get("is_personal"):
+    if shown.final and shown.final.is_personal:
         note(f"atoll: {job} {PERSONAL}")
     return job
 
@@ -145,8 +147,8 @@ def _find_moved_classes(connect: Callable[[], AdminClient], job: str, spec: JobS
         return {}
     try:
         client = connect()
-        code = client.get(f"/1/jobs/{job}").get("code")
-        earlier = client.get(f"/1/code/{code}")["classes"] if code else {}
+        code = read_job(client, job).code
+        earlier = BundleContent.read(client.get(f"/1/code/{code}")).classes if code else {}
     except AtollError as error:  # a result can outlive its code, and a trial needs no site
         note(clean(f"atoll: the classes of {job} cannot be compared, so keep their order: {error}"))
         return {}

@@ -4,9 +4,8 @@ import argparse
 import json
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
-from typing import Any
 
 from agent.cli.jobs.metrics_formatting import (
     listed,
@@ -26,6 +25,19 @@ from agent.cli.shared.output import clean, print_json, print_table, print_unansw
 from agent.drivers.system.feature_registry import load_part
 from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import Unreachable
+from agent.wire.answers.jobs import (
+    Cycles,
+    EvaluatedRound,
+    JobDetails,
+    JobList,
+    JobSummary,
+    ParticipantRow,
+    RoundOmissions,
+    SiteMetrics,
+    Vacancy,
+    Verdict,
+    WatchedJob,
+)
 from agent.wire.catalog_documents import UPDATE_BITS
 
 RECONNECT_S = 60.0
@@ -37,6 +49,11 @@ SITES_WATCHED = 8
 """Sites of which each round's metrics are printed while a person watches."""
 
 
+def read_job(client: AdminClient, job: str) -> JobDetails:
+    """Ask the site for one job in full."""
+    return JobDetails.read(client.get(f"/1/jobs/{job}"))
+
+
 def watch(args: argparse.Namespace) -> int:
     """Print a line for each change until the job has ended; 1 if it did not finish."""
     return follow(admin_client(args), args.job, as_json=args.json)
@@ -44,7 +61,7 @@ def watch(args: argparse.Namespace) -> int:
 
 def list_jobs(args: argparse.Namespace) -> int:
     """Print every job."""
-    answer = admin_client(args).get("/1/jobs", reasons="1")
+    answer = JobList.read(admin_client(args).get("/1/jobs", reasons="1"))
     if args.json:
         print_json(answer)
         return 0
@@ -52,18 +69,18 @@ def list_jobs(args: argparse.Namespace) -> int:
         ("job", "recipe", "dataset", "state", "round", "election", "aggregator", "metric", "time", "reason"),
         [
             (
-                row["id"],
-                row["recipe"],
-                row["dataset"],
-                row["state"],
-                f"{row['round']}/{row['rounds']}",
-                row["epoch"],
-                row["aggregator"],
+                row.id,
+                row.recipe,
+                row.dataset,
+                row.state,
+                f"{row.round}/{row.rounds}",
+                row.epoch,
+                row.aggregator,
                 listed(dict(list(metrics_of(row).items())[:1]), means=means_in(row)),
                 time_left(row),
-                row["reason"],
+                row.reason,
             )
-            for row in answer["jobs"]
+            for row in answer.jobs
         ],
         nothing="No jobs; `atoll job submit` adds one.",
     )
@@ -72,121 +89,121 @@ def list_jobs(args: argparse.Namespace) -> int:
 
 def show(args: argparse.Namespace) -> int:
     """Print one job's rounds, and who was counted in each."""
-    answer = admin_client(args).for_job(args.job).get(f"/1/jobs/{args.job}")
+    answer = read_job(admin_client(args).for_job(args.job), args.job)
     if args.json:
         print_json(answer)
         return 0
     print(
-        f"{clean(answer['id'])}: {clean(answer['state'])}, round {answer['round']}/{answer['rounds']},"
-        f" election {answer['epoch']}, aggregator {clean(answer['aggregator'])}"
+        f"{clean(answer.id)}: {clean(answer.state)}, round {answer.round}/{answer.rounds},"
+        f" election {answer.epoch}, aggregator {clean(answer.aggregator)}"
         + (f", {left}" if (left := time_left(answer)) else "")
-        + (f" ({clean(answer['reason'])})" if answer["reason"] else "")
+        + (f" ({clean(answer.reason)})" if answer.reason else "")
     )
     for line in (*outcome(answer), *_settings(answer)):
         print(line)
-    print(_rows(answer.get("repeat")))
-    standbys = f"; standbys with copies: {clean(answer['standbys'])}" if answer.get("standbys") else ""
-    print(f"committee: {clean(answer['committee'])}{standbys}")
-    _print_election(answer.get("election"))
-    if answer["state"] not in ENDED:
+    print(_rows(answer.repeat))
+    standbys = f"; standbys with copies: {clean(answer.standbys)}" if answer.standbys else ""
+    print(f"committee: {clean(answer.committee)}{standbys}")
+    _print_election(answer.election)
+    if answer.state not in ENDED:
         for line in _dates(answer):
             print(line)
-    if answer.get("committee_trouble"):
-        print(f"a change of the committee is pending: {clean(answer['committee_trouble'])}")
-    if answer.get("recoveries"):
+    if answer.committee_trouble:
+        print(f"a change of the committee is pending: {clean(answer.committee_trouble)}")
+    if answer.recoveries:
         print(
-            f"TAKEN OVER {answer['recoveries']} time(s), after most of the committee was lost;"
+            f"TAKEN OVER {answer.recoveries} time(s), after most of the committee was lost;"
             " rounds that only the lost members knew are gone"
         )
     _print_rounds(answer)
-    for line in (*_left_out(answer), *_warnings(answer), *_describe_rows(answer)):
+    for line in (*_left_out(answer.rounds_done), *_warnings(answer), *_describe_rows(answer)):
         print(line)
-    load_part(LedgerOutput)().print_accounts_of_job(answer.get("privacy"))
+    load_part(LedgerOutput)().print_accounts_of_job(answer.privacy)
     _print_missing(answer)
-    _print_participants(answer["participants"])
-    print_unanswered(answer, "no state from", key="participants_unanswered")
-    if region := answer.get("region"):
-        started = region["started_from"]
+    _print_participants(answer.participants)
+    print_unanswered(answer.participants_unanswered, "no state from")
+    if region := answer.region:
+        started = region.started_from
         from_ = "nothing yet" if started is None else f"round {started} of the whole job"
         print(
-            f"region {clean(region['name'])} ({clean(region['id'])}): round {region['round']}, started from"
-            f" {from_}, aggregator {clean(region['aggregator'])}, committee {clean(region['committee'])}"
-            + (f"; cut off for {region['alone']} rounds" if region["alone"] > 1 else "")
-            + (f"; waiting for {clean(region['waiting_for'])}" if region["waiting_for"] else "")
+            f"region {clean(region.name)} ({clean(region.id)}): round {region.round}, started from"
+            f" {from_}, aggregator {clean(region.aggregator)}, committee {clean(region.committee)}"
+            + (f"; cut off for {region.alone} rounds" if region.alone > 1 else "")
+            + (f"; waiting for {clean(region.waiting_for)}" if region.waiting_for else "")
         )
-        for line in _left_out(region):
+        for line in _left_out(region.rounds_done):
             print(line)
-        _print_election(region.get("election"))
-        _print_participants(region["participants"])
-        print_unanswered(region, "no state from")
+        _print_election(region.election)
+        _print_participants(region.participants)
+        print_unanswered(region.unanswered, "no state from")
     return 0
 
 
-def _rows(repeat: dict[str, Any] | None) -> str:
+def _rows(repeat: Cycles | None) -> str:
     if not repeat:
         return "rows: those that each site had when it first trained; later ones need a new job"
     return (
-        f"repeats: {repeat['cycle']} of at most {repeat['cycles_max']} cycles so far; the next needs"
-        f" {repeat['labels_new']} new rows and a rest of {repeat['hours_min']:g} h"
+        f"repeats: {repeat.cycle} of at most {repeat.cycles_max} cycles so far; the next needs"
+        f" {repeat.labels_new} new rows and a rest of {repeat.hours_min:g} h"
     )
 
 
-def _settings(answer: dict[str, Any]) -> Iterator[str]:
-    if code := answer.get("code"):
+def _settings(answer: JobDetails) -> Iterator[str]:
+    if code := answer.code:
         yield f"code: {clean(code[:12])}"
-    if privacy := answer.get("privacy"):
-        yield f"protection: {clean(privacy['protection'])}"
-    if (rule := answer.get("rule", "mean")) != "mean":
-        most = answer["bad_sites_max"]
+    if privacy := answer.privacy:
+        yield f"protection: {clean(privacy.protection)}"
+    if (rule := answer.rule) != "mean":
+        most = answer.bad_sites_max
         yield f"rule: {clean(rule)}" + (f", bad_sites_max = {most}" if most else "")
-    if (bits := answer.get("update_bits", UPDATE_BITS[0])) != UPDATE_BITS[0]:
+    if (bits := answer.update_bits) != UPDATE_BITS[0]:
         yield f"updates: {bits} bits for each value"
-    if on_gpu := answer.get("gpu_sites"):
+    if on_gpu := answer.gpu_sites:
         yield f"on a GPU: {clean(on_gpu)}"
-    if start := answer.get("start"):
-        yield f"{'only evaluates' if answer['evaluate_only'] else 'starts from'}: {clean(start)}"
-    if sampled := answer.get("sites_per_round"):
+    if start := answer.start:
+        yield f"{'only evaluates' if answer.evaluate_only else 'starts from'}: {clean(start)}"
+    if sampled := answer.sites_per_round:
         yield f"sites per round: {sampled}, drawn at random; each round's metrics come from one such sample"
 
 
-def _print_election(election: dict[str, Any] | None) -> None:
+def _print_election(election: Vacancy | None) -> None:
     """Print since when and why there is no aggregator, and the members of the committee that are the cause."""
     if election is None:
         return
-    print(f"no aggregator since {_instant(election['since'])} ({election['for_s']:.0f} s): {clean(election['why'])}")
-    for member in election["committee"]:
-        if member["reason"]:
-            print(f"  {clean(member['name'])}: {clean(member['reason'])}")
-    if election["mend"]:
-        print(f"  what to do: {clean(election['mend'])}")
+    print(f"no aggregator since {_instant(election.since)} ({election.for_s:.0f} s): {clean(election.why)}")
+    for member in election.committee:
+        if member.reason:
+            print(f"  {clean(member.name)}: {clean(member.reason)}")
+    if election.mend:
+        print(f"  what to do: {clean(election.mend)}")
 
 
-def _print_missing(answer: dict[str, Any]) -> None:
+def _print_missing(answer: JobDetails) -> None:
     """Print what the open round waits for, and the sites that it lacks."""
-    if (waiting_for := answer.get("waiting_for")) and waiting_for not in answer["reason"]:
+    if (waiting_for := answer.waiting_for) and waiting_for not in answer.reason:
         print(f"waiting for {clean(waiting_for)}")
-    if offline := [participant["name"] for participant in answer["participants"] if participant["state"] == "offline"]:
-        print(f"OFFLINE: round {min(answer['round'] + 1, answer['rounds'])} lacks {clean(offline)}")
+    if offline := [participant.name for participant in answer.participants if participant.state == "offline"]:
+        print(f"OFFLINE: round {min(answer.round + 1, answer.rounds)} lacks {clean(offline)}")
 
 
-def _print_rounds(answer: dict[str, Any]) -> None:
-    rounds = answer["rounds_done"]
+def _print_rounds(answer: JobDetails) -> None:
+    rounds = answer.rounds_done
     names = names_in(rounds) or ["accuracy"]
     print_table(
         ("round", "election", "aggregator", "counted (samples)", *names, "committed", "parameters"),
         [
             (
-                row["round"],
-                row["epoch"],
-                row["aggregator"],
-                [f"{update['name']} ({update['samples']})" for update in row["counted"]],
+                row.round,
+                row.epoch,
+                row.aggregator,
+                [f"{update.name} ({update.samples})" for update in row.counted],
                 *(number(metrics_of(row).get(name)) for name in names),
-                _instant(row["committed_at"]),
-                row["parameters"][:12],
+                _instant(row.committed_at),
+                row.parameters[:12],
             )
             for row in rounds
         ],
-        nothing="Its rounds are withheld." if answer.get("withheld") else "No round has been committed yet.",
+        nothing="Its rounds are withheld." if answer.withheld else "No round has been committed yet.",
     )
     if note := note_on(means_in(answer)):
         print(note)
@@ -198,75 +215,73 @@ def _print_rounds(answer: dict[str, Any]) -> None:
         print("Earlier rounds: atoll job result writes them to sites.csv when the job is over.")
 
 
-def outcome(answer: dict[str, Any]) -> list[str]:
+def outcome(answer: JobSummary) -> list[str]:
     """Metrics of the job's result; agents of older versions do not report them."""
     lines = [*_early_stop(answer)]
-    labels = {"final": "the result", "best": "the best round"}
-    if answer.get("evaluate_only"):
-        labels = {"final": "the evaluation"}
-    elif answer.get("patience") and answer.get("best"):
-        labels = {"final": "the last round", "best": "the best round, which is the result"}
-    for name, label in labels.items():
-        one = answer.get(name)
+    labelled = {"the result": answer.final, "the best round": answer.best}
+    if answer.evaluate_only:
+        labelled = {"the evaluation": answer.final}
+    elif answer.patience and answer.best:
+        labelled = {"the last round": answer.final, "the best round, which is the result": answer.best}
+    for label, one in labelled.items():
         if one is None or not (metrics := metrics_of(one)):
             continue
         lines.append(
-            f"{label} (round {one['round']}): "
-            f"{listed(metrics, means=means_in(answer))} on {one['images']} samples held out,"
-            f" parameters {clean(one['parameters'])[:12]}"
+            f"{label} (round {one.round}): "
+            f"{listed(metrics, means=means_in(answer))} on {one.images} samples held out,"
+            f" parameters {clean(one.parameters)[:12]}"
         )
-        results = {check["name"]: check["result"] for check in answer.get("checks", ())}
-        if "result" in label and one["is_at_chance"] and results.get("learning") != "passed":
+        results = {check.name: check.result for check in answer.checks}
+        if "result" in label and one.is_at_chance and results.get("learning") != "passed":
             lines.append(
-                f"NOTHING WAS LEARNED: guessing would be right for {one['chance']:.4f} of the"
+                f"NOTHING WAS LEARNED: guessing would be right for {one.chance:.4f} of the"
                 " samples; try another learning_rate, more rounds, or outer = 'none', and look at the data's labels"
             )
-    if answer.get("best_unknown"):
-        lines.append(f"NO BEST ROUND: {clean(answer['best_unknown'])}")
+    if answer.best_unknown:
+        lines.append(f"NO BEST ROUND: {clean(answer.best_unknown)}")
     lines += _about_metrics(answer)
-    final = answer.get("final") or {}
-    if final.get("is_personal"):
+    if answer.final and answer.final.is_personal:
         lines.append("PERSONAL: these metrics need tensors that stay at each site; the result's files lack them")
-    return lines + _describe_publication(answer, final)
+    return lines + _describe_publication(answer)
 
 
-def _describe_publication(answer: dict[str, Any], final: dict[str, Any]) -> list[str]:
-    checks = answer.get("checks", ())
+def _describe_publication(answer: JobSummary) -> list[str]:
+    checks = answer.checks
     # A check on withheld metrics may well have been measured.
     lines = [
-        _describe_check(check) for check in checks if not answer.get("withheld") or check["result"] != "not_measured"
+        _describe_check(check.name, check) for check in checks if not answer.withheld or check.result != "not_measured"
     ]
-    if answer.get("published") and answer.get("is_held_back"):
-        lines.append(f"the last published version is still {clean(answer['published'])}")
-    elif answer.get("published"):
-        best = answer.get("best") if answer.get("patience") else None
-        which = f" (round {best['round']})" if best else ""
-        lines.append(f"published as {clean(answer['published'])}{which}")
-        if "checks" not in answer and not final.get("checked_by"):  # an older agent
+    if answer.published and answer.is_held_back:
+        lines.append(f"the last published version is still {clean(answer.published)}")
+    elif answer.published:
+        best = answer.best if answer.patience else None
+        which = f" (round {best.round})" if best else ""
+        lines.append(f"published as {clean(answer.published)}{which}")
+        final = answer.final or EvaluatedRound.merge()  # its defaults say that nothing was checked
+        if "checks" not in answer and not final.checked_by:  # an older agent
             lines.append("NOT CHECKED: the published file was evaluated at no site")
-        lines += about_answers(
-            final.get("answers"), final.get("answers_checked_on"), final.get("answers_checked_by", 0)
-        )
+        lines += about_answers(final.answers, final.answers_checked_on, final.answers_checked_by)
     return lines
 
 
-def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
+def _about_metrics(answer: JobSummary) -> Iterator[str]:
     """Say that the metrics have noise, or why the result has no metrics."""
-    if answer.get("withheld"):
-        yield clean(answer["withheld"])
+    if answer.withheld:
+        yield clean(answer.withheld)
         return
-    noise = answer.get("metrics_noise")
-    if noise and (answer.get("final") or answer.get("best")):
-        units = "persons" if (answer.get("privacy") or {}).get("group_column") else "rows"
+    noise = answer.metrics_noise
+    privacy = answer.privacy if isinstance(answer, JobDetails) else None
+    if noise and (answer.final or answer.best):
+        units = "persons" if privacy and privacy.group_column else "rows"
         yield (
             f"NOISE: the metrics and their samples are estimates; with epsilon, each count of each site"
             f" is off by about {max(1, round(noise))} of its held-out {units}"
         )
-        if names := ", ".join(answer.get("unreliable_metrics", ())):
+        if names := ", ".join(answer.unreliable_metrics):
             yield f"UNRELIABLE: so few held-out {units} have the second class that noise alone may explain {names}"
-    if answer["state"] != "finished" or answer.get("final", ...) is not None:
+    if answer.state != "finished" or "final" not in answer or answer.final is not None:
         return
-    if answer.get("repeat") and (answer.get("privacy") or {}).get("secure_sum"):
+    if answer.repeat and privacy and privacy.secure_sum:
         why = "with secure aggregation, only the next cycle does that"
     elif noise is None:
         why = "no site with data was available, or the code reports no metrics"
@@ -277,40 +292,39 @@ def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
     yield f"the result was not evaluated: {why}"
 
 
-def _describe_check(check: dict[str, str]) -> str:
-    result = check["result"].replace("_", " ")
-    if check["result"] != CheckResult.PASSED:
+def _describe_check(name: str, check: Verdict) -> str:
+    result = check.result.replace("_", " ")
+    if check.result != CheckResult.PASSED:
         result = result.upper()
-    return clean(f"check of {check['name']}: {result}: {check['reason']}")
+    return clean(f"check of {name}: {result}: {check.reason}")
 
 
-def _early_stop(answer: dict[str, Any]) -> Iterator[str]:
-    done, most = answer["round"], answer["rounds"]
-    if answer.get("patience") and answer["state"] == "finished" and done < most:
-        yield f"stopped early after round {done} of {most} (patience = {answer['patience']})"
+def _early_stop(answer: JobSummary) -> Iterator[str]:
+    done, most = answer.round, answer.rounds
+    if answer.patience and answer.state == "finished" and done < most:
+        yield f"stopped early after round {done} of {most} (patience = {answer.patience})"
 
 
-def cautions(answer: dict[str, Any]) -> list[str]:
+def cautions(answer: JobDetails) -> list[str]:
     """The sites that were left out, the outliers, and the warnings."""
-    lines = [*_left_out(answer), *_warnings(answer)]
-    if (answer.get("rows_here") or {}).get("result") == CheckResult.FAILED:
+    lines = [*_left_out(answer.rounds_done), *_warnings(answer)]
+    if answer.rows_here and answer.rows_here.result == CheckResult.FAILED:
         lines += _describe_rows(answer)
     return lines
 
 
-def _describe_rows(answer: dict[str, Any]) -> list[str]:
-    rows = answer.get("rows_here")
-    return [_describe_check({"name": ROWS_HERE, **rows})] if rows else []
+def _describe_rows(answer: JobDetails) -> list[str]:
+    rows = answer.rows_here
+    return [_describe_check(ROWS_HERE, rows)] if rows else []
 
 
-def _left_out(answer: dict[str, Any]) -> list[str]:
+def _left_out(rounds: Sequence[RoundOmissions]) -> list[str]:
     """Sites whose updates were not counted, in how many rounds, and the last reason; then the outliers."""
-    rounds = answer.get("rounds_done", [])
     missed: dict[str, list[str]] = {}
     for row in rounds:
-        for update in row.get("left_out", []):
-            missed.setdefault(update["name"], []).append(update["reason"])
-    outliers = Counter(name for row in rounds for name in row.get("outliers", []))
+        for update in row.left_out:
+            missed.setdefault(update.name, []).append(update.reason)
+    outliers = Counter(name for row in rounds for name in row.outliers)
     return [
         f"NOT COUNTED: {clean(name)} was left out of {len(reasons)} of {len(rounds)} rounds"
         f" (the last time: {clean(reasons[-1])})"
@@ -321,28 +335,28 @@ def _left_out(answer: dict[str, Any]) -> list[str]:
     ]
 
 
-def _warnings(answer: dict[str, Any]) -> list[str]:
+def _warnings(answer: JobDetails) -> list[str]:
     """Each warning once, with the sites that it is about; agents of older versions report none."""
     names: dict[str, list[str]] = {}
-    for warning in answer.get("warnings", []):
-        names.setdefault(warning["text"], []).append(warning["name"])
+    for warning in answer.warnings:
+        names.setdefault(warning.text, []).append(warning.name)
     return [f"WARNING: {clean(sites)}: {clean(text)}" for text, sites in names.items()]
 
 
-def _dates(answer: dict[str, Any]) -> list[str]:
+def _dates(answer: JobDetails) -> list[str]:
     """Deadlines to begin and to end; agents of older versions do not report them."""
     lines = []
-    if answer.get("begin_by") and not answer["round"]:
-        lines.append(f"fails if it has not completed a round by {_instant(answer['begin_by'])}")
-    if answer.get("end_by"):
-        lines.append(f"fails if it is not over by {_instant(answer['end_by'])}")
+    if answer.begin_by and not answer.round:
+        lines.append(f"fails if it has not completed a round by {_instant(answer.begin_by)}")
+    if answer.end_by:
+        lines.append(f"fails if it is not over by {_instant(answer.end_by)}")
     return lines
 
 
-def _print_participants(rows: list[dict[str, Any]]) -> None:
+def _print_participants(rows: Sequence[ParticipantRow]) -> None:
     print_table(
         ("participant", "state", "reason"),
-        [(row["name"], *_standing(row["state"], row["reason"])) for row in rows],
+        [(row.name, *_standing(row.state, row.reason)) for row in rows],
         nothing="No site takes part yet.",
     )
 
@@ -367,83 +381,90 @@ def follow(client: AdminClient, job: str, *, as_json: bool) -> int:
     """The metrics that were printed last, and the round that has made them."""
     client = client.for_job(job)
     for change in _changes(client, job):
-        state = change["state"]
+        state = change.state
         if as_json:
             print(json.dumps(change), flush=True)
         else:
-            found = change.get("evaluated_round"), metrics_of(change)
+            found = change.evaluated_round, metrics_of(change)
             has_metrics, evaluated = found != evaluated, found
-            news = _line({**change, "left_s": None}, has_metrics=False)
+            news = _line(_without_time_left(change), has_metrics=False)
             if has_metrics or news != last:
                 lines = [_line(change, has_metrics=has_metrics)]
                 if has_metrics:
-                    lines += _by_site(change.get("sites", []), change)
-                    if change.get("best_unknown"):
-                        lines.append(f"    NO BEST ROUND: {clean(change['best_unknown'])}")
+                    lines += _by_site(change.sites, change)
+                    if change.best_unknown:
+                        lines.append(f"    NO BEST ROUND: {clean(change.best_unknown)}")
                 print("\n".join(lines), flush=True)
                 last = news
         if state in ENDED:
             if not as_json:
-                shown = client.get(f"/1/jobs/{job}")
-                sites = _by_site(shown.get("final_sites", []), change)
+                shown = read_job(client, job)
+                sites = _by_site(shown.final_sites, change)
                 for line in (*sites, *outcome(change), *cautions(shown)):
                     print(line, flush=True)
             break
     return 0 if state == "finished" else 1
 
 
-def _changes(client: AdminClient, job: str) -> Iterator[dict[str, Any]]:
+def _changes(client: AdminClient, job: str) -> Iterator[WatchedJob]:
     """Changes of the job without repetitions; reconnects if the agent restarts."""
-    last: dict[str, Any] | None = None
+    last: WatchedJob | None = None
     lost_at: float | None = None
     while True:
         try:
-            for change in client.stream(f"/1/jobs/{job}/watch"):
+            for change in map(WatchedJob.read, client.stream(f"/1/jobs/{job}/watch")):
                 lost_at = None
-                if {**change, "left_s": None} != last:
+                if _without_time_left(change) != last:
                     yield change
-                last = {**change, "left_s": None}
+                last = _without_time_left(change)
         except Unreachable:
             now = time.monotonic()
             lost_at = now if lost_at is None else lost_at
             if last is None or now - lost_at > RECONNECT_S:
                 raise
         else:
-            if last is None or last["state"] in ENDED:
+            if last is None or last.state in ENDED:
                 return
             lost_at = time.monotonic() if lost_at is None else lost_at
         time.sleep(RECONNECT_PAUSE_S)  # only this command waits
 
 
-def _line(change: dict[str, Any], *, has_metrics: bool) -> str:
+def _without_time_left(change: WatchedJob) -> WatchedJob:
+    """Return a copy without the estimate, which differs in every change."""
+    copy = WatchedJob.merge(change)
+    copy.left_s = None
+    return copy
+
+
+def _line(change: WatchedJob, *, has_metrics: bool) -> str:
     """The state of a job; with its metrics if ``has_metrics``."""
-    parts = [f"{clean(change['id'])}  {clean(change['state'])}  round {change['round']}/{change['rounds']}"]
+    parts = [f"{clean(change.id)}  {clean(change.state)}  round {change.round}/{change.rounds}"]
     if has_metrics and (metrics := metrics_of(change)):
         parts.append(listed(metrics, "  ", means_in(change)))
         # Sites judge a round's parameters when they start the next one from them.
-        if (evaluated := change.get("evaluated_round")) not in (None, change["round"]):
+        if (evaluated := change.evaluated_round) not in (None, change.round):
             parts.append(f"after round {evaluated}" if evaluated else "before training")
-    if has_metrics and change["participants"] is not None:
-        parts.append(f"{change['participants']} updates, {change['samples']} samples")
-    parts.append(f"aggregator {clean(change['aggregator'])} (election {change['epoch']})")
-    if change.get("trained"):
-        parts.append(f"{change['trained']:.0%} of round {change['round'] + 1} trained here")
+    if has_metrics and change.participants is not None:
+        parts.append(f"{change.participants} updates, {change.samples} samples")
+    parts.append(f"aggregator {clean(change.aggregator)} (election {change.epoch})")
+    if change.trained:
+        parts.append(f"{change.trained:.0%} of round {change.round + 1} trained here")
     if left := time_left(change):
         parts.append(left)
-    if change["reason"]:
-        parts.append(clean(change["reason"]))
+    if change.reason:
+        parts.append(clean(change.reason))
     return "  ".join(parts)
 
 
-def _by_site(sites: list[dict[str, Any]], change: dict[str, Any]) -> list[str]:
+def _by_site(sites: Sequence[SiteMetrics], change: WatchedJob) -> list[str]:
     """Each site's metrics; nothing for a single site, as the line above has the same numbers."""
     if len(sites) <= 1:
         return []
     lines = [
-        f"    {clean(site['name'])}  {listed(site['metrics'], '  ') or 'no metrics'}"
-        + (f"  {site['samples']} samples" if "samples" in site else "")
+        f"    {clean(site.name)}  {listed(site.metrics, '  ') or 'no metrics'}"
+        + (f"  {site.samples} samples" if "samples" in site else "")
         for site in sites[:SITES_WATCHED]
     ]
-    if max(len(sites), change["participants"] or 0) > SITES_WATCHED:
-        lines.append(f"    ... atoll job show {clean(change['id'])} has all sites")
+    if max(len(sites), change.participants or 0) > SITES_WATCHED:
+        lines.append(f"    ... atoll job show {clean(change.id)} has all sites")
     return lines

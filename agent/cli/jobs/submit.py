@@ -38,6 +38,7 @@ from agent.logic.federation.job_spec_detector_keys import with_detector_code
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.publisher_scope import check_result_place
 from agent.logic.identity.submitters import own_job_id
+from agent.wire.answers.jobs import JobDraft, JobList
 from agent.wire.catalog_documents import Deployment, Job
 
 FILE_BYTES_MAX = 1 << 20
@@ -111,8 +112,8 @@ def submit_job(options: SubmitOptions, caller: Caller) -> SubmittedJob:
         privacy = load_part(PrivacySteps)()
         privacy.note_job(prepared.spec, options.file, job.id)
         # Older agents send no warning.
-        _warn(draft.get("warning"), *privacy.list_warnings(job))
-    return SubmittedJob(job.id, tuple(draft["committee"]), job.code.hex())
+        _warn(draft.warning, *privacy.list_warnings(job))
+    return SubmittedJob(job.id, tuple(draft.committee), job.code.hex())
 
 
 def read_job_file(file: Path) -> tuple[Json, JobSpec]:
@@ -131,7 +132,7 @@ def _standing_jobs(client: AdminClient, name: str, suffix: str) -> list[Job]:
     """Return the standing jobs of this name that have not ended. ``suffix`` ends the ids of a submitter's own jobs."""
     pattern = re.compile(rf"{re.escape(name)}-[0-9a-f]{{8}}{re.escape(suffix)}")
     jobs = [job for job in find_bodies(client, Job, "job") if job.repeat and pattern.fullmatch(job.id)]
-    ended = {row["id"] for row in client.get("/1/jobs")["jobs"] if row["state"] in ENDED} if jobs else set()
+    ended = {row.id for row in JobList.read(client.get("/1/jobs")).jobs if row.state in ENDED} if jobs else set()
     return [job for job in jobs if job.id not in ended]
 
 
@@ -147,18 +148,18 @@ def _settle_older(caller: Caller, older: list[Job], *, replaces: bool) -> None:
             )
 
 
-def _draft_job(client: AdminClient, raw: dict[str, Any], prepared: _PreparedJob) -> tuple[dict[str, Any], Job]:
+def _draft_job(client: AdminClient, raw: dict[str, Any], prepared: _PreparedJob) -> tuple[JobDraft, Job]:
     """Return the site's answer, and the job to sign."""
     start = prepared.start
     flags = {"moves_classes": start and start.moves_classes, "by_publisher": prepared.is_publishers}
     query = "&".join(f"{name}=1" for name, is_set in flags.items() if is_set)
-    draft = client.post(f"/1/jobs/draft?{query}" if query else "/1/jobs/draft", raw)
-    job = unpack_body(draft["body"])
+    draft = JobDraft.read(client.post(f"/1/jobs/draft?{query}" if query else "/1/jobs/draft", raw))
+    job = unpack_body(draft.body)
     if not isinstance(job, Job):
         raise UsageError("the agent's draft is not a job")
     if start and start.moves_classes:
-        _warn(draft.get("start_warning", OLDER_AGENT))
-        if not draft.get("keeps_guard", job.evaluate_only):
+        _warn(draft.start_warning if "start_warning" in draft else OLDER_AGENT)
+        if not (draft.keeps_guard if "keeps_guard" in draft else job.evaluate_only):
             start.remove_guard()
             job = replace(job, start=bytes.fromhex(start.upload(client, job.residency)))
     return draft, job
@@ -207,17 +208,17 @@ def _upload(client: AdminClient, prepared: _PreparedJob) -> Json:
         keys |= {"start": start.upload(client, residency), "start_job": start.job}
     if prepared.code is not None:
         bundle = prepared.code.packed()
-        keys["code"] = client.upload("/1/blobs", BytesIO(bundle), len(bundle), residency)["digest"]
+        keys["code"] = client.upload("/1/blobs", BytesIO(bundle), len(bundle), residency).digest
     if (wheels := prepared.wheels) is not None and wheels.lock:
         with wheels.path.open("rb") as file:
-            keys["wheels"] = client.upload("/1/blobs", file, wheels.size, residency)["digest"]
+            keys["wheels"] = client.upload("/1/blobs", file, wheels.size, residency).digest
     if (base := prepared.base) is not None:
         with base.open("rb") as file:
-            keys["base"] = client.upload("/1/blobs", file, base.stat().st_size, residency)["digest"]
+            keys["base"] = client.upload("/1/blobs", file, base.stat().st_size, residency).digest
     return keys
 
 
-def _upload_and_submit(prepared: _PreparedJob, caller: Caller) -> tuple[Json, Job, list[Job]]:
+def _upload_and_submit(prepared: _PreparedJob, caller: Caller) -> tuple[JobDraft, Job, list[Job]]:
     """Return the site's draft, the job, and older standing jobs of its name. This can be repeated at another site."""
     client = caller.client
     draft, job = _draft_job(client, prepared.keys | _upload(client, prepared), prepared)
@@ -225,6 +226,6 @@ def _upload_and_submit(prepared: _PreparedJob, caller: Caller) -> tuple[Json, Jo
     author = key_id(caller.signer.public_key())
     if prepared.is_publishers or is_submitter(client, author):
         job = replace(job, id=own_job_id(job.id, author))
-    older = _standing_jobs(client, prepared.spec.name, job.id.removeprefix(draft["id"]))
+    older = _standing_jobs(client, prepared.spec.name, job.id.removeprefix(draft.id))
     submit_bodies(client, caller.signer, [job])
     return draft, job, older

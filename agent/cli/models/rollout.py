@@ -34,7 +34,7 @@ def status(args: argparse.Namespace) -> int:
     first_versions = [] if args.model else list_first_versions(client, "")
     if args.json:
         more = {"without_waves": first_versions} if first_versions else {}
-        print_json({"rollouts": rows, "unanswered": merge_unanswered(rows), **more})
+        print_json({"rollouts": rows, "unanswered": merge_unanswered(row.unanswered for row in rows), **more})
         return 0
     if not rows:
         print("There are no rollouts.")

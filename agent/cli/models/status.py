@@ -87,7 +87,7 @@ def _print_site_rows(rows: list[SiteRow], nothing: str) -> None:
 
 
 def _print_silent_sites(found: DownloadList) -> None:
-    print_unanswered(found, "no progress is known of")
+    print_unanswered(found.unanswered or (), "no progress is known of")
     if found.unanswered is None and (found.silent or found.not_asked):  # the agent here is older
         print(f"no progress is known of {len(found.silent) + found.not_asked} sites")
 

@@ -30,6 +30,7 @@ from agent.foundation.errors import (
     Withheld,
 )
 from agent.foundation.json_object import read_as
+from agent.wire.answers.blobs import StoredBlob
 
 if TYPE_CHECKING:
     from agent.foundation.fleet_answers import FleetAnswers
@@ -102,9 +103,9 @@ class AdminClient:
         """As ``post``, for a body that is no JSON."""
         return self._request("POST", path, timeout_s, body, len(body))
 
-    def upload(self, path: str, file: BinaryIO, size: int, residency: Sequence[str] = ()) -> Json:  # noqa: ARG002
+    def upload(self, path: str, file: BinaryIO, size: int, residency: Sequence[str] = ()) -> StoredBlob:  # noqa: ARG002
         """Stream ``size`` bytes of ``file``, and return the answer. Only a login has a choice of sites to restrict."""
-        return self._request("POST", path, UPLOAD_TIMEOUT_S, file, size)
+        return StoredBlob.read(self._request("POST", path, UPLOAD_TIMEOUT_S, file, size))
 
     def at_one_site(self, work: Callable[[], T]) -> T:
         """Do work whose requests belong together, such as an upload and its document.

@@ -15,7 +15,7 @@ from typing import BinaryIO, NamedTuple, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.client import AdminClient
 from agent.cli.shared.last_login_site import find_first_site, remember_site
 from agent.cli.shared.login_connection import STEP_S, Welcome, connect, describe, explain_failure
 from agent.cli.shared.output import clean
@@ -26,6 +26,7 @@ from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, OutsideRes
 from agent.logic.identity.invitations import Invitation, LoginSite
 from agent.logic.identity.login_handshake import Purpose
 from agent.wire.answers.blobs import StoredBlob
+from agent.wire.answers.jobs import JobList
 from agent.wire.limits import LOGIN_REQUESTS_MAX
 
 T = TypeVar("T")
@@ -133,7 +134,7 @@ class LoginClient(AdminClient):
                 return client
         return self
 
-    def upload(self, path: str, file: BinaryIO, size: int, residency: Sequence[str] = ()) -> Json:  # noqa: ARG002
+    def upload(self, path: str, file: BinaryIO, size: int, residency: Sequence[str] = ()) -> StoredBlob:  # noqa: ARG002
         """Send the file in pieces, from where an earlier attempt has ended, to a site within ``residency``."""
         work = self._work
         refreshed_at = time.monotonic()
@@ -147,7 +148,7 @@ class LoginClient(AdminClient):
                 for earlier in work.uploaded:
                     refresh_upload(self, earlier)
 
-        def send() -> Json:
+        def send() -> StoredBlob:
             try:
                 stored = upload_in_pieces(self, file, size, residency, on_piece)
             except OutsideResidency as error:
@@ -383,7 +384,7 @@ def _runs_model(path: str) -> bool:
 
 def _shows_job(client: LoginClient, job: str) -> bool:
     try:
-        return any(row["id"] == job and not row["withheld"] for row in client.get("/1/jobs")["jobs"])
+        return any(row.id == job and not row.withheld for row in JobList.read(client.get("/1/jobs")).jobs)
     except AtollError:
         return False
 

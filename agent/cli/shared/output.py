@@ -7,10 +7,12 @@ terminal or hide a line.
 import json
 import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from itertools import compress
 from typing import Any
+
+from agent.foundation.fleet_answers import Unanswered
 
 PLAIN_WIDTH = 400
 """Width of tables that go to a pipe or a file."""
@@ -121,13 +123,13 @@ def abridged(names: Sequence[str], shown_max: int) -> str:
     return f"{shown} and {len(names) - shown_max} more" if len(names) > shown_max else shown
 
 
-def print_unanswered(answer: Mapping[str, Any], lack: str, key: str = "unanswered") -> None:
+def print_unanswered(unanswered: Iterable[Unanswered], lack: str) -> None:
     """Name the sites that an answer lacks, after words like ``no ledger from``. Agents before 0.5 name none."""
-    for group in answer.get(key, ()):
-        why = clean(group["why"])
-        if len(group["sites"]) > 1 and why.startswith("it "):
+    for group in unanswered:
+        why = clean(group.why)
+        if len(group.sites) > 1 and why.startswith("it "):
             why = "each " + why.removeprefix("it ")
-        print(f"{lack} {abridged(group['sites'], ROWS_MAX)}: {why}")
+        print(f"{lack} {abridged(group.sites, ROWS_MAX)}: {why}")
 
 
 def format_site_note(site: str, note: object) -> str:

@@ -28,7 +28,7 @@ def print_progress(
     print(f"  this site: {here.stage}{why}")
     if late:
         print(f"  late, no longer waited for: {abridged(late, LATE_SHOWN_MAX)}; `atoll status SITE` says why")
-    print_unanswered(rollout, "  no details from")
+    print_unanswered(rollout.unanswered, "  no details from")
     waves = list(enumerate(rollout.waves, start=1))
     sites = [(number, site) for number, wave in waves for site in wave]
     if len(sites) > ROWS_MAX:

@@ -145,7 +145,7 @@ def _settle_budgets(args: argparse.Namespace, site: str, successor: str | None) 
     if not (successor or args.no_successor):
         return {}
     wanted = PRIVACY_SUCCESSION.arguments(site=site, is_successor=bool(successor))
-    spent = SiteAsker(args, successor).ask(PRIVACY_SUCCESSION, wanted)["spent"]
+    spent = SiteAsker(args, successor).ask(PRIVACY_SUCCESSION, wanted).spent
     amounts = ", ".join(f"epsilon {epsilon} of {dataset}" for dataset, epsilon in spent.items())
     if amounts:
         print(clean(f"{successor or 'no site'} inherits {amounts}"), file=sys.stderr)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
@@ -33,6 +33,18 @@ from agent.logic.identity.submitters import author_of
 from agent.logic.site.code_permission import SHOWN_CHARS
 from agent.logic.site.jobs import JOBS_MAX, PREPARING
 from agent.logic.site.site_events_and_effects import BlobStored, CodeDecided
+from agent.wire.answers.code import (
+    BundleContent,
+    BundleWheel,
+    CodeDecision,
+    CodeJob,
+    CodeList,
+    CodeRow,
+    CodeSignature,
+    FittedFile,
+    SourceFile,
+)
+from agent.wire.answers.models import VersionState
 from agent.wire.catalog_documents import Job, Key, ModelVersion, Review, Submitter
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import is_within
@@ -61,46 +73,37 @@ class AdminCode(Struct):
     notes: SealedNotes | None = None
     _copying: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    def code(self) -> list[Json]:
-        """The code of every job and model, and code that is approved or signed without one.
-
-        Keys: digest, author (a submitter's name, or the id of an admin's key), approved_at (Unix time or None),
-        approved_by [names of this site's reviewers, if there are enough], refused (bool: by the operator), reviews
-        [{name, key (its id), counts (bool: here)}], is_here (bool), jobs [{id, dataset, state (``allowed`` |
-        ``refused`` | ``over``), reason (why this site takes no part)}], models [{name, version, state (as in ``atoll
-        status``, or ``elsewhere``), reason}].
-        """
+    def code(self) -> list[CodeRow]:
+        """The code of every job and model, and code that is approved or signed without one."""
         return self._rows(self._known())
 
-    def row(self, digest: Digest) -> Json:
+    def row(self, digest: Digest) -> CodeRow:
         """One row of ``code``."""
         return self._rows({digest: self._known().get(digest, _Users())})[0]
 
-    def _rows(self, known: dict[Digest, _Users]) -> list[Json]:
+    def _rows(self, known: dict[Digest, _Users]) -> list[CodeRow]:
         site = self.driver.site
         permission, named = site.code_permission, site.settings.reviewers
         keys = site.state_sync.review_keys()
         owners, signed = keys.owners(), keys.signatures(site.catalog.of_kind(Review))
         return [
-            {
-                "digest": digest.hex(),
-                "author": self._author(users),
-                "approved_at": permission.approved.get(digest),
-                "approved_by": sorted(permission.reviewed.get(digest, {}).values()),
-                "refused": digest in permission.refused,
-                "reviews": [
-                    {
-                        "name": named.get(review.key) or owners[author],
-                        "key": author.hex(),
-                        "counts": review.key in named,
-                    }
+            CodeRow(
+                digest=digest.hex(),
+                author=self._author(users),
+                approved_at=permission.approved.get(digest),
+                approved_by=sorted(permission.reviewed.get(digest, {}).values()),
+                refused=digest in permission.refused,
+                reviews=[
+                    CodeSignature(
+                        name=named.get(review.key) or owners[author], key=author.hex(), counts=review.key in named
+                    )
                     for review in signed.get(digest, ())
                     for author in (id_of(review.key),)
                 ],
-                "is_here": self.blobs.is_held(digest),
-                "jobs": self._jobs(users.jobs),
-                "models": self._models(users.models),
-            }
+                is_here=self.blobs.is_held(digest),
+                jobs=self._jobs(users.jobs),
+                models=self._models(users.models),
+            )
             for digest, users in known.items()
         ]
 
@@ -119,23 +122,22 @@ class AdminCode(Struct):
             found[digest]  # adds an empty one
         return found
 
-    def _models(self, versions: list[ModelVersion]) -> list[Json]:
+    def _models(self, versions: list[ModelVersion]) -> list[VersionState]:
         """What this site does with each model version."""
         items, rows = self.driver.site.site_models.items, []
         for version in versions:
             item = items.get(model_key(version.name, version.version))
             state, reason = ("elsewhere", "") if item is None else (shown(item, self.driver.site), item.reason)
-            row = {"name": version.name, "version": version.version, "state": state, "reason": reason}
-            rows.append(row)
+            rows.append(VersionState(name=version.name, version=version.version, state=state, reason=reason))
         return rows
 
-    def _jobs(self, machines: list[JobMachine]) -> list[Json]:
+    def _jobs(self, machines: list[JobMachine]) -> list[CodeJob]:
         rows = []
         for machine in machines:
             reason = "" if machine.is_over else self.driver.site.site_jobs.refusal(machine.job)
             state = "over" if machine.is_over else "refused" if reason else "allowed"
-            row = {"id": machine.job.id, "dataset": machine.job.dataset, "state": state, "reason": reason}
-            rows.append(row | {"is_preparing": reason.startswith(PREPARING)})
+            job, is_preparing = machine.job, reason.startswith(PREPARING)
+            rows.append(CodeJob(id=job.id, dataset=job.dataset, state=state, reason=reason, is_preparing=is_preparing))
         return rows
 
     def _author(self, users: _Users) -> str:
@@ -152,11 +154,8 @@ class AdminCode(Struct):
         names = (submitter.name for submitter in catalog.of_kind(Submitter) if author_of(submitter) == author)
         return next(names, names_by_key(catalog).get(author, f"admin {author.hex()[:SHOWN_CHARS]}"))
 
-    async def bundle(self, digest: str) -> Json:
+    async def bundle(self, digest: str) -> BundleContent:
         """One bundle.
-
-        Keys: digest, main, needs [str], classes {column: [str]}, arguments (JSON, or empty), share [str],
-        wheels [{file, bytes, sha256}], files [{path, content (base64)}].
 
         Raises:
             NotFound: no job or model has such code. Refused: it may not be here. Unreachable: no site gives it.
@@ -168,24 +167,26 @@ class AdminCode(Struct):
             raise UsageError(f"{digest[:SHOWN_CHARS]} is not the code of a job or model")
         path = await self.blobs.verified_path(found)
         bundle = parse_bundle(await asyncio.to_thread(path.read_bytes))
-        return {
-            "digest": found.hex(),
-            "main": bundle.main,
-            "needs": list(bundle.needs),
-            "classes": {classes.column: list(classes.names) for classes in bundle.classes},
-            "types": dict(bundle.types),
-            "arguments": bundle.arguments,
-            "share": list(bundle.share),
-            "processes": bundle.processes,
-            "time_column": bundle.time_column,
-            "group_column": bundle.group_column,
-            "predict": bundle.has_predict,
-            "wheels": [
-                {"file": wheel.file, "bytes": wheel.size, "sha256": wheel.sha256.hex()} for wheel in bundle.wheels
+        return BundleContent(
+            digest=found.hex(),
+            main=bundle.main,
+            needs=list(bundle.needs),
+            classes={classes.column: list(classes.names) for classes in bundle.classes},
+            types=dict(bundle.types),
+            arguments=bundle.arguments,
+            share=list(bundle.share),
+            processes=bundle.processes,
+            time_column=bundle.time_column,
+            group_column=bundle.group_column,
+            predict=bundle.has_predict,
+            wheels=[
+                BundleWheel(file=wheel.file, bytes=wheel.size, sha256=wheel.sha256.hex()) for wheel in bundle.wheels
             ],
-            "fitted": [{"path": file.path, "sha256": file.sha256.hex()} for file in bundle.fitted],
-            "files": [{"path": file.path, "content": base64.b64encode(file.content).decode()} for file in bundle.files],
-        }
+            fitted=[FittedFile(path=file.path, sha256=file.sha256.hex()) for file in bundle.fitted],
+            files=[
+                SourceFile(path=file.path, content=base64.b64encode(file.content).decode()) for file in bundle.files
+            ],
+        )
 
     async def _fetch(self, digest: Digest) -> None:
         """Fetch code that does not run here, so that a person can read it; its holders check the residency again."""
@@ -224,20 +225,17 @@ class AdminCode(Struct):
             ) from None
         self.driver.feed(BlobStored(digest))
 
-    async def decide(self, digest: str, *, is_approved: bool) -> Json:
+    async def decide(self, digest: str, *, is_approved: bool) -> CodeDecision:
         """As ``store_decision``, with a ``warning`` if too few witnesses have acknowledged a revocation."""
         decided = await self.store_decision(digest, is_approved=is_approved)
         if self.notes is not None:
             self.notes.changed()
             if not is_approved and (warning := await self.notes.publish()):
-                decided["warning"] = warning
+                decided.warning = warning
         return decided
 
-    async def store_decision(self, digest: str, *, is_approved: bool) -> Json:
+    async def store_decision(self, digest: str, *, is_approved: bool) -> CodeDecision:
         """Approve code for this site, or refuse it; durable when it returns.
-
-        Returns:
-            Keys: digest, approved (bool), jobs and models as in ``code``.
 
         Raises:
             NotFound: the digest is shortened, and no job or model has such code.
@@ -255,12 +253,9 @@ class AdminCode(Struct):
             revoked = set(self.driver.site.code_permission.refused)
             await asyncio.to_thread(copy_revocations, self.state_dir, revoked)
         users = self._known().get(found, _Users())
-        return {
-            "digest": found.hex(),
-            "approved": is_approved,
-            "jobs": self._jobs(users.jobs),
-            "models": self._models(users.models),
-        }
+        return CodeDecision(
+            digest=found.hex(), approved=is_approved, jobs=self._jobs(users.jobs), models=self._models(users.models)
+        )
 
     def find(self, digest: str) -> Digest:
         """The code whose digest begins like that; a whole digest may be approved before its job comes."""
@@ -282,7 +277,7 @@ class AdminCode(Struct):
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def listed(_: web.Request) -> web.Response:
-            return answer({"code": self.code()})
+            return answer(CodeList(code=self.code()))
 
         async def bundle(request: web.Request) -> web.Response:
             digest = checked_digest(request.match_info["digest"])

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from aiohttp import web
 
 from agent.daemon.api.derived import no_data
-from agent.daemon.api.json_bodies import Json, answer, read_digest, read_hex, read_object
+from agent.daemon.api.json_bodies import answer, read_digest, read_hex, read_object
 from agent.daemon.api.logins import this_site
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.roles import PageRoute
@@ -31,6 +31,17 @@ from agent.foundation.ids import ID_BYTES, Digest
 from agent.logic.identity.reviews import id_of, review
 from agent.logic.site.code_permission import SHOWN_CHARS
 from agent.logic.site.site import Site
+from agent.wire.answers.code import (
+    ApprovedBefore,
+    AskedSites,
+    CodeReview,
+    CodeRow,
+    MissingApproval,
+    ReviewDraft,
+    ReviewedCode,
+    ReviewOverview,
+    WaitingSite,
+)
 from agent.wire.catalog_documents import Job, Key, ModelVersion, Review, Reviewer
 from agent.wire.documents.kinds import BODIES
 from agent.wire.question_types import WaitingCode
@@ -67,17 +78,13 @@ class AdminReviews:
 
     def __init__(self, site: Site, code: AdminCode, questions: SiteQuestions) -> None:
         self._site, self._code, self._questions = site, code, questions
-        self._asking: asyncio.Task[FleetAnswers[dict[str, Json]]] | None = None
+        self._asking: asyncio.Task[FleetAnswers[dict[str, MissingApproval]]] | None = None
         self._asked_at = 0.0
         self._sample: list[str] = []
 
     # --- who waits -------------------------------------------------------------------------------
     async def answer(self, _: Mapping[str, Any], by: str) -> WaitingCode:  # noqa: ARG002 - `job show` tells every member as much
-        """The code that only lacks approval here, by digest.
-
-        Keys of each: refused (by the operator), missing (number of signatures; 0: the site has no reviewers), reviewers
-        (some who have not signed).
-        """
+        """The code that only lacks approval here, by digest."""
         site, permission = self._site, self._site.code_permission
         digests = [
             Digest(machine.job.code)
@@ -89,14 +96,14 @@ class AdminReviews:
         named, signed, waiting = site.settings.reviewers, self._signatures(), {}
         for digest in [*dict.fromkeys(digests)][:DIGESTS_MAX]:
             keys = named.keys() & {review.key for review in signed.get(digest, ())}
-            waiting[digest.hex()] = {
-                "refused": digest in permission.refused,
-                "missing": max(0, site.settings.reviews_needed - len(keys)) if named else 0,
-                "reviewers": [name for key, name in named.items() if key not in keys][:NAMES_MAX],
-            }
+            waiting[digest.hex()] = MissingApproval(
+                refused=digest in permission.refused,
+                missing=max(0, site.settings.reviews_needed - len(keys)) if named else 0,
+                reviewers=[name for key, name in named.items() if key not in keys][:NAMES_MAX],
+            )
         return {"waiting": waiting}
 
-    async def _waiting(self) -> FleetAnswers[dict[str, Json]]:
+    async def _waiting(self) -> FleetAnswers[dict[str, MissingApproval]]:
         """The recent answers of the other sites, and the present one of this site."""
         is_old = monotonic_s() - self._asked_at >= FRESH_S
         if self._asking is None or (is_old and self._asking.done()):
@@ -106,10 +113,10 @@ class AdminReviews:
         found.add(self._site.identity.claims.name, _checked(await self.answer({}, "")))
         return found
 
-    async def _ask_all(self) -> FleetAnswers[dict[str, Json]]:
+    async def _ask_all(self) -> FleetAnswers[dict[str, MissingApproval]]:
         """Ask the sites which code they wait for. In a large fleet, always the same sample of sites is asked."""
 
-        async def ask(name: str) -> dict[str, Json]:
+        async def ask(name: str) -> dict[str, MissingApproval]:
             return _checked(await self._questions.ask(name, CODE_WAITING, NOTHING))
 
         names = sort_for_sample(living_names(self._site))
@@ -117,55 +124,46 @@ class AdminReviews:
         return await ask_fleet(names, ask, offline=self._questions.list_offline(), wait_s=WAIT_S)
 
     # --- what a reviewer sees --------------------------------------------------------------------
-    async def overview(self) -> Json:
-        """All code of jobs and models, at most ``LISTED_MAX``: that for which sites wait first, then the newest.
-
-        Keys: code [as in ``AdminCode.code``, with at (Unix time) and waiting (number of sites)], and those of
-        ``_coverage``.
-        """
+    async def overview(self) -> ReviewOverview:
+        """All code of jobs and models, at most ``LISTED_MAX``: that for which sites wait first, then the newest."""
         by_site = await self._waiting()
-        rows = [row for row in self._code.code() if row["jobs"] or row["models"]]
+        rows = [ReviewedCode.merge(row) for row in self._code.code() if row.jobs or row.models]
         for row in rows:
-            row["waiting"] = sum(row["digest"] in answer for answer in by_site.answers.values())
-            row["at"] = self._first_stamp_ms(row) / 1000
-        rows.sort(key=lambda row: (not row["waiting"], -row["at"]))
-        return {"code": rows[:LISTED_MAX], **self._coverage(by_site)}
+            row.waiting = sum(row.digest in answer for answer in by_site.answers.values())
+            row.at = self._first_stamp_ms(row) / 1000
+        rows.sort(key=lambda row: (not row.waiting, -row.at))
+        overview = ReviewOverview.merge()
+        overview.code = rows[:LISTED_MAX]
+        return ReviewOverview.merge(overview, self._coverage(by_site))
 
-    async def review(self, given: str) -> Json:
-        """One digest, without its files.
-
-        Keys: those of a row of ``AdminCode.code``, waiting [{site, and the keys of ``answer``}], previous (see
-        ``_previous``), and those of ``_coverage``.
-        """
+    async def review(self, given: str) -> CodeReview:
+        """One digest, without its files."""
         digest = self._code.find(given)
         by_site, text = await self._waiting(), digest.hex()
-        waiting = [{"site": name, **answer[text]} for name, answer in sorted(by_site.answers.items()) if text in answer]
-        return {
-            **self._code.row(digest),
-            "waiting": waiting,
-            "previous": self._previous(digest),
-            **self._coverage(by_site),
-        }
+        found = CodeReview.merge(self._code.row(digest))
+        found.waiting = [
+            WaitingSite(site=name, refused=lack.refused, missing=lack.missing, reviewers=lack.reviewers)
+            for name, answer in sorted(by_site.answers.items())
+            if (lack := answer.get(text)) is not None
+        ]
+        found.previous = self._previous(digest)
+        return CodeReview.merge(found, self._coverage(by_site))
 
-    def _coverage(self, by_site: FleetAnswers[dict[str, Json]]) -> Json:
-        """Keys: asked and living (numbers of sites), silent [those asked in vain], unanswered (``FleetAnswers``)."""
+    def _coverage(self, by_site: FleetAnswers[dict[str, MissingApproval]]) -> AskedSites:
         silent = sorted(name for name in self._sample if name not in by_site.answers)
         living = 1 + len(living_names(self._site))
-        return {
-            "asked": 1 + len(self._sample),
-            "living": living,
-            "silent": silent,
-            "unanswered": by_site.list_unanswered(),
-        }
+        return AskedSites(
+            asked=1 + len(self._sample), living=living, silent=silent, unanswered=by_site.list_unanswered()
+        )
 
-    def _first_stamp_ms(self, row: Json) -> int:
-        keys = [Key("job", job["id"]) for job in row["jobs"]]
-        keys += [Key("model", f"{model['name']}:{model['version']}") for model in row["models"]]
+    def _first_stamp_ms(self, row: CodeRow) -> int:
+        keys = [Key("job", job.id) for job in row.jobs]
+        keys += [Key("model", f"{model.name}:{model.version}") for model in row.models]
         entries = filter(None, map(self._site.catalog.get, keys))
         return min((entry.document.stamp.wall_ms for entry in entries), default=0)
 
-    def _previous(self, digest: Digest) -> Json | None:
-        """The latest earlier code of a job or model of the same name that is approved. Keys: digest, of, by [names].
+    def _previous(self, digest: Digest) -> ApprovedBefore | None:
+        """The latest earlier code of a job or model of the same name that is approved.
 
         Signed code comes before what only the operator here has approved, and a push approves nothing for this purpose:
         otherwise an author could hide a change in a version that no reviewer has read.
@@ -188,11 +186,11 @@ class AdminReviews:
             if not site.settings.reviewers:
                 by = [owners[id_of(each.key)] for each in signed.get(use.code, ())]
             if by:
-                return {"digest": use.code.hex(), "of": use.name, "by": sorted(by)}
+                return ApprovedBefore(digest=use.code.hex(), of=use.name, by=sorted(by))
         for use in earlier:
             if use.code in permission.approved and not use.is_pushed_here:
                 by = [f"the operator of {site.identity.claims.name}"]
-                return {"digest": use.code.hex(), "of": use.name, "by": by}
+                return ApprovedBefore(digest=use.code.hex(), of=use.name, by=by)
         return None
 
     def _uses(self) -> Iterator[_Use]:
@@ -219,8 +217,8 @@ class AdminReviews:
     def _signatures(self) -> dict[Digest, list[Review]]:
         return self._site.state_sync.review_keys().signatures(self._site.catalog.of_kind(Review))
 
-    def draft(self, digest: Digest, author: bytes, *, is_approved: bool) -> Json:
-        """The review for the key with the id ``author`` to sign. Keys: bodies [base64].
+    def draft(self, digest: Digest, author: bytes, *, is_approved: bool) -> ReviewDraft:
+        """The review for the key with the id ``author`` to sign.
 
         Raises:
             Refused: it may not review code.
@@ -265,18 +263,18 @@ class AdminReviews:
         ]
 
 
-def _drafted(body: Review) -> Json:
-    return {"bodies": [base64.b64encode(BODIES.pack(body)).decode()]}
+def _drafted(body: Review) -> ReviewDraft:
+    return ReviewDraft(bodies=[base64.b64encode(BODIES.pack(body)).decode()])
 
 
-def _checked(reply: WaitingCode) -> dict[str, Json]:
+def _checked(reply: WaitingCode) -> dict[str, MissingApproval]:
     """Keep only what ``AdminReviews.answer`` may say: another site can answer anything."""
     found = {}
     for digest, entry in [*reply["waiting"].items()][:DIGESTS_MAX]:
         match entry:
             case {"refused": bool(refused), "missing": int(missing), "reviewers": list(names)}:
                 shown = [str(name)[:NAME_CHARS_MAX] for name in names[:NAMES_MAX]]
-                found[digest] = {"refused": refused, "missing": missing, "reviewers": shown}
+                found[digest] = MissingApproval(refused=refused, missing=missing, reviewers=shown)
             case _:
                 pass
     return found

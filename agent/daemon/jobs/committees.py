@@ -6,7 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.core.outlets import is_outside
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
@@ -21,6 +21,7 @@ from agent.logic.election.unique_ballots import quorum_of
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.state.events import Observed, RecoverRegister, ReplaceMember
 from agent.logic.site.site_events_and_effects import JobEventReceived
+from agent.wire.answers.jobs import Committee, RecoveredJob
 
 MEMBERS_MAX = 5
 NAME_CHARS_MAX = 64
@@ -51,10 +52,8 @@ class AdminCommittees:
         """
         self._driver, self._audit, self._barred, self._ended_at = driver, audit, barred, ended_at
 
-    async def replace(self, job: str, gone: str, by: str) -> Json:
+    async def replace(self, job: str, gone: str, by: str) -> Committee:
         """Replace ``gone`` in the job's committee with ``by`` (empty: the best living site).
-
-        Keys: committee [name].
 
         Raises:
             NotFound: no such job, or no such site.
@@ -98,10 +97,8 @@ class AdminCommittees:
             )
         return new
 
-    async def recover(self, job: str, members: tuple[str, ...]) -> Json:
+    async def recover(self, job: str, members: tuple[str, ...]) -> RecoveredJob:
         """Move the job's register to ``members`` after most of its committee was lost for good.
-
-        Keys: committee [name], epoch, round, and perhaps a warning.
 
         Raises:
             NotFound: no such job, or no such site.
@@ -149,9 +146,11 @@ class AdminCommittees:
         value = machine.value
         if value is None or value.recoveries <= before:
             raise Refused(f"{job} is over", why="this site has just learned its end", mend=f"see atoll job show {job}")
-        found = {**self._committee(machine), "epoch": value.epoch, "round": value.round}
+        found = RecoveredJob(committee=self._names(machine), epoch=value.epoch, round=value.round)
         warnings = [ANEW] * (had_rounds and not value.round) + [SECOND_SUM] * machine.job.privacy.secure_sum
-        return {**found, "warning": "; ".join(warnings)} if warnings else found
+        if warnings:
+            found.warning = "; ".join(warnings)
+        return found
 
     def _check_barred(self, machine: JobMachine, lost: set[SiteId], new: tuple[SiteId, ...]) -> None:
         """Refuse a recovery that needs the votes of ``lost`` members, or competes with a restored member's own."""
@@ -197,8 +196,8 @@ class AdminCommittees:
             raise Refused(f"no site runs {job} yet", mend="wait, or see atoll job show")
         return machine
 
-    def _committee(self, machine: JobMachine) -> Json:
-        return {"committee": self._names(machine)}
+    def _committee(self, machine: JobMachine) -> Committee:
+        return Committee(committee=self._names(machine))
 
     def _names(self, machine: JobMachine) -> list[str]:
         return [name_of(self._driver.site, site) for site in machine.committee]

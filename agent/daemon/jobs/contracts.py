@@ -8,7 +8,7 @@ from typing import Any, Final
 import orjson
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import name_some
 from agent.daemon.models.served_metadata import list_callers
@@ -20,6 +20,7 @@ from agent.logic.serving.inheritance.probing import PATTERNS, Probe
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_signature import signature_of_metadata
 from agent.logic.serving.plain_output_conversion import JSON
+from agent.wire.answers.jobs import ServedContract
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import CONTRACT_BYTES_MAX, Deployment
 from agent.wire.internal.calls import Caller
@@ -29,22 +30,19 @@ WITHIN_S: Final = 25.0
 
 
 async def answer_contract(core: Core, request: web.Request) -> web.Response:
-    """Take a job file as JSON.
-
-    Keys: as ``find_contract``, target, has_older_sites and older_sites (a text); none outside a learning loop.
-    """
+    """Take a job file as JSON."""
     spec = parse_job_file(dict(await read_object(request)))
     return answer(await _served(core, spec))
 
 
-async def _served(core: Core, spec: JobSpec) -> Json:
+async def _served(core: Core, spec: JobSpec) -> ServedContract:
     site = core.site
     dataset = core.settings.datasets.get(spec.dataset)
     deployments = [known for known in site.catalog.of_kind(Deployment) if known.model == spec.publish]
     is_compared = any(known.is_active and known.rollout and known.rollout.better_on for known in deployments)
     is_collected = dataset is not None and dataset.collect == spec.publish
     if not (is_compared or is_collected):
-        return {}
+        return ServedContract()
     members = [member for member in site.swim.members().values() if member.state == "alive"]
     # The requests are made up, so any site may answer them if this one cannot.
     callers = list_callers(core, "learning", spec.publish)
@@ -53,37 +51,44 @@ async def _served(core: Core, spec: JobSpec) -> Json:
             try:
                 await client.metadata(spec.publish, callers[1])
             except AtollError:
-                return {}
+                return ServedContract()
         found = await find_contract(client, spec.publish, callers, spec.classes)
     older = [member.site for member in members if not supports(member.record, Capability.CONTRACTS)]
-    target = dataset.label_column if dataset else ""
-    return {**found, "target": target, "has_older_sites": bool(older), "older_sites": name_some(site, older)}
+    found.target = dataset.label_column if dataset else ""
+    found.has_older_sites = bool(older)
+    found.older_sites = name_some(site, older)
+    return found
 
 
 async def find_contract(
     client: GatewayClient, model: str, callers: Sequence[Caller], classes: Mapping[str, Sequence[str]]
-) -> Json:
-    """Ask the served version. Keys: metadata, contract, and problem if that is incomplete."""
-    found: Json = {}
+) -> ServedContract:
+    """Ask the served version. This fills in only ``metadata``, ``contract`` and ``problem``."""
+    found = ServedContract()
     answers = list[Any]()
     refusal = ""
     try:
         async with asyncio.timeout(WITHIN_S):
             metadata = await _metadata(client, model, callers)
-            found["metadata"], signature = metadata.decode(), signature_of_metadata(metadata)
+            found.metadata, signature = metadata.decode(), signature_of_metadata(metadata)
             probe = Probe(signature, classes)
             for caller in callers:
                 answers, refusal = await _answers(client, f"{model}:{signature.version}", caller, probe)
                 if answers:
                     break
     except TimeoutError:
-        return found | {"problem": "it does not respond in time; submit the job when `atoll model list` shows it ready"}
+        found.problem = "it does not respond in time; submit the job when `atoll model list` shows it ready"
+        return found
     except AtollError as error:
-        return found | {"problem": str(error)}
+        found.problem = str(error)
+        return found
     if len((contract := probe.contract(answers).written()).encode()) > CONTRACT_BYTES_MAX:
-        return found | {"problem": "the names of its inputs and predictions are too long for a job's resource"}
+        found.problem = "the names of its inputs and predictions are too long for a job's resource"
+        return found
     problem = f"it refuses made-up requests ({refusal}), so make sure that predict returns the same keys"
-    return found | {"contract": contract, "problem": "" if answers else problem}
+    found.contract = contract
+    found.problem = "" if answers else problem
+    return found
 
 
 async def _metadata(client: GatewayClient, model: str, callers: Sequence[Caller]) -> bytes:

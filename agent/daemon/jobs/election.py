@@ -4,7 +4,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.site_names import name_of
 from agent.daemon.jobs.participants import OFFLINE
@@ -18,6 +17,7 @@ from agent.logic.federation.end_announcement import end_in
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.rounds.aggregator_takeover import NOT_ALLOWED, NOT_APPROVED, STILL_FETCHING, STILL_READING
 from agent.logic.site.site import Site
+from agent.wire.answers.jobs import CommitteeMember, ElectionObstacle, Vacancy, VacantTime
 from agent.wire.mesh_calls import Buried, Call, Declined, Read, ReadReply, Reply, Standing, StandingWanted
 
 ASK_TIMEOUT_MAX_S = 5.0
@@ -36,8 +36,8 @@ class MemberReport(Struct):
     """Why it does not vote; empty if it does."""
 
     @property
-    def row(self) -> Json:
-        """Return the member's name, state (``silent`` / ``unable`` / ``able`` / ``unknown``) and reason."""
+    def row(self) -> CommitteeMember:
+        """Return the member's name, state and reason."""
         state, reason = "able", ""
         if self.silent_because:
             state, reason = "silent", self.silent_because
@@ -45,14 +45,11 @@ class MemberReport(Struct):
             state, reason = "unknown", "it votes; its version says no more"
         elif self.standing.cannot_aggregate:
             state, reason = "unable", self.standing.cannot_aggregate
-        return {"name": self.name, "state": state, "reason": reason}
+        return CommitteeMember(name=self.name, state=state, reason=reason)
 
 
-async def election(site: Site, mesh: MeshClient, machine: JobMachine) -> Json | None:
-    """Why the job has no aggregator; None if it has one, or needs none.
-
-    Keys: since (Unix time), for_s, and those of ``explained``.
-    """
+async def election(site: Site, mesh: MeshClient, machine: JobMachine) -> Vacancy | None:
+    """Why the job has no aggregator; None if it has one, or needs none."""
     own_s = machine.vacant_s(monotonic_s())
     if _needs_none(machine) or (own_s is None and not machine.is_passive):
         return None
@@ -61,10 +58,10 @@ async def election(site: Site, mesh: MeshClient, machine: JobMachine) -> Json | 
     told = [report.standing.vacant_s for report in reports if report.standing is not None]
     found = explained(machine.job.id, reports)
     has_one = None in told or (not told and own_s is None)
-    if _needs_none(machine) or (has_one and found["cause"] != "no_majority"):
+    if _needs_none(machine) or (has_one and found.cause != "no_majority"):
         return None
     for_s = max(vacant_s or 0.0 for vacant_s in (own_s, *told))
-    return {"since": wall_s() - for_s, "for_s": for_s, **found}
+    return Vacancy.merge(VacantTime(since=wall_s() - for_s, for_s=for_s), found)
 
 
 async def barred_members(site: Site, mesh: MeshClient, machine: JobMachine) -> set[SiteId]:
@@ -91,14 +88,10 @@ def _needs_none(machine: JobMachine) -> bool:
     return machine.is_over or machine.job.is_paused
 
 
-def explained(job: str, reports: Sequence[MemberReport]) -> Json:
-    """What keeps a committee from electing an aggregator.
-
-    Keys: cause (``no_majority`` | ``no_candidate`` | ``out_of_reach`` | ``collisions`` | ``under_way``), why, mend,
-    committee [``MemberReport.row``].
-    """
+def explained(job: str, reports: Sequence[MemberReport]) -> ElectionObstacle:
+    """What keeps a committee from electing an aggregator."""
     cause, why, mend = _cause(job, reports)
-    return {"cause": cause, "why": why, "mend": mend, "committee": [report.row for report in reports]}
+    return ElectionObstacle(cause=cause, why=why, mend=mend, committee=[report.row for report in reports])
 
 
 def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:

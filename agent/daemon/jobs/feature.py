@@ -31,7 +31,7 @@ from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.daemon.jobs.unread_totals import keep_unread_totals
 from agent.drivers.database.audit_log import AuditLog
 from agent.logic.federation.job_state_machine import JobMachine
-from agent.wire.answers.status import JobBrief, JobsStatus
+from agent.wire.answers.status import JobsStatus
 from agent.wire.origin import Origin
 from agent.wire.question_types import DatasetNames, JobReadiness
 from agent.wire.questions import CODE_WAITING, DATASET_NAMES, JOB_READINESS
@@ -78,7 +78,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         limit_trainers(core.trainers, settings.training)
 
     async def status() -> JobsStatus:
-        return JobsStatus(jobs=[JobBrief.read(row) for row in await jobs.jobs(JOBS_AGE_S)])
+        return JobsStatus(jobs=await jobs.jobs(JOBS_AGE_S))
 
     async def dataset_names(arguments: object, by: str) -> DatasetNames:  # noqa: ARG001 - all members may know
         return {"names": sorted(datasets)}

@@ -4,7 +4,7 @@ import asyncio
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.effect_runner import SMALL_BLOB_BYTES_MAX
 from agent.daemon.core.site_names import name_of
@@ -19,6 +19,7 @@ from agent.foundation.ids import Digest
 from agent.logic.federation.inclusion_audit import RegionAudit, UpdateOutcome, verify, verify_region
 from agent.logic.federation.rounds.participant import Update
 from agent.logic.federation.state.events import Observed
+from agent.wire.answers.jobs import AuditedUpdate, InclusionReport
 
 
 class AdminInclusionAudit:
@@ -27,13 +28,8 @@ class AdminInclusionAudit:
     def __init__(self, driver: Driver, store: Store, blobs: BlobStore) -> None:
         self._driver, self._site, self._store, self._blobs = driver, driver.site, store, blobs
 
-    async def audit(self, job: str) -> Json:
+    async def audit(self, job: str) -> InclusionReport:
         """Check the committed rounds, and this site's part in them, from the blobs themselves.
-
-        Keys: job, round (committed, as read last), checked (rounds), findings [str] (empty: sound),
-        rows [{round, update, samples, standing, counted_in (round, or None), whole_round, among, epoch,
-        aggregator}], region (the id of its job, whose rounds these are; empty: the job's own).
-        ``whole_round``: of the whole job, which has counted the region's.
 
         Raises:
             NotFound: no such job in the catalog.
@@ -50,29 +46,29 @@ class AdminInclusionAudit:
         if region is not None:
             name = self._site.identity.claims.region
             above = await asyncio.to_thread(verify_region, name, whole.value, region.value, self._read)
-        return {
-            "job": job,
-            "region": "" if region is None else machine.job.id,
-            "round": 0 if value is None else value.round,
-            "checked": found.rounds,
-            "findings": [*found.findings, *(above.findings if above else ())],
-            "rows": [self._audit_row(row, above) for row in found.rows],
-        }
+        return InclusionReport(
+            job=job,
+            region="" if region is None else machine.job.id,
+            round=0 if value is None else value.round,
+            checked=found.rounds,
+            findings=[*found.findings, *(above.findings if above else ())],
+            rows=[self._audit_row(row, above) for row in found.rows],
+        )
 
-    def _audit_row(self, row: UpdateOutcome, above: RegionAudit | None) -> Json:
+    def _audit_row(self, row: UpdateOutcome, above: RegionAudit | None) -> AuditedUpdate:
         counted_in = row.counted_in or None
         whole = above.counted_in.get(row.counted_in) if above is not None else counted_in
-        return {
-            "round": row.round,
-            "update": row.update.hex(),
-            "samples": row.samples,
-            "standing": row.standing,
-            "counted_in": counted_in,
-            "whole_round": whole,
-            "among": row.among,
-            "epoch": row.epoch,
-            "aggregator": "" if row.aggregator is None else name_of(self._site, row.aggregator),
-        }
+        return AuditedUpdate(
+            round=row.round,
+            update_=row.update.hex(),
+            samples=row.samples,
+            standing=row.standing,
+            counted_in=counted_in,
+            whole_round=whole,
+            among=row.among,
+            epoch=row.epoch,
+            aggregator="" if row.aggregator is None else name_of(self._site, row.aggregator),
+        )
 
     def _read(self, digest: Digest) -> bytes | None:
         """Read a small blob from this site's disk; call it in a thread."""

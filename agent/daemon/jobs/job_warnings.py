@@ -3,28 +3,28 @@
 import asyncio
 from collections.abc import Callable
 
-from agent.daemon.api.json_bodies import Json
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.state.job_register_transitions import Contributions
+from agent.wire.answers.jobs import JobWarnings, SiteWarning
 from agent.wire.data_report import DataCheck
 from agent.wire.messagepack_codec import unpack
 
 
-async def job_warnings(machine: JobMachine, blobs: BlobStore, name: Callable[[SiteId], str]) -> Json:
+async def job_warnings(machine: JobMachine, blobs: BlobStore, name: Callable[[SiteId], str]) -> JobWarnings:
     """``warnings``, with a row for each about a site or region, and the names of the ``gpu_sites``."""
     check = await read_last_check(machine, blobs) or DataCheck(())
     warnings = [
-        {
-            "site": warning.site.hex(),
-            "name": f"region {warning.region}" if warning.region else name(warning.site),
-            "text": warning.text,
-        }
+        SiteWarning(
+            site=warning.site.hex(),
+            name=f"region {warning.region}" if warning.region else name(warning.site),
+            text=warning.text,
+        )
         for warning in check.warnings
     ]
-    return {"warnings": warnings, "gpu_sites": sorted(map(name, check.gpu_sites))}
+    return JobWarnings(warnings=warnings, gpu_sites=sorted(map(name, check.gpu_sites)))
 
 
 async def read_last_check(machine: JobMachine, blobs: BlobStore) -> DataCheck | None:

@@ -16,7 +16,7 @@ from aiohttp import web
 from agent.daemon.api.derived import RECIPIENT, itemized
 from agent.daemon.api.http_server import stream_json
 from agent.daemon.api.json_bodies import Json, answer, read_object
-from agent.daemon.api.logins import LOGIN, require_own_job, this_site
+from agent.daemon.api.logins import LOGIN, Login, require_own_job, this_site
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.outlets import is_outside
 from agent.daemon.core.site_names import name_of, name_some
@@ -59,6 +59,26 @@ from agent.logic.site.jobs import seat_of, without_data
 from agent.logic.site.site import Site
 from agent.logic.training.origin_policy import job_origins
 from agent.logic.training.privacy_floor import floor_refusal
+from agent.wire.answers.jobs import (
+    CountedUpdate,
+    JobColumn,
+    JobColumns,
+    JobDetails,
+    JobDraft,
+    JobList,
+    JobRow,
+    JobSites,
+    JobState,
+    ListedMetrics,
+    MovedStart,
+    OmittedUpdate,
+    RegionJob,
+    RoundOmissions,
+    RoundRow,
+    RowsVerdict,
+    Vacancy,
+    WatchedJob,
+)
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job
 from agent.wire.documents.kinds import BODIES, capability_for_job
@@ -99,21 +119,12 @@ class AdminJobs:
         self._name = partial(name_of, site)
         self._questions = questions
         self.privacy = JobPrivacy()
-        self.describe_rows: Callable[[Job], Json | None] = lambda _: None
+        self.describe_rows: Callable[[Job], RowsVerdict | None] = lambda _: None
         """These two are set by the feature ``privacy``."""
         self._cohorts = JobCohorts(site, mesh, obstacles)
 
-    async def jobs(self, age_s: float = LIST_AGE_S) -> list[Json]:
-        """Every training job of the catalog, as it was at most ``age_s`` ago.
-
-        Keys of each: id, recipe, code (digest of the job's own, or empty), dataset,
-        state (``waiting`` | ``running`` | ``resting`` | ``finished`` | ``failed`` | ``cancelled``), epoch,
-        round (rounds committed),
-        rounds, aggregator (site name or None), reason, metrics ({name: value}; the one that selects the best round
-        first), mean_over_sites (the names of those that are not computed over all held-out rows), trained (share of
-        this site's present training, or None), left_s (seconds until the job is over, or None), withheld (empty, or
-        where to find the metrics), unreliable_metrics (the names of those that noise alone may explain).
-        """
+    async def jobs(self, age_s: float = LIST_AGE_S) -> list[JobRow]:
+        """Every training job of the catalog, as it was at most ``age_s`` ago."""
         site_jobs = self._site.site_jobs
         outdated = [
             machine
@@ -123,13 +134,7 @@ class AdminJobs:
         await observe(self._driver, outdated, Observed(age_s))
         now = monotonic_s()
         return [
-            {
-                **self._brief(machine),
-                "metrics": {} if self._withheld(machine.job) else newest(machine)["metrics"],
-                "mean_over_sites": mean_over_sites(machine),
-                "unreliable_metrics": [] if self._withheld(machine.job) else newest_unreliable(machine),
-                **underway(machine, site_jobs, now),
-            }
+            JobRow.merge(self._brief(machine), self._listed_metrics(machine), underway(machine, site_jobs, now))
             for job, machine in site_jobs.machines.items()
             if site_jobs.is_whole(job)
         ] + [
@@ -138,6 +143,14 @@ class AdminJobs:
             if (stone := site_jobs.tombstone(job.id)) is not None
         ]
 
+    def _listed_metrics(self, machine: JobMachine) -> ListedMetrics:
+        is_withheld = bool(self._withheld(machine.job))
+        return ListedMetrics(
+            metrics={} if is_withheld else newest(machine).metrics,
+            mean_over_sites=mean_over_sites(machine),
+            unreliable_metrics=[] if is_withheld else newest_unreliable(machine),
+        )
+
     def _withheld(self, job: Job) -> str:
         """Where to find the job's metrics if this site or the present recipient does not get them; else empty."""
         if RECIPIENT.get().may_get(job_origins(job)) and not is_outside(self._site, job):
@@ -145,7 +158,7 @@ class AdminJobs:
         places = " or ".join(job.residency)
         return f"metrics are withheld outside the job's residency; run atoll job show {job.id} at a site in {places}"
 
-    def _brief(self, machine: JobMachine) -> Json:
+    def _brief(self, machine: JobMachine) -> JobState:
         job, value = machine.job, machine.value
         state = _shown_phase(machine)
         region = self._site.site_jobs.region(job.id)
@@ -154,21 +167,21 @@ class AdminJobs:
         reason = self._brief_reason(machine)
         if reason and not RECIPIENT.get().may_get(job_origins(job)):  # it may count rows or name a metric
             reason = self._withheld(job)
-        return {
-            "id": job.id,
-            "recipe": job.recipe,
-            "code": job.code.hex(),
-            "dataset": job.dataset,
-            "state": "running" if state == "exporting" else state,
-            "phase": state,
-            "epoch": value.epoch if value else 0,
-            "round": round_,
-            "rounds": machine.cycle.after + job.rounds,
-            "reason": reason,
-            "withheld": self._withheld(job),
-            "aggregator": self._name(value.aggregator) if value else None,
-            "activity": machine.participant.activity,
-        }
+        return JobState(
+            id=job.id,
+            recipe=job.recipe,
+            code=job.code.hex(),
+            dataset=job.dataset,
+            state="running" if state == "exporting" else state,
+            phase=state,
+            epoch=value.epoch if value else 0,
+            round=round_,
+            rounds=machine.cycle.after + job.rounds,
+            reason=reason,
+            withheld=self._withheld(job),
+            aggregator=self._name(value.aggregator) if value else None,
+            activity=machine.participant.activity,
+        )
 
     def _brief_reason(self, machine: JobMachine) -> str:
         """Return why the job has ended or does not advance; empty if there is nothing to say."""
@@ -189,21 +202,8 @@ class AdminJobs:
         refusal = self._site.site_jobs.refusal(job)
         return f"{this_site()} takes no part: {refusal}" if refusal else ""
 
-    async def job(self, job: str, rounds_max: int = -1) -> Json:
+    async def job(self, job: str, rounds_max: int = -1) -> JobDetails:
         """One job in full; ``rounds_max``: only its last rounds.
-
-        Keys: those of ``jobs()``, and committee and standbys [site name], committee_trouble (why a change of it
-        waits), election (None, or why there is no aggregator: see ``agent.daemon.jobs.election``), recoveries,
-        sites_per_round (None: all), value (the register's value as a dict, or None), participants [{site, name, state,
-        reason}], warnings [{site, name, text}] (about its columns or its GPU), rounds_done [{round, epoch, aggregator,
-        parameters, committed_at, counted [{site, name, samples, update, and of a late one round, of a region's region
-        and until, and its metrics by name}], outliers [name], accuracy and loss (or None), metrics}], region (None, or
-        what this site's region does: id, name, aggregator, committee, epoch, round, started_from, alone, activity,
-        waiting_for, participants, election, rounds_done [{round, left_out, outliers}]), changes_took_s (the last
-        changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has found
-        of the last parameters), privacy (see ``AdminPrivacy.of_job``), gpu_sites [name] (that train on a GPU); and
-        what ``watch_job`` says of the result. participants_unanswered and the region's unanswered are as in
-        ``Participants``; unanswered joins them with that of privacy. rows_here: see ``RowTrials.describe``.
 
         Raises:
             NotFound: no such job in the catalog.
@@ -225,35 +225,34 @@ class AdminJobs:
         sites = (
             with_former_participants(participants.rows, rounds, self._party) if machine.is_over else participants.rows
         )
-        return {
-            **self._brief(machine),
-            "committee": [self._name(site) for site in machine.committee],
-            "standbys": [self._name(site) for site in machine.standby.sites],
-            "committee_trouble": machine.committee_change.trouble,
-            "election": vacancy,
-            "region": region,
-            "privacy": privacy or None,
-            "rows_here": self.describe_rows(machine.job),
-            "barred_deploy_sites": self._list_barred_deploy_sites(machine.job),
-            "changes_took_s": list(machine.register.took_s),
-            "recoveries": 0 if value is None else value.recoveries,
-            "sites_per_round": machine.job.sites_per_round or None,
-            "begin_by": machine.job.begin_by_s or None,
-            "end_by": machine.job.end_by_s or None,
-            "value": None if value is None else _plain(asdict(value)),
-            "participants": sites,
-            "participants_unanswered": participants.unanswered,
-            "unanswered": merge_unanswered([{"unanswered": participants.unanswered}, privacy, region or {}]),
-            **await job_warnings(machine, self._blobs, self._name),
-            "waiting_for": participants.waiting_for,
-            "rounds_done": rounds,
-            **outcome(machine),
-            "mean_over_sites": mean_over_sites(
-                machine, (name for round_row in rounds for name in round_row["metrics"])
-            ),
-            **underway(machine, self._site.site_jobs, monotonic_s()),
-            "final_sites": final_sites(machine.job, await results.by_site(machine), self._name),
-        }
+        brief = self._brief(machine)
+        unanswered = [participants.unanswered, *(part.unanswered for part in (privacy, region) if part is not None)]
+        who = JobSites(
+            committee=[self._name(site) for site in machine.committee],
+            standbys=[self._name(site) for site in machine.standby.sites],
+            committee_trouble=machine.committee_change.trouble,
+            election=vacancy,
+            region=region,
+            privacy=privacy,
+            rows_here=self.describe_rows(machine.job),
+            barred_deploy_sites=self._list_barred_deploy_sites(machine.job),
+            changes_took_s=list(machine.register.took_s),
+            recoveries=0 if value is None else value.recoveries,
+            sites_per_round=machine.job.sites_per_round or None,
+            begin_by=machine.job.begin_by_s or None,
+            end_by=machine.job.end_by_s or None,
+            value=None if value is None else _plain(asdict(value)),
+            participants=sites,
+            participants_unanswered=participants.unanswered,
+            unanswered=merge_unanswered(unanswered),
+        )
+        details = JobDetails.merge(brief, who, await job_warnings(machine, self._blobs, self._name))
+        details.waiting_for = participants.waiting_for
+        details.rounds_done = rounds
+        details = JobDetails.merge(details, outcome(machine), underway(machine, self._site.site_jobs, monotonic_s()))
+        details.mean_over_sites = mean_over_sites(machine, (name for row in rounds for name in row.metrics))
+        details.final_sites = final_sites(machine.job, await results.by_site(machine), self._name)
+        return details
 
     def _list_barred_deploy_sites(self, job: Job) -> list[str]:
         """Name those of its ``deploy_sites`` that are outside its residency, and so never get its model."""
@@ -266,10 +265,10 @@ class AdminJobs:
             and not is_within(identity.claims.jurisdiction, job.residency, site.identities.groups)
         ]
 
-    async def _election(self, machine: JobMachine) -> Json | None:
+    async def _election(self, machine: JobMachine) -> Vacancy | None:
         return await election(self._site, self._mesh, machine)
 
-    async def _region(self, machine: JobMachine, rounds_max: int) -> Json | None:
+    async def _region(self, machine: JobMachine, rounds_max: int) -> RegionJob | None:
         """What this site's region does for the job; None if the site takes part on its own."""
         region = self._site.site_jobs.region(machine.job.id)
         if region is None:
@@ -278,32 +277,33 @@ class AdminJobs:
         above = None if value is None else value.above
         rows = (await read_rows(self._store, _LAST_ROUNDS, region.job.id, rounds_max))[::-1]
         participants = await self._cohorts.participants(region)
-        return {
-            "id": region.job.id,
-            "name": self._site.identity.claims.region,
-            "aggregator": self._name(value.aggregator) if value else None,
-            "committee": [self._name(site) for site in region.committee],
-            "epoch": value.epoch if value else 0,
-            "round": value.round if value else 0,
-            "started_from": above.round if above else None,
-            "alone": value.alone if value else 0,
-            "activity": region.participant.activity,
-            "waiting_for": work.waiting_for if work is not None else "",
-            "participants": participants.rows,
-            "unanswered": participants.unanswered,
-            "election": await self._election(region),
-            "rounds_done": [
-                {key: round_row[key] for key in ("round", "left_out", "outliers")}
+        return RegionJob(
+            id=region.job.id,
+            name=self._site.identity.claims.region,
+            aggregator=self._name(value.aggregator) if value else None,
+            committee=[self._name(site) for site in region.committee],
+            epoch=value.epoch if value else 0,
+            round=value.round if value else 0,
+            started_from=above.round if above else None,
+            alone=value.alone if value else 0,
+            activity=region.participant.activity,
+            waiting_for=work.waiting_for if work is not None else "",
+            participants=participants.rows,
+            unanswered=participants.unanswered,
+            election=await self._election(region),
+            rounds_done=[
+                RoundOmissions(round=round_row.round, left_out=round_row.left_out, outliers=round_row.outliers)
                 for round_row in self._rounds(region.job, rows, value)
             ],
-        }
+        )
 
     def _party(self, one: Json) -> str:
+        """Name the site or region of an entry of a stored round."""
         if one.get("region"):
             return f"region {one['region']}"
         return self._name(SiteId(bytes.fromhex(one["site"])))
 
-    def _rounds(self, job: Job, rows: list[dict[str, Any]], value: JobValue | None) -> list[Json]:
+    def _rounds(self, job: Job, rows: list[dict[str, Any]], value: JobValue | None) -> list[RoundRow]:
         final = None if value is None else value.final
         known, pooled = {}, {}
         for row in rows:
@@ -312,49 +312,39 @@ class AdminJobs:
             n: [self._party(update) for update in updates if update.pop(OUTLIER, False)] for n, updates in known.items()
         }
         counted = {n: [update for update in updates if "left_out" not in update] for n, updates in known.items()}
-        return [
-            {
-                "round": row["round"],
-                "epoch": row["epoch"],
-                "aggregator": self._name(SiteId(row["aggregator"])),
-                "parameters": row["parameters"].hex(),
-                "contributions": row["contributions"].hex(),
-                "committed_at": row["committed_at"],
-                "counted": [
-                    {**update, "name": _counted_name(update, self._name(SiteId(bytes.fromhex(update["site"]))))}
-                    for update in counted[row["round"]]
-                ],
-                "left_out": [
-                    {"site": update["site"], "name": self._party(update), "reason": update["left_out"]}
+        rounds = [
+            RoundRow(
+                round=row["round"],
+                epoch=row["epoch"],
+                aggregator=self._name(SiteId(row["aggregator"])),
+                parameters=row["parameters"].hex(),
+                contributions=row["contributions"].hex(),
+                committed_at=row["committed_at"],
+                counted=[self._counted(update) for update in counted[row["round"]]],
+                left_out=[
+                    OmittedUpdate(site=update["site"], name=self._party(update), reason=update["left_out"])
                     for update in known[row["round"]]
                     if "left_out" in update
                 ],
-                "outliers": outliers[row["round"]],
-                **of_round(
-                    job, final, row["round"], counted.get(row["round"] + 1, []), pooled.get(row["round"] + 1, ())
-                ),
-            }
+                outliers=outliers[row["round"]],
+            )
             for row in rows
             if counted[row["round"]] or not job.repeat  # a failed cycle ends with an empty round
         ]
+        return [
+            RoundRow.merge(
+                done, of_round(job, final, done.round, counted.get(done.round + 1, []), pooled.get(done.round + 1, ()))
+            )
+            for done in rounds
+        ]
 
-    async def watch_job(self, job: str) -> AsyncGenerator[Json]:
+    def _counted(self, stored: Json) -> CountedUpdate:
+        update = CountedUpdate.read(stored)
+        update.name = _counted_name(update, self._name(SiteId(bytes.fromhex(update.site))))
+        return update
+
+    async def watch_job(self, job: str) -> AsyncGenerator[WatchedJob]:
         """The job's state now and after each change; ends when the job has ended.
-
-        Keys of each: id, state, epoch, round, rounds, aggregator, reason, and of the newest
-        committed round (or None): samples, participants (counted updates), and how good its parameters were when it
-        began: accuracy, loss, metrics, evaluated_round (that has made them), and sites [{name, samples, metrics}] (up
-        to 20). Of what the job has made: final and best (each None, or round, parameters (digest), accuracy, loss,
-        metrics, chance (the accuracy of guesses), held_out (samples; also as images), is_at_chance; of final also
-        is_personal (the metrics need tensors that stay at the sites), checked_by (sites at which the exported file
-        reaches them), and answers, answers_checked_on and answers_checked_by (``agent.logic.bundles.answer_checks``;
-        the first two may be None)), mean_over_sites, best_unknown (why no round can be the best; empty if one can), and
-        published (name:version, or None). Also trained and left_s, and of the job's file: patience (or None),
-        evaluate_only, start (a job's id, ``a file``, or None), rule, bad_sites_max (or None), update_bits, and
-        metrics_noise (rows by which each count of a site is typically off; 0: no metrics leave; None: no epsilon).
-        checks [{name, result, reason}] and is_held_back tell how the model has done before its publication.
-        A standing job has repeat: its keys, cycle (how many have begun), completed_cycle (the last that has completed
-        its rounds, or 0), and versions (the last ones).
 
         Raises:
             NotFound: no such job; raised by the first step.
@@ -362,7 +352,7 @@ class AdminJobs:
         machine = self._site.site_jobs.find(job)
         changed = asyncio.Event()
         unwatch = self._driver.watch(changed.set)
-        last: Json = {}
+        last: WatchedJob | None = None
         sent_at = 0.0
         looked_at, vacancy = -NEVER, None
         try:
@@ -382,10 +372,10 @@ class AdminJobs:
                 now = monotonic_s()
                 is_over = machine.is_over  # it may end while the reader takes this update
                 progress = underway(machine, self._site.site_jobs, now)
-                is_due = progress["trained"] is not None and now - sent_at >= PROGRESS_EVERY_S
+                is_due = progress.trained is not None and now - sent_at >= PROGRESS_EVERY_S
                 if update != last or is_due:
                     last, sent_at = update, now
-                    yield {**update, **progress}
+                    yield WatchedJob.merge(update, progress)
                 if is_over:
                     return
                 with suppress(TimeoutError):
@@ -393,12 +383,14 @@ class AdminJobs:
         finally:
             unwatch()
 
-    def _watched_state(self, machine: JobMachine, vacancy: Json | None) -> Json:
+    def _watched_state(self, machine: JobMachine, vacancy: Vacancy | None) -> WatchedJob:
         brief = self._brief(machine)
         if vacancy is not None and machine.vacant_s(monotonic_s()) is not None:
-            told = "; ".join(filter(None, (vacancy["why"], vacancy["mend"])))
-            brief["reason"] = f"no aggregator: {told}"
-        return {**brief, **newest(machine), **outcome(machine), "sites": by_site(machine, self._name)}
+            told = "; ".join(filter(None, (vacancy.why, vacancy.mend)))
+            brief.reason = f"no aggregator: {told}"
+        state = WatchedJob.merge(brief, newest(machine), outcome(machine))
+        state.sites = by_site(machine, self._name)
+        return state
 
     async def draft_job(self, spec: "JobSpec", start_job: str = "", needs: Capability = Capability.BASE) -> Job:
         """The job for an admin to sign: a fresh id, and a committee chosen and pinned.
@@ -521,16 +513,13 @@ class AdminJobs:
         async def jobs(request: web.Request) -> web.Response:
             rows = await self.jobs()
             # Only on request, because a page that polls must not call other sites each time.
-            if request.query.get("reasons") and any(row["state"] == "resting" for row in rows):
+            if request.query.get("reasons") and any(row.state == "resting" for row in rows):
                 rows = await asyncio.gather(*map(self._cohorts.with_wait, rows))
-            return answer({"jobs": rows})
+            return answer(JobList(jobs=rows))
 
         async def show(request: web.Request) -> web.Response:
             job = await self.job(request.match_info["job"])
-            if login := LOGIN.get():
-                # Warnings name columns.
-                job = without_error_texts(job) | ({} if login.has_job(job["id"]) else {"warnings": []})
-            return answer(job)
+            return answer(_shown_to(login, job) if (login := LOGIN.get()) else job)
 
         async def columns(request: web.Request) -> web.Response:
             from agent.daemon.jobs.job_warnings import read_last_check  # noqa: PLC0415 - loaded on first use
@@ -539,7 +528,9 @@ class AdminJobs:
             check = await read_last_check(self._site.site_jobs.find(request.match_info["job"]), self._blobs)
             if check is None or not check.columns:
                 raise NotFound(f"{this_site()} does not know which columns the job has read")
-            return answer({"columns": [{"name": column.name, "kind": column.kind} for column in check.columns]})
+            return answer(
+                JobColumns(columns=[JobColumn(name=column.name, kind=column.kind) for column in check.columns])
+            )
 
         async def watch(request: web.Request) -> web.StreamResponse:
             return await stream_json(request, self.watch_job(request.match_info["job"]))
@@ -552,22 +543,20 @@ class AdminJobs:
             spec = parse_job_file(raw)
             needs = Capability.PUBLISHERS if request.query.get("by_publisher") else Capability.BASE
             job = await self.draft_job(spec, start_job if JOB_ID.fullmatch(start_job) else "", needs)
-            moved: Json = {}
+            moved = MovedStart()
             if request.query.get("moves_classes"):
                 from agent.daemon.jobs.moved_classes import plan_move  # noqa: PLC0415 - few jobs need it
 
                 plan = await plan_move(self._site, self._questions, job, self._seats(spec, needs))
                 job = plan.job
-                moved = {"keeps_guard": plan.keeps_guard, "start_warning": plan.warning}
-            return answer(
-                {
-                    **moved,
-                    "id": job.id,
-                    "committee": [site.hex() for site in job.committee],
-                    "body": base64.b64encode(BODIES.pack(job)).decode(),
-                    "warning": await self.job_warning(job),
-                }
+                moved = MovedStart(keeps_guard=plan.keeps_guard, start_warning=plan.warning)
+            drafted = JobDraft(
+                id=job.id,
+                committee=[site.hex() for site in job.committee],
+                body=base64.b64encode(BODIES.pack(job)).decode(),
+                warning=await self.job_warning(job),
             )
+            return answer(JobDraft.merge(moved, drafted))
 
         return [
             PageRoute("viewer", web.get("/1/jobs", itemized(jobs))),
@@ -578,6 +567,13 @@ class AdminJobs:
         ]
 
 
+def _shown_to(login: Login, job: JobDetails) -> JobDetails:
+    shown = without_error_texts(job)
+    if not login.has_job(job.id):
+        shown.warnings = []  # they name columns
+    return shown
+
+
 def _shown_phase(machine: JobMachine) -> str:
     if machine.job.is_cancelled:
         return "cancelled"
@@ -586,9 +582,9 @@ def _shown_phase(machine: JobMachine) -> str:
     return "waiting" if machine.value is None else machine.value.state
 
 
-def _without_waiting(update: Json) -> Json:
+def _without_waiting(update: WatchedJob) -> Json:
     """A job's update for watchers, without what the job is waiting for just now."""
-    return {**update, "reason": "", "activity": ""}
+    return {key: value for key, value in update.items() if key not in ("reason", "activity")}
 
 
 def _lacks_metrics(machine: JobMachine) -> bool:
@@ -599,34 +595,34 @@ def _lacks_metrics(machine: JobMachine) -> bool:
     return value.round not in history.rounds and not history.has_given_up
 
 
-def _tombstone_row(job: Job, stone: Tombstone) -> Json:
+def _tombstone_row(job: Job, stone: Tombstone) -> JobRow:
     """As ``_brief``, for a job of which only a tombstone is left."""
-    return {
-        "id": job.id,
-        "recipe": job.recipe,
-        "code": job.code.hex(),
-        "dataset": job.dataset,
-        "state": stone.end,
-        "phase": stone.end,
-        "epoch": 0,
-        "round": stone.round,
-        "rounds": job.rounds,
-        "reason": "its rounds are not kept any more",
-        "withheld": "",
-        "aggregator": None,
-        "activity": "over",
-        "metrics": {},
-        "mean_over_sites": [],
-        "unreliable_metrics": [],
-        "trained": None,
-        "left_s": None,
-    }
+    return JobRow(
+        id=job.id,
+        recipe=job.recipe,
+        code=job.code.hex(),
+        dataset=job.dataset,
+        state=stone.end,
+        phase=stone.end,
+        epoch=0,
+        round=stone.round,
+        rounds=job.rounds,
+        reason="its rounds are not kept any more",
+        withheld="",
+        aggregator=None,
+        activity="over",
+        metrics={},
+        mean_over_sites=[],
+        unreliable_metrics=[],
+        trained=None,
+        left_s=None,
+    )
 
 
-def _counted_name(one: Json, name: str) -> str:
+def _counted_name(update: CountedUpdate, name: str) -> str:
     """Who made a counted update, for a person."""
-    whose = f"region {one['region']} by {name}" if one.get("region") else name
-    return f"{whose}, late from round {one['round']}" if one.get("round") else whose
+    whose = f"region {update.region} by {name}" if update.region else name
+    return f"{whose}, late from round {update.round}" if update.round else whose
 
 
 def _plain(value: Any) -> Any:

@@ -1,7 +1,6 @@
 """A job's metrics and its result, as shown to the operator."""
 
 from collections.abc import Callable, Iterable
-from dataclasses import asdict
 from math import sqrt
 
 from agent.daemon.api.json_bodies import Json
@@ -16,6 +15,15 @@ from agent.logic.federation.state.metric_averaging import combine_metrics, measu
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.models.trained_versions import version_name
 from agent.logic.training import built_in_metrics
+from agent.wire.answers.jobs import (
+    Cycles,
+    EvaluatedRound,
+    JobOutcome,
+    JobProgress,
+    Measurements,
+    NewestRound,
+    SiteMetrics,
+)
 from agent.wire.catalog_documents import Job
 
 SITES_SHOWN_MAX = 20
@@ -25,42 +33,52 @@ SECOND_CLASS_CELLS = 12
 """Of a site's 16 noisy counts, all but those of the true negatives."""
 
 
-def outcome(machine: JobMachine) -> Json:
+def outcome(machine: JobMachine) -> JobOutcome:
     """The evaluation of the job's parameters, and the name under which its model is published."""
     job, value = machine.job, machine.value
     versions = [version_name(job.id, version.cycle) for version in machine.cycle.versions] if job.repeat else []
-    cycles = (
-        {"cycle": machine.cycle.number, "completed_cycle": value.completed_cycle if value else 0} if job.repeat else {}
-    )
+    repeat = None
+    if job.repeat:
+        repeat = Cycles(
+            labels_new=job.repeat.labels_new,
+            hours_min=job.repeat.hours_min,
+            cycles_max=job.repeat.cycles_max,
+            cycle=machine.cycle.number,
+            completed_cycle=value.completed_cycle if value else 0,
+            versions=versions,
+        )
     result = value and (value.final or value.best)
     noise = _noise(machine)
-    settings = {
-        "patience": job.patience or None,
-        "evaluate_only": job.evaluate_only,
-        "start": (job.start_job or "a file") if job.start else None,
-        "has_base": bool(job.base),
-        "publish_as": job.publish_as,
-        "rule": job.robust_rule or "mean",
-        "bad_sites_max": job.bad_sites_max or None,
-        "update_bits": job.update_bits,
-        "metrics_noise": noise and round(noise, 2),
-        "unreliable_metrics": unreliable(job, dict(result.all_metrics), noise) if result else [],
-        "repeat": job.repeat and {**asdict(job.repeat), **cycles, "versions": versions},
-        "deploy_sites": [*job.deploy_sites],
-        "checks": list_checks(job, value, noise),
-        "is_held_back": value is not None and value.is_held_back,
-    }
+    found = JobOutcome(
+        patience=job.patience or None,
+        evaluate_only=job.evaluate_only,
+        start=(job.start_job or "a file") if job.start else None,
+        has_base=bool(job.base),
+        publish_as=job.publish_as,
+        rule=job.robust_rule or "mean",
+        bad_sites_max=job.bad_sites_max or None,
+        update_bits=job.update_bits,
+        metrics_noise=noise and round(noise, 2),
+        unreliable_metrics=unreliable(job, dict(result.all_metrics), noise) if result else [],
+        repeat=repeat,
+        deploy_sites=[*job.deploy_sites],
+        checks=list_checks(job, value, noise),
+        is_held_back=value is not None and value.is_held_back,
+        final=None,
+        best=None,
+        best_unknown="",
+        published=None,
+        mean_over_sites=[],
+    )
     if value is None:
-        return {**settings, "final": None, "best": None, "best_unknown": "", "published": None, "mean_over_sites": []}
-    is_published = job.publish and value.exported is not None and (versions or not job.is_cancelled)
-    return {
-        **settings,
-        "final": _evaluation(job, value.final),
-        "best": _evaluation(job, value.best),
-        "best_unknown": _unknown_best(machine),
-        "published": f"{job.publish}:{versions[-1] if versions else version_name(job.id)}" if is_published else None,
-        "mean_over_sites": mean_over_sites(machine),
-    }
+        return found
+    found.final = _evaluation(job, value.final)
+    found.best = _evaluation(job, value.best)
+    found.best_unknown = _unknown_best(machine)
+    if job.publish and value.exported is not None and (versions or not job.is_cancelled):
+        found.published = f"{job.publish}:{versions[-1] if versions else version_name(job.id)}"
+    found.mean_over_sites = mean_over_sites(machine)
+    return found
 
 
 def _noise(machine: JobMachine) -> float | None:
@@ -83,67 +101,69 @@ def mean_over_sites(machine: JobMachine, shown: Iterable[str] = ()) -> list[str]
     last = rounds[max(rounds)].round_metrics if rounds else None
     is_pooled = (last is not None and last.is_pooled) or (final is not None and final.findings.is_pooled)
     built_in = built_in_metrics.NAMES if is_pooled or not machine.job.code else ()
-    names = dict.fromkeys([*newest(machine)["metrics"], *shown])
+    names = dict.fromkeys([*newest(machine).metrics, *shown])
     return [name for name in names if name not in built_in]
 
 
 def _unknown_best(machine: JobMachine) -> str:
     """Why no round can be the best: the job's file names a metric that no site reports."""
     best, value = machine.job.best, machine.value
-    known = newest(machine)["metrics"]
+    known = newest(machine).metrics
     if not best or not known or best.removeprefix("-") in known or (value and value.best):
         return ""
     return f'no site reports "{best.removeprefix("-")}", which best names; there are {", ".join(known)}'
 
 
-def _evaluation(job: Job, one: Evaluation | None) -> Json | None:
+def _evaluation(job: Job, one: Evaluation | None) -> EvaluatedRound | None:
     if one is None:
         return None
     known = dict(one.all_metrics)
     held_out = int(known.get("holdout", 0)) if known or not job.residency else None
-    return {
-        "round": one.round,
-        "parameters": one.parameters.hex(),
-        **{name: known.get(name) for name in ("accuracy", "loss", "chance")},
-        "images": held_out,
-        "held_out": held_out,
-        "metrics": _metrics(job, one.all_metrics),
-        "is_at_chance": None if held_out is None else one.is_at_chance,
-        "is_personal": one.findings.is_personal,
-        "checked_by": one.findings.checked_by,
-        "answers": one.findings.answers or None,
-        "answers_checked_on": one.findings.rows or None,
-        "answers_checked_by": one.findings.answered_by,
-    }
+    return EvaluatedRound(
+        round=one.round,
+        parameters=one.parameters.hex(),
+        accuracy=known.get("accuracy"),
+        loss=known.get("loss"),
+        chance=known.get("chance"),
+        images=held_out,
+        held_out=held_out,
+        metrics=_metrics(job, one.all_metrics),
+        is_at_chance=None if held_out is None else one.is_at_chance,
+        is_personal=one.findings.is_personal,
+        checked_by=one.findings.checked_by,
+        answers=one.findings.answers or None,
+        answers_checked_on=one.findings.rows or None,
+        answers_checked_by=one.findings.answered_by,
+    )
 
 
-def newest(machine: JobMachine) -> Json:
+def newest(machine: JobMachine) -> NewestRound:
     """What the newest committed round counted, and the metrics of the newest parameters that were evaluated."""
     rounds, job = machine.history.rounds, machine.job
     final = None if machine.value is None else machine.value.final
     counted = rounds[max(rounds)] if rounds else None
     last = None if counted is None else counted.round_metrics
     if last is None:
-        return {
-            "accuracy": None,
-            "loss": None,
-            "samples": None,
-            "participants": None,
-            "evaluated_round": None,
-            "metrics": {} if final is None else _metrics(job, final.all_metrics),
-        }
+        return NewestRound(
+            accuracy=None,
+            loss=None,
+            samples=None,
+            participants=None,
+            evaluated_round=None,
+            metrics={} if final is None else _metrics(job, final.all_metrics),
+        )
     found = last.metrics if final is None else final.all_metrics
-    return {
-        "evaluated_round": max(rounds) - 1 if final is None else final.round,
-        "accuracy": dict(found).get("accuracy"),
-        "participants": last.participants,
-        "samples": last.samples,
-        "loss": last.loss if final is None else dict(found).get("loss"),
-        "metrics": _metrics(job, found),
-    }
+    return NewestRound(
+        evaluated_round=max(rounds) - 1 if final is None else final.round,
+        accuracy=dict(found).get("accuracy"),
+        participants=last.participants,
+        samples=last.samples,
+        loss=last.loss if final is None else dict(found).get("loss"),
+        metrics=_metrics(job, found),
+    )
 
 
-def by_site(machine: JobMachine, name: Callable[[SiteId], str]) -> list[Json]:
+def by_site(machine: JobMachine, name: Callable[[SiteId], str]) -> list[SiteMetrics]:
     """The metrics in ``newest`` at each site or region; empty for the last parameters (see ``final_sites``).
 
     ``name`` returns a site's name.
@@ -156,21 +176,23 @@ def by_site(machine: JobMachine, name: Callable[[SiteId], str]) -> list[Json]:
     entries = [entry for entry in counted.content.entries if not entry.round]
     entries.sort(key=lambda contribution: contribution.samples, reverse=True)
     return [
-        {
-            "name": f"region {entry.region}" if entry.region else name(entry.site),
-            "samples": entry.samples,
-            "metrics": _metrics(machine.job, entry.built_in + entry.metrics),
-        }
+        SiteMetrics(
+            name=f"region {entry.region}" if entry.region else name(entry.site),
+            samples=entry.samples,
+            metrics=_metrics(machine.job, entry.built_in + entry.metrics),
+        )
         for entry in entries[:SITES_SHOWN_MAX]
     ]
 
 
-def final_sites(job: Job, evaluations: Iterable[SiteEvaluation], name: Callable[[SiteId], str]) -> list[Json]:
+def final_sites(job: Job, evaluations: Iterable[SiteEvaluation], name: Callable[[SiteId], str]) -> list[SiteMetrics]:
     """The metrics of the last parameters at each site; ``name`` returns a site's name."""
-    return [{"name": name(evaluation.site), "metrics": _metrics(job, evaluation.metrics)} for evaluation in evaluations]
+    return [
+        SiteMetrics(name=name(evaluation.site), metrics=_metrics(job, evaluation.metrics)) for evaluation in evaluations
+    ]
 
 
-def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> Json:
+def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> JobProgress:
     """How far this site's training is, and how long the job will still run; None where that is not known.
 
     In a job with regions, the site trains for its region's job.
@@ -179,17 +201,17 @@ def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> Json:
     progress = (machine if region is None else region).participant.progress
     is_stopped = job.is_paused or job.is_cancelled
     is_running = value is not None and value.state == "running" and not is_stopped
-    return {
-        "trained": None if progress is None or progress.is_guess or machine.is_over else progress.done,
-        "left_s": machine.time_left.left_s(job.rounds + (machine.cycle.after if job.repeat else 0), now)
+    return JobProgress(
+        trained=None if progress is None or progress.is_guess or machine.is_over else progress.done,
+        left_s=machine.time_left.left_s(job.rounds + (machine.cycle.after if job.repeat else 0), now)
         if is_running
         else None,
-    }
+    )
 
 
 def of_round(
     job: Job, final: Evaluation | None, round_: int, next_counted: Iterable[Json], pooled: Metrics = ()
-) -> Json:
+) -> Measurements:
     """Metrics of the parameters that a round has produced.
 
     Sites evaluate parameters when they start the next round from them. The last parameters are evaluated separately.
@@ -207,7 +229,7 @@ def of_round(
         entries = ((update["samples"], stored_metrics(update), "round" in update) for update in next_counted)
         found = combine_metrics(entries, pooled).metrics
     known = dict(found)
-    return {"accuracy": known.get("accuracy"), "loss": known.get("loss"), "metrics": _metrics(job, found)}
+    return Measurements(accuracy=known.get("accuracy"), loss=known.get("loss"), metrics=_metrics(job, found))
 
 
 def _metrics(job: Job, metrics: Metrics) -> dict[str, float]:

@@ -1,6 +1,5 @@
 """Lists the checks of a job's model, each as passed, failed or not measured."""
 
-from agent.daemon.api.json_bodies import Json
 from agent.foundation.check_result import CheckResult
 from agent.logic.bundles.answer_checks import HELD_OUT, SOME_HELD_OUT, TENSORS
 from agent.logic.federation.rounds.early_stopping import evaluation_of_result
@@ -20,12 +19,13 @@ from agent.logic.federation.state.job_register_transitions import (
     JobValue,
     ModelCheck,
 )
+from agent.wire.answers.jobs import NamedVerdict
 from agent.wire.catalog_documents import Job
 
 NO_METRICS = ModelCheck(CheckResult.NOT_MEASURED, "no metrics of the result are known here")
 
 
-def list_checks(job: Job, value: JobValue | None, noise: float | None = None) -> list[Json]:
+def list_checks(job: Job, value: JobValue | None, noise: float | None = None) -> list[NamedVerdict]:
     """Return name, result and reason of each check that applies; none until the job or cycle has a result.
 
     ``noise``: the ``metrics_noise`` of a job with ``epsilon``, if it is known.
@@ -42,7 +42,7 @@ def list_checks(job: Job, value: JobValue | None, noise: float | None = None) ->
             checks["answers"] = ModelCheck(CheckResult.FAILED, ONLY_TENSORS)
         elif job.code:
             checks["answers"] = _check_answers(findings)
-    return [{"name": name, "result": str(check.result), "reason": check.reason} for name, check in checks.items()]
+    return [NamedVerdict(name=name, result=str(check.result), reason=check.reason) for name, check in checks.items()]
 
 
 def _has_result(value: JobValue) -> bool:

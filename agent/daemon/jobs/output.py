@@ -8,6 +8,7 @@ from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.results import export_id
 from agent.drivers.processes.job_logs import KEPT_BYTES, JobLogs
+from agent.wire.answers.jobs import JobLog
 
 
 class AdminJobLog:
@@ -35,6 +36,6 @@ class AdminJobLog:
 
         async def log(request: web.Request) -> web.Response:
             job = request.match_info["job"]
-            return answer({"id": job, "log": await self.log(job)})
+            return answer(JobLog(id=job, log=await self.log(job)))
 
         return [web.get("/1/jobs/{job}/log", log)]

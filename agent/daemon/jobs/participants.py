@@ -1,8 +1,7 @@
 """The participants of a job, as its aggregator and this site know them."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.reachability import own_reasons
 from agent.daemon.core.site_names import name_of
@@ -10,11 +9,12 @@ from agent.drivers.mesh.client import MeshClient
 from agent.foundation.errors import AtollError, Unreachable
 from agent.foundation.fleet_answers import FleetAnswers, Unanswered
 from agent.foundation.frozen_struct import Struct
-from agent.foundation.ids import SiteId
+from agent.foundation.ids import JobId, SiteId
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.federation.rounds.update_collection import NO_ANSWER
 from agent.logic.membership.member import Member
 from agent.logic.site.site import Site
+from agent.wire.answers.jobs import CountedUpdate, JobRow, ParticipantRow, RoundRow
 from agent.wire.membership_records import Feature
 from agent.wire.mesh_calls import (
     COHORT_TOLD_MAX,
@@ -36,7 +36,7 @@ ASK_TIMEOUT_S = 2.0
 class Participants(Struct):
     """The sites of a job's open round."""
 
-    rows: list[Json]
+    rows: list[ParticipantRow]
     waiting_for: str
     """What the aggregator is waiting for."""
     unanswered: list[Unanswered]
@@ -57,47 +57,50 @@ class JobCohorts:
         await self._mark_queued(machine, rows, missing)
         offline = self._rows(self._offline(machine), {})
         # The aggregator's list still has a site that stopped during the round; an update that has arrived counts.
-        fetched = {participant["name"] for participant in rows if participant["state"] == "fetched"}
-        offline = [participant for participant in offline if participant["name"] not in fetched]
-        gone = {participant["site"] for participant in offline}
+        fetched = {participant.name for participant in rows if participant.state == "fetched"}
+        offline = [participant for participant in offline if participant.name not in fetched]
+        gone = {participant.site for participant in offline}
         able = sum(
-            participant["state"] not in ("out", "withdrawn") and participant["site"] not in gone for participant in rows
+            participant.state not in ("out", "withdrawn") and participant.site not in gone for participant in rows
         )
         is_short = bool(waiting_for) and len(rows) < COHORT_TOLD_MAX and able < machine.job.sites_min
         # A round lacks sites outside its sample only if too few others are left to draw from.
         if machine.job.sites_per_round and not is_short:
-            needed = {participant["site"] for participant in rows} | {site.hex() for site in machine.committee}
-            offline = [participant for participant in offline if participant["site"] in needed]
-        names = {participant["name"] for participant in offline}
+            needed = {participant.site for participant in rows} | {site.hex() for site in machine.committee}
+            offline = [participant for participant in offline if participant.site in needed]
+        names = {participant.name for participant in offline}
         for row in offline[ASKED_MAX:]:
-            missing.add(row["name"], Unreachable(row["reason"]))
-        rows = [row for row in rows if row["name"] not in names] + offline[:ASKED_MAX]
+            missing.add(row.name, Unreachable(row.reason))
+        rows = [row for row in rows if row.name not in names] + offline[:ASKED_MAX]
         return Participants(rows, waiting_for, missing.list_unanswered())
 
-    async def with_wait(self, row: Json) -> Json:
+    async def with_wait(self, row: JobRow) -> JobRow:
         """Add to a resting job's row of the list what it waits for, which only its aggregator knows."""
-        machine = self._site.site_jobs.machines.get(row["id"])
-        if row["state"] != "resting" or row["withheld"] or machine is None or machine.aggregation is not None:
+        machine = self._site.site_jobs.machines.get(JobId(row.id))
+        if row.state != "resting" or row.withheld or machine is None or machine.aggregation is not None:
             return row
+        explained = JobRow.merge(row)
         if (report := await self._from_aggregator(machine)) is None:
-            return {**row, "reason": row["reason"] or "its aggregator does not respond"}
-        reasons = row["reason"], report.waiting_for and f"waiting for {report.waiting_for}"
-        return {**row, "reason": "; ".join(filter(None, reasons))}
+            explained.reason = row.reason or "its aggregator does not respond"
+        else:
+            reasons = row.reason, report.waiting_for and f"waiting for {report.waiting_for}"
+            explained.reason = "; ".join(filter(None, reasons))
+        return explained
 
-    async def _mark_queued(self, machine: JobMachine, rows: list[Json], missing: FleetAnswers[Reply]) -> None:
+    async def _mark_queued(self, machine: JobMachine, rows: list[ParticipantRow], missing: FleetAnswers[Reply]) -> None:
         """Ask the training sites with a launcher whether they wait for hosts, which the aggregator does not know."""
         me, members = self._site.me, self._site.swim.members()
-        training = {SiteId(bytes.fromhex(row["site"])): row for row in rows if row["state"] == "training"}
+        training = {SiteId(bytes.fromhex(row.site)): row for row in rows if row.state == "training"}
         if (own := training.pop(me, None)) and machine.participant.activity == "queued":
-            own["state"] = "queued"
+            own.state = "queued"
         racks = [
             members[site] for site in training if site in members and members[site].record.features & Feature.LAUNCHER
         ]
         found = await self._ask_sites(machine, racks)
         for row in training.values():
-            reply = found.answers.get(row["name"])
+            reply = found.answers.get(row.name)
             if isinstance(reply, NoticeReply) and reply.is_queued:
-                row["state"] = "queued"
+                row.state = "queued"
         missing.failures |= found.failures
         missing.not_asked += found.not_asked
 
@@ -132,7 +135,7 @@ class JobCohorts:
         ]
         return sorted(found, key=lambda entry: entry.site not in needed)
 
-    async def _reported(self, machine: JobMachine, missing: FleetAnswers[Reply]) -> tuple[list[Json], str]:
+    async def _reported(self, machine: JobMachine, missing: FleetAnswers[Reply]) -> tuple[list[ParticipantRow], str]:
         aggregation, own = machine.aggregation, self._own(machine)
         known = await self._from_aggregator(machine) if aggregation is None else aggregation.report()
         if known is None or not known.members:
@@ -145,7 +148,7 @@ class JobCohorts:
             return self._rows(known.members, self._obstacles()), known.waiting_for
         others = self._rows((member for member in known.members if member.site != self._site.me), {})
         for member in known.members:  # only the aggregator knows why it does not count an update
-            if member.site == self._site.me and member.state == "withdrawn" and not own["reason"]:
+            if member.site == self._site.me and member.state == "withdrawn" and not own.reason:
                 own = self._rows([member], {})[0]
         return [own, *others], known.waiting_for
 
@@ -164,7 +167,7 @@ class JobCohorts:
             return None
         return reply if isinstance(reply, CohortReport) else None
 
-    async def _from_sites(self, machine: JobMachine, missing: FleetAnswers[Reply]) -> list[Json]:
+    async def _from_sites(self, machine: JobMachine, missing: FleetAnswers[Reply]) -> list[ParticipantRow]:
         """Ask the sites themselves whether they take part, until an aggregator invites them to the first round."""
         value = machine.value
         has_begun = value is not None and value.parameters is not None
@@ -185,18 +188,18 @@ class JobCohorts:
                 entries.append(CohortReportEntry(member.site, "out", getattr(reply, "reason", "")))
         return self._rows(entries, {})
 
-    def _rows(self, members: Iterable[CohortReportEntry], obstacles: Mapping[SiteId, str]) -> list[Json]:
+    def _rows(self, members: Iterable[CohortReportEntry], obstacles: Mapping[SiteId, str]) -> list[ParticipantRow]:
         return [
-            {
-                "site": member.site.hex(),
-                "state": member.state,
-                "reason": member.reason or _cannot_be_called(obstacles.get(member.site, "")),
-                "name": f"region {member.region}" if member.region else name_of(self._site, member.site),
-            }
+            ParticipantRow(
+                site=member.site.hex(),
+                state=member.state,
+                reason=member.reason or _cannot_be_called(obstacles.get(member.site, "")),
+                name=f"region {member.region}" if member.region else name_of(self._site, member.site),
+            )
             for member in members
         ]
 
-    def _own(self, machine: JobMachine) -> Json:
+    def _own(self, machine: JobMachine) -> ParticipantRow:
         """Return this site's own row.
 
         Its ``reason`` has details; other sites see only ``summary``, with an error's type.
@@ -205,21 +208,23 @@ class JobCohorts:
         refusal = "" if machine.is_over else self._site.site_jobs.refusal(machine.job)
         reasons = [refusal] if refusal else [*own_reasons(self._site), part.trouble]
         summaries = reasons if refusal or not part.trouble else [*reasons[:-1], part.trouble_summary]
-        return {
-            "site": me.hex(),
-            "name": name_of(self._site, me),
-            "state": "out" if refusal else part.activity,
-            "reason": "; ".join(filter(None, reasons)),
-            "summary": "; ".join(filter(None, summaries)),
-        }
+        return ParticipantRow(
+            site=me.hex(),
+            name=name_of(self._site, me),
+            state="out" if refusal else part.activity,
+            reason="; ".join(filter(None, reasons)),
+            summary="; ".join(filter(None, summaries)),
+        )
 
 
-def with_former_participants(rows: list[Json], rounds: Iterable[Json], name: Callable[[Json], str]) -> list[Json]:
+def with_former_participants(
+    rows: list[ParticipantRow], rounds: Sequence[RoundRow], name: Callable[[CountedUpdate], str]
+) -> list[ParticipantRow]:
     """Add to the rows of an ended job the sites that its rounds name: it has no aggregator that could list them."""
-    sites = {name(update): update["site"] for round_ in rounds for update in round_["counted"]}
-    sites |= {update["name"]: update["site"] for round_ in rounds for update in round_["left_out"]}
-    former = sorted(sites.keys() - {row["name"] for row in rows})
-    return [*rows, *({"site": sites[party], "state": "over", "reason": "", "name": party} for party in former)]
+    sites = {name(update): update.site for round_ in rounds for update in round_.counted}
+    sites |= {update.name: update.site for round_ in rounds for update in round_.left_out}
+    former = sorted(sites.keys() - {row.name for row in rows})
+    return [*rows, *(ParticipantRow(site=sites[party], state="over", reason="", name=party) for party in former)]
 
 
 def _cannot_be_called(why: str) -> str:

@@ -1,5 +1,7 @@
 """What sites tell each other about their backups."""
 
+from collections.abc import Sequence
+
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
 
@@ -30,4 +32,4 @@ class FleetBackups(JsonObject):
     """``GET /1/backups/fleet``: the last good backup of every site. The retirement of a site reads it too."""
 
     sites: list[SiteBackup]
-    unanswered: list[Unanswered]
+    unanswered: Sequence[Unanswered] = ()

@@ -88,7 +88,7 @@ class PlacementReport(JsonObject):
     """``GET /1/placement``."""
 
     models: list[ModelDemand]
-    unanswered: list[Unanswered]
+    unanswered: Sequence[Unanswered] = ()
     partial: Sequence[str] = ()
     """The sites that have left out requests whose residency excludes the answering one."""
     unknown_places: Mapping[str, list[str]] = MappingProxyType({})

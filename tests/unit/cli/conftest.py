@@ -39,6 +39,7 @@ from agent.logic.identity.certificates import key_id
 from agent.logic.identity.document_signing import check_author, check_document, sign_packed
 from agent.wire.answers.blobs import StoredBlob
 from agent.wire.answers.catalog import DocumentRow, SubmittedDocument
+from agent.wire.answers.jobs import JobRow
 from agent.wire.catalog_documents import Body, Deployment, Document, Job, Key, ModelVersion, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.limits import CHUNK_BYTES
@@ -226,8 +227,8 @@ class CannedSite:
             if isinstance(body, ModelVersion)
         ]
 
-    async def jobs(self) -> list[Json]:
-        return [_row("digits-00000001")]
+    async def jobs(self) -> list[JobRow]:
+        return [JobRow.read(_row("digits-00000001"))]
 
     async def job(self, job: str) -> Json:
         if job != "digits-00000001":

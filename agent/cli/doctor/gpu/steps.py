@@ -14,6 +14,7 @@ from agent.cli.doctor.gpu.trial_site import LOAD_S, TrialSite
 from agent.cli.shared.demo_cluster import until
 from agent.foundation.errors import AtollError
 from agent.foundation.memory_shortage import find_shortage
+from agent.wire.answers.jobs import JobDetails
 from agent.wire.answers.models import LocalModel
 from agent.wire.answers.status import Process
 
@@ -182,22 +183,21 @@ def training(gpu: TrialSite, _: TrialSite) -> Results:
     gpu.atoll("job", "submit", str(gpu.config.with_name("job.toml")))
     (listed,), _s = until("the job begins", LOAD_S, lambda: gpu.status().jobs or None)
 
-    def ended() -> dict[str, Any] | None:
-        job = gpu.admin.get(f"/1/jobs/{listed.id}")
-        if failed := [
-            participant["reason"] for participant in job["participants"] if participant["state"] == "withdrawn"
-        ]:
-            return job | {"reason": failed[0]}
-        return job if job["state"] in ("finished", "failed") else None
+    def ended() -> JobDetails | None:
+        job = JobDetails.read(gpu.admin.get(f"/1/jobs/{listed.id}"))
+        if failed := [participant.reason for participant in job.participants if participant.state == "withdrawn"]:
+            job.reason = failed[0]
+            return job
+        return job if job.state in ("finished", "failed") else None
 
     job, _s = until("the job ends", LOAD_S, ended, every_s=1.0)
-    if job["state"] != "finished":
-        raise AtollError("the job fails", why=job["reason"])
-    causes = [warning["text"] for warning in job["warnings"]]
+    if job.state != "finished":
+        raise AtollError("the job fails", why=job.reason)
+    causes = [warning.text for warning in job.warnings]
     causes += [reason for reason in gpu.status().reasons if reason.startswith("jobs train on the CPU")]
-    is_on_gpu = bool(job["gpu_sites"])
+    is_on_gpu = bool(job.gpu_sites)
     yield "device", fine_if(is_on_gpu, "gpu" if is_on_gpu else f"cpu fallback: {'; '.join(causes)}", SEND)
-    accuracy = job["rounds_done"][-1]["metrics"].get("accuracy", 0.0)
+    accuracy = job.rounds_done[-1].metrics.get("accuracy", 0.0)
     yield "result", fine_if(accuracy >= ACCURACY_MIN, f"accuracy {accuracy:.2f}, evaluated on the CPU", SEND)
 
 

@@ -40,6 +40,7 @@ from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.foundation.state_entries import StateFile, StateFolder
 from agent.logic.audit.sample_access import access_decision
+from agent.wire.answers.blobs import DatabaseCopy
 from agent.wire.answers.holdings import HoldingRow
 
 BACKUP = "the backup"
@@ -233,7 +234,7 @@ def _copy_running_database(client: AdminClient, found: SiteSettings) -> BinaryIO
     with ExitStack() as stack:
         with suppress(OSError):  # no agent makes a copy on a read-only disk
             stack.enter_context(FileLock(found.identity_dir / "root.pem"))
-        copy = Path(client.post("/1/database/copy", timeout_s=UPLOAD_TIMEOUT_S)["file"])
+        copy = Path(DatabaseCopy.read(client.post("/1/database/copy", timeout_s=UPLOAD_TIMEOUT_S)).file)
         stack.callback(copy.unlink)
         _check_database(copy, found.store_path)
         return copy.open("rb")

@@ -49,7 +49,7 @@ def list_backups(args: argparse.Namespace) -> int:
 def _print_fleet(answer: FleetBackups) -> None:
     rows = [[row.name, row.state, row.made_at and utc(row.made_at), row.held_at, row.note] for row in answer.sites]
     print_table(("SITE", "STATE", "LAST GOOD BACKUP", "HELD AT", "NOTE"), rows, nothing="no site has responded")
-    print_unanswered(answer, "no response from")
+    print_unanswered(answer.unanswered, "no response from")
 
 
 def _print_own(answer: BackupList) -> None:
@@ -68,7 +68,7 @@ def _print_own(answer: BackupList) -> None:
     for began_at in sorted({row.began_at for row in answer.backups})[1:]:
         ids = [row.id[:8] for row in answer.backups if row.began_at == began_at]
         print(f"made after the site began with an empty or damaged database: {clean(ids)}")
-    print_unanswered(answer, "no response from")
+    print_unanswered(answer.unanswered, "no response from")
 
 
 def back_up_now(args: argparse.Namespace) -> int:

@@ -34,7 +34,7 @@ class BackupList(JsonObject):
     """This site's backups, the newest first."""
 
     backups: list[HeldBackup]
-    unanswered: list[Unanswered]
+    unanswered: Sequence[Unanswered] = ()
 
 
 class MadeBackup(BackupRow):

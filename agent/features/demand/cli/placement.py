@@ -52,7 +52,7 @@ def _print_placement(report: PlacementReport, *, is_detailed: bool) -> None:
         _print_model(models[0])
     else:
         _print_overview(models, is_complete=not (report.unanswered or report.partial))
-    print_unanswered(report, "no demand is known of")
+    print_unanswered(report.unanswered, "no demand is known of")
     if report.partial:
         names = abridged(report.partial, ROWS_MAX)
         print(f"requests whose residency excludes this site are left out at {names}; run the command there to see all")

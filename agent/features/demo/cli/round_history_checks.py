@@ -1,19 +1,17 @@
 """Checks of what the sites' databases say about a job's rounds."""
 
 from collections.abc import Sequence
-from typing import Any
 
 from agent.cli.shared.demo_cluster import DemoFailed
+from agent.wire.answers.jobs import RoundRow
 
-Json = dict[str, Any]
 
-
-def counted_names(done: Json) -> set[str]:
+def counted_names(done: RoundRow) -> set[str]:
     """Names of the sites whose updates a round counted."""
-    return {str(update["name"]) for update in done["counted"]}
+    return {update.name for update in done.counted}
 
 
-def check_history(rounds: Sequence[Json]) -> None:
+def check_history(rounds: Sequence[RoundRow]) -> None:
     """Rounds follow without gap or repeat, epochs never fall, and no update is counted twice.
 
     Raises:
@@ -22,33 +20,33 @@ def check_history(rounds: Sequence[Json]) -> None:
     seen: dict[str, int] = {}
     epoch = 0
     for number, done in enumerate(rounds, start=1):
-        if done["round"] != number:
-            raise DemoFailed(f"round {number} is missing; the database has {done['round']} instead")
-        if done["epoch"] < epoch:
-            raise DemoFailed(f"round {number} was committed in epoch {done['epoch']} after {epoch}")
-        epoch = done["epoch"]
-        sites = [update["site"] for update in done["counted"]]
+        if done.round != number:
+            raise DemoFailed(f"round {number} is missing; the database has {done.round} instead")
+        if done.epoch < epoch:
+            raise DemoFailed(f"round {number} was committed in epoch {done.epoch} after {epoch}")
+        epoch = done.epoch
+        sites = [update.site for update in done.counted]
         if len(set(sites)) != len(sites):
             raise DemoFailed(f"round {number} counts a site twice")
-        for update in done["counted"]:
-            if (first := seen.setdefault(update["update"], number)) != number:
+        for update in done.counted:
+            if (first := seen.setdefault(update.update_, number)) != number:
                 raise DemoFailed(f"an update of round {first} is counted again in round {number}")
 
 
-def check_masked(rounds: Sequence[Json]) -> None:
+def check_masked(rounds: Sequence[RoundRow]) -> None:
     """Check that the metrics have come out of secure sums.
 
     Raises:
         DemoFailed: naming a round that has those of a site, or none.
     """
     for done in rounds:
-        if any("accuracy" in update for update in done["counted"]):
-            raise DemoFailed(f"round {done['round']} shows the accuracy of a single site")
-    if rounds and "accuracy" not in rounds[0]["metrics"]:
+        if any("accuracy" in update for update in done.counted):
+            raise DemoFailed(f"round {done.round} shows the accuracy of a single site")
+    if rounds and "accuracy" not in rounds[0].metrics:
         raise DemoFailed("round 1 has no accuracy")
 
 
-def compare(one: Sequence[Json], two: Sequence[Json]) -> None:
+def compare(one: Sequence[RoundRow], two: Sequence[RoundRow]) -> None:
     """Two databases hold the same rounds.
 
     Raises:
@@ -56,8 +54,8 @@ def compare(one: Sequence[Json], two: Sequence[Json]) -> None:
     """
     for mine, theirs in zip(one, two, strict=True):
         for key in ("round", "epoch", "parameters", "contributions"):
-            if mine[key] != theirs[key]:
-                raise DemoFailed(f"round {mine['round']}: the databases differ in {key}")
-        updates = [{c["update"] for c in done["counted"]} for done in (mine, theirs)]
+            if getattr(mine, key) != getattr(theirs, key):
+                raise DemoFailed(f"round {mine.round}: the databases differ in {key}")
+        updates = [{c.update_ for c in done.counted} for done in (mine, theirs)]
         if updates[0] != updates[1]:
-            raise DemoFailed(f"round {mine['round']}: the databases differ in the updates counted")
+            raise DemoFailed(f"round {mine.round}: the databases differ in the updates counted")

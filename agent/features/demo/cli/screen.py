@@ -10,9 +10,9 @@ from rich.live import Live
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
+from agent.wire.answers.jobs import JobDetails
 from agent.wire.answers.members import MemberRow
 
-Json = dict[str, Any]
 STATUS_COLOUR = {"alive": "green", "suspect": "yellow", "dead": "red"}
 
 
@@ -121,17 +121,17 @@ class RoundsView:
         self._screen, self._bar, self._task = screen, bar, task
         self._last = -1
 
-    def show(self, job: Json) -> None:
+    def show(self, job: JobDetails) -> None:
         """The newest state of the job."""
-        detail = f"aggregator {job['aggregator'] or '-'}, election {job['epoch']}"
-        done = job["rounds_done"]
-        accuracy = next((r["accuracy"] for r in reversed(done) if r["accuracy"] is not None), None)
+        detail = f"aggregator {job.aggregator or '-'}, election {job.epoch}"
+        done = job.rounds_done
+        accuracy = next((r.accuracy for r in reversed(done) if r.accuracy is not None), None)
         if accuracy is not None:
             detail += f", accuracy {accuracy:.3f}"
-        self._bar.update(self._task, completed=job["round"], detail=detail)
-        if self._bar.disable and job["round"] != self._last:
-            self._screen.say(f"round {job['round']}/{job['rounds']}  {detail}")
-        self._last = job["round"]
+        self._bar.update(self._task, completed=job.round, detail=detail)
+        if self._bar.disable and job.round != self._last:
+            self._screen.say(f"round {job.round}/{job.rounds}  {detail}")
+        self._last = job.round
 
 
 def _table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: str) -> Table:

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from agent.cli.jobs.status import read_job
 from agent.cli.shared.demo_cluster import Cluster, DemoFailed, DemoSite, memory_bytes, until
 from agent.drivers.processes.file_confinement import can_confine_files
 from agent.features.demo.cli import mnist_partitioning
@@ -15,6 +16,7 @@ from agent.features.demo.cli.round_history_checks import check_history, check_ma
 from agent.features.demo.cli.screen import Screen
 from agent.foundation.package_folder import PACKAGE_FOLDER
 from agent.logic.bundles.answer_checks import HELD_OUT
+from agent.wire.answers.jobs import JobDetails, JobList, JobRow, RoundRow
 from agent.wire.answers.members import MemberRow, Members, Peers
 from agent.wire.answers.models import ModelList
 from agent.wire.answers.routing import RouteExplanation
@@ -248,18 +250,18 @@ class Story:
         screen.command(f"atoll job submit digits.toml       (at {at.name})")
         self._submitted = time.monotonic()
         at.atoll("job", "submit", str(specification), "--admin-key", str(cluster.founder.admin_key))
-        jobs, _ = until("the job is in the catalog", PATIENCE_S, lambda: at.admin.get("/1/jobs")["jobs"] or None)
-        self._job = jobs[-1]["id"]
+        jobs, _ = until("the job is in the catalog", PATIENCE_S, lambda: _list_jobs(at) or None)
+        self._job = jobs[-1].id
 
-        def elected() -> Json | None:
-            found = at.admin.get(f"/1/jobs/{self._job}")
-            return found if found["aggregator"] else None
+        def elected() -> JobDetails | None:
+            found = read_job(at.admin, self._job)
+            return found if found.aggregator else None
 
         job, _ = until("an aggregator is elected", PATIENCE_S, elected)
         took_s = time.monotonic() - self._submitted
         self.figures["election_s"] = took_s
         self._prove(
-            f"job {self._job}: committee {', '.join(job['committee'])}; elected {job['aggregator']} "
+            f"job {self._job}: committee {', '.join(job.committee)}; elected {job.aggregator} "
             f"{took_s:.1f} s after the submission"
         )
 
@@ -270,7 +272,7 @@ class Story:
         of_five: list[float] = []
         of_four: list[float] = []
         with screen.progress(self._rounds) as view:
-            self._follow(view.show, lambda job: job["round"] >= begun, of_five)
+            self._follow(view.show, lambda job: job.round >= begun, of_five)
             self._measure("memory_training_mib")
             victim, delivered, target = self._catch_in_the_middle()
             victim.kill()
@@ -282,20 +284,20 @@ class Story:
             )
             witness = next(s for s in self._cluster.running if s is not victim)
 
-            def next_commit() -> Json | None:
-                job = witness.admin.get(f"/1/jobs/{self._job}")
+            def next_commit() -> JobDetails | None:
+                job = read_job(witness.admin, self._job)
                 view.show(job)
-                return job if len(job["rounds_done"]) >= target else None
+                return job if len(job.rounds_done) >= target else None
 
             job, _ = until(f"round {target} is committed by a successor", TRAINING_S_MAX, next_commit)
             self.figures["kill_to_commit_s"] = time.monotonic() - killed_at
-            self._follow(view.show, lambda job: job["round"] >= self._rounds, of_four)
-        committed = job["rounds_done"][target - 1]
+            self._follow(view.show, lambda job: job.round >= self._rounds, of_four)
+        committed = job.rounds_done[target - 1]
         lost = delivered - {victim.name} - counted_names(committed)
         if lost:
             raise DemoFailed(f"round {target} was committed without the updates of {', '.join(lost)}")
         self._prove(
-            f"{committed['aggregator']} took over in election {committed['epoch']} and committed round "
+            f"{committed.aggregator} took over in election {committed.epoch} and committed round "
             f"{target}, {self.figures['kill_to_commit_s']:.1f} s after the kill"
         )
         self._prove(
@@ -304,22 +306,24 @@ class Story:
         )
         self.figures["round_s"] = statistics.median(of_five or of_four or [0.0])
 
-    def _follow(self, show: Callable[[Json], None], is_done: Callable[[Json], bool], times: list[float]) -> None:
+    def _follow(
+        self, show: Callable[[JobDetails], None], is_done: Callable[[JobDetails], bool], times: list[float]
+    ) -> None:
         """Show the job until ``is_done``; the durations of whole rounds go to ``times``."""
         last, since = -1, time.monotonic()
 
         def look() -> bool | None:
             nonlocal last, since
             site = next(s for s in self._cluster.running if s is not self._killed)
-            job = site.admin.get(f"/1/jobs/{self._job}")
+            job = read_job(site.admin, self._job)
             show(job)
-            if job["state"] == "failed":
-                raise DemoFailed(f"the job failed: {job['reason']}")
-            if is_next := job["round"] != last:
+            if job.state == "failed":
+                raise DemoFailed(f"the job failed: {job.reason}")
+            if is_next := job.round != last:
                 now = time.monotonic()
                 if last >= 1:
-                    times.append((now - since) / (job["round"] - last))
-                last, since = job["round"], now
+                    times.append((now - since) / (job.round - last))
+                last, since = job.round, now
             return is_done(job) or (False if is_next else None)
 
         while not until("the job moves on", TRAINING_S_MAX, look)[0]:
@@ -333,18 +337,18 @@ class Story:
 
         def look() -> tuple[DemoSite, set[str], int] | None:
             site = self._cluster.running[0]
-            listed = site.admin.get("/1/jobs")["jobs"]  # for a whole job, the site would ask the others
-            name = next((row["aggregator"] for row in listed if row["id"] == self._job), None)
+            listed = _list_jobs(site)  # for a whole job, the site would ask the others
+            name = next((row.aggregator for row in listed if row.id == self._job), None)
             if name is None:
                 return None
             aggregator = self._cluster.named(name)
-            job = aggregator.admin.get(f"/1/jobs/{self._job}")
-            if job["round"] >= self._rounds:
+            job = read_job(aggregator.admin, self._job)
+            if job.round >= self._rounds:
                 raise DemoFailed("all rounds were over before one could be disturbed; try --rounds 20")
-            states = {p["name"]: p["state"] for p in job["participants"]}
+            states = {p.name: p.state for p in job.participants}
             has = {n for n, state in states.items() if state == "fetched"}
             is_waiting = any(state in ("training", "offered", "invited") for state in states.values())
-            return (aggregator, has, job["round"] + 1) if has - {name} and is_waiting else None
+            return (aggregator, has, job.round + 1) if has - {name} and is_waiting else None
 
         found, _ = until("a round is half collected", TRAINING_S_MAX, look, every_s=0.05)
         return found
@@ -366,8 +370,8 @@ class Story:
         if len(set(digests.values())) != 1:
             raise DemoFailed(f"the sites serve different bytes: {digests}")
         self._digest = next(iter(digests.values()))
-        job = survivors[0].admin.get(f"/1/jobs/{self._job}")
-        screen.say(f"exported to ONNX by {job['aggregator']} and compared with PyTorch before the commit")
+        job = read_job(survivors[0].admin, self._job)
+        screen.say(f"exported to ONNX by {job.aggregator} and compared with PyTorch before the commit")
         self._compare_databases(survivors)
         self._images = mnist_partitioning.Images(
             self._test.side, self._test.pixels[: TEST_IMAGES * self._test.side**2], self._test.labels[:TEST_IMAGES]
@@ -375,18 +379,18 @@ class Story:
         rows = [self._score(triton_client, site) for site in survivors]
         screen.table(("asked", "served by", "held-out images", "accuracy", "ms an image"), rows)
         self._prove(f"{len(survivors)} sites serve digits {self._digest[:12]} from their own worker")
-        if job["code"]:
+        if job.code:
             self._ask_with_pictures(job, survivors[0], survivors[-1])
             self._stream(survivors[0])
 
-    def _ask_with_pictures(self, job: Json, runner: DemoSite, asker: DemoSite) -> None:
+    def _ask_with_pictures(self, job: JobDetails, runner: DemoSite, asker: DemoSite) -> None:
         """Let one site run the job's ``predict``, and send files to another."""
         from agent.features.demo.cli.picture_client import ask  # noqa: PLC0415 - Pillow
 
-        if job["final"]["answers_checked_on"] != HELD_OUT:
+        if job.final is None or job.final.answers_checked_on != HELD_OUT:
             raise DemoFailed("no site has checked the model's predictions before it was published")
-        self.screen.command(f"atoll code approve {job['code'][:12]}       (at {runner.name})")
-        runner.atoll("code", "approve", job["code"])
+        self.screen.command(f"atoll code approve {job.code[:12]}       (at {runner.name})")
+        runner.atoll("code", "approve", job.code)
         self.screen.command(f"curl http://{asker.http}/v2/models/digits/ask --data-binary @digit.png")
         asking = partial(ask, asker.http, "digits", self._images)
         until(f"{runner.name} runs the job's predict", TRAINING_S_MAX, lambda: asking(0))
@@ -396,7 +400,7 @@ class Story:
             raise DemoFailed(f"predict names only {right} of {PICTURES} images correctly")
         self._prove(
             f"predict names {right} of {PICTURES} PNG files correctly; before it was published,"
-            f" {job['final']['answers_checked_by']} sites compared its predictions with the evaluation, "
+            f" {job.final.answers_checked_by} sites compared its predictions with the evaluation, "
             "for all their held-out images"
         )
 
@@ -463,9 +467,9 @@ class Story:
         """Rounds as two sites' own databases have them."""
         first, second = survivors[0], survivors[-1]
 
-        def complete() -> tuple[list[Json], list[Json]] | None:
-            one = first.admin.get(f"/1/jobs/{self._job}")["rounds_done"]
-            two = second.admin.get(f"/1/jobs/{self._job}")["rounds_done"]
+        def complete() -> tuple[list[RoundRow], list[RoundRow]] | None:
+            one = read_job(first.admin, self._job).rounds_done
+            two = read_job(second.admin, self._job).rounds_done
             return (one, two) if len(one) == len(two) == self._rounds else None
 
         (one, two), _ = until("both databases hold every round", PATIENCE_S, complete)
@@ -473,12 +477,12 @@ class Story:
         compare(one, two)
         rows = [
             (
-                r["round"],
-                r["epoch"],
-                r["aggregator"],
+                r.round,
+                r.epoch,
+                r.aggregator,
                 ", ".join(sorted(counted_names(r))),
-                sum(c["samples"] for c in r["counted"]),
-                r["contributions"][:12],
+                sum(c.samples for c in r.counted),
+                r.contributions[:12],
             )
             for r in one
         ]
@@ -508,7 +512,7 @@ class Story:
         row = self._score(triton_client, victim)
 
         def caught_up() -> bool | None:
-            done = victim.admin.get(f"/1/jobs/{self._job}")["rounds_done"]
+            done = read_job(victim.admin, self._job).rounds_done
             return True if len(done) == self._rounds else None
 
         until(f"{victim.name} knows every round", PATIENCE_S, caught_up)
@@ -603,6 +607,10 @@ def _digest(site: DemoSite) -> str:
 
 def _list_members(site: DemoSite) -> list[MemberRow]:
     return list(Members.read(site.admin.get("/1/members")).members)
+
+
+def _list_jobs(site: DemoSite) -> list[JobRow]:
+    return JobList.read(site.admin.get("/1/jobs")).jobs
 
 
 def _read_status(site: DemoSite) -> Status:

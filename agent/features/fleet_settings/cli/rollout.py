@@ -27,7 +27,7 @@ def status(args: argparse.Namespace) -> int:
     if args.name and not rows:
         raise _unknown(args.name)
     if args.json:
-        print_json({"documents": rows, "unanswered": merge_unanswered(rows)})
+        print_json({"documents": rows, "unanswered": merge_unanswered(row.unanswered for row in rows)})
         return 0
     if not rows:
         print("The catalog has no settings; see docs/operate/fleet-settings.md.")

@@ -15,6 +15,7 @@ from agent.drivers.system.feature_registry import load_part
 from agent.features.learning.logic.answers import DatasetSites, Forgotten, OwnData
 from agent.foundation.errors import AtollError, NotFound
 from agent.wire.answers.page_links import PageLink
+from agent.wire.answers.privacy import LedgerList, LedgerReport
 from agent.wire.answers.status import Status
 
 CONDITIONS = (
@@ -75,10 +76,10 @@ def forget(args: argparse.Namespace) -> int:
     has_matched = done.forgotten != 0 or any((done.waiting, done.in_memory, done.forgotten_elsewhere, done.events))
     if done.published is not None:  # a person is named, and the agent is not of an older release
         try:
-            ledgers = admin_client(args).get("/1/privacy")["datasets"]
+            ledgers = LedgerList.read(admin_client(args).get("/1/privacy")).datasets
         except NotFound:  # its program keeps no ledgers
             ledgers = []
-        done.ledger = next((ledger for ledger in ledgers if ledger["dataset"] == args.dataset), None)
+        done.ledger = next((ledger for ledger in ledgers if ledger.dataset == args.dataset), None)
         # The erasure is done, so it is reported even if the agent is too old for this question, or has stopped.
         with suppress(AtollError):
             done.other_sites = DatasetSites.read(admin_client(args).get("/1/dataset-sites", dataset=args.dataset))
@@ -143,7 +144,7 @@ def _print_other_sites(dataset: str, found: DatasetSites) -> None:
         print(f"ONLY THIS SITE: {dataset} is also at {names}. Run the command there too, or add --fleet.")
     if others := found.with_other_datasets:
         print(f"ONLY THIS SITE: other datasets may have the person at {abridged(others, ROWS_MAX)}. Add --fleet.")
-    print_unanswered(found, f"UNKNOWN whether {dataset} is also at")
+    print_unanswered(found.unanswered, f"UNKNOWN whether {dataset} is also at")
 
 
 def _print_own_data(own: OwnData) -> None:
@@ -162,12 +163,12 @@ def _print_own_data(own: OwnData) -> None:
         print(f"NOT COMPLETE: no row of {table} has this key, but some lines have no key or are damaged.")
 
 
-def _print_earlier_uses(ledger: Json, published: Mapping[str, str]) -> None:
+def _print_earlier_uses(ledger: LedgerReport, published: Mapping[str, str]) -> None:
     print("These may have used the person's rows, and their results stay:")
-    for account in ledger["accounts"]:
-        model = published.get(account["name"].split()[0])  # the account of a cycle has more words than the job's id
-        bound = "no noise" if account["epsilon"] is None else f"epsilon {account['epsilon']} for a {account['unit']}"
-        print(f"  - {clean(account['name'])}{f', for model {model}' if model else ''}: {bound}")
+    for account in ledger.accounts:
+        model = published.get(account.name.split()[0])  # the account of a cycle has more words than the job's id
+        bound = "no noise" if account.epsilon is None else f"epsilon {account.epsilon} for a {account.unit}"
+        print(f"  - {clean(account.name)}{f', for model {model}' if model else ''}: {bound}")
     load_part(LedgerOutput)().print_budget(ledger)
 
 
@@ -187,7 +188,7 @@ def _print_left(args: argparse.Namespace, done: Forgotten) -> None:
     if done.own_data:
         _print_own_data(done.own_data)
     ledger = done.ledger
-    if ledger and (ledger["accounts"] or ledger["is_in_doubt"]):
+    if ledger and (ledger.accounts or ledger.is_in_doubt):
         _print_earlier_uses(ledger, done.published or {})
 
     print("This does not reach:")

@@ -6,6 +6,7 @@ from typing import Any, Literal
 from agent.foundation.fleet_answers import Unanswered
 from agent.foundation.json_object import JsonObject
 from agent.wire.answers.learning import ComparisonFigures, DatasetLearning, LearningReport, Quality, QualityFigures
+from agent.wire.answers.privacy import LedgerReport
 
 
 class OfSite(JsonObject):
@@ -229,7 +230,7 @@ class Forgotten(Remains):
     """Now, or by the command that began the erasure."""
     erasure: str | None = None
     """Its id in the audit log."""
-    ledger: dict[str, Any] | None = None
+    ledger: LedgerReport | None = None
     other_sites: DatasetSites | None = None
     """The command adds these two."""
 

@@ -10,15 +10,16 @@ from datetime import date, timedelta
 from typing import Any
 
 from agent.cli.shared.caller import Caller, command_caller
-from agent.cli.shared.client import Json
 from agent.cli.shared.output import abridged, clean, print_json, print_table
 from agent.drivers.system.clock import wall_s
+from agent.features.privacy.logic.answers import ColumnStatistics, HistogramBar, Statistics, TableStatistics
 from agent.features.privacy.logic.data_statistics.request import parse_request
 from agent.features.privacy.logic.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import CLASSES, DATES, TEXT, column_name
 from agent.logic.identity.certificates import key_id
 from agent.logic.training.column_lists import ALL
+from agent.wire.question_types import Challenge
 from agent.wire.statistics_messages import signed_text
 
 NAMES_SHOWN = 8
@@ -49,11 +50,11 @@ def describe(args: argparse.Namespace) -> int:
     found = ask_statistics(command_caller(args), asked)
     if args.json:
         print_json(found)
-    elif found["sites"]:
+    elif found.sites:
         _print(found, is_detailed=bool(args.columns))
     for note in notes(found, named):
         print(f"atoll: {note}", file=sys.stderr)
-    return 0 if found["sites"] else 1
+    return 0 if found.sites else 1
 
 
 def _end_of_range(text: str) -> float | str:
@@ -65,42 +66,42 @@ def _end_of_range(text: str) -> float | str:
     return text
 
 
-def ask_statistics(caller: Caller, asked: Mapping[str, Any]) -> Json:
+def ask_statistics(caller: Caller, asked: Mapping[str, Any]) -> Statistics:
     """Sign the keys of a ``StatisticsRequest``, and have this site collect the sums of all."""
     parse_request(json.dumps(asked))  # reports a mistake before the agent is asked
     signer, client = caller.signer, caller.client
-    site = client.post("/1/sites/-/challenge")["site"]
+    site = Challenge.read(client.post("/1/sites/-/challenge")).site
     text = json.dumps({**asked, "site": site, "at": wall_s()})
     author, signature = key_id(signer.public_key()), signer.sign(signed_text(text))
     body = {"request": text, "author": author.hex(), "signature": signature.hex()}
-    return client.post("/1/statistics", body)
+    return Statistics.read(client.post("/1/statistics", body))
 
 
-def notes(found: Json, named: Sequence[str] = ()) -> Iterator[str]:
+def notes(found: Statistics, named: Sequence[str] = ()) -> Iterator[str]:
     """Name the sites that are left out, by reason, and the ``named`` columns that no site has described."""
     reasons: dict[str, list[str]] = {}
-    for omission in found["left_out"]:
-        reasons.setdefault(omission["why"], []).append(omission["site"])
+    for omission in found.left_out:
+        reasons.setdefault(omission.why, []).append(omission.site)
     for why, sites in reasons.items():
         yield f"left out: {abridged(sites, NAMES_SHOWN)}: {clean(why)}"
-    if found.get("by_person") and not found.get("group_column"):
-        yield f"only one row of each person is counted at {abridged(found['by_person'], NAMES_SHOWN)}"
-    if not found["sites"]:
-        yield f"no site {'gives statistics of' if reasons else 'has'} the data set {found['dataset']!r}"
+    if found.by_person and not found.group_column:
+        yield f"only one row of each person is counted at {abridged(found.by_person, NAMES_SHOWN)}"
+    if not found.sites:
+        yield f"no site {'gives statistics of' if reasons else 'has'} the data set {found.dataset!r}"
     elif absent := absent_columns(found, named):
         yield f"no site has or allows the columns {abridged(absent, NAMES_SHOWN)}"
 
 
-def absent_columns(found: Json, named: Sequence[str]) -> list[str]:
+def absent_columns(found: TableStatistics, named: Sequence[str]) -> list[str]:
     """Return the ``named`` columns that are not described."""
-    return [name for name in dict.fromkeys(named) if name != ALL and column_name(name) not in found["columns"]]
+    return [name for name in dict.fromkeys(named) if name != ALL and column_name(name) not in found.columns]
 
 
-def _print(found: Json, *, is_detailed: bool) -> None:
-    sites, columns = found["sites"], found["columns"]
+def _print(found: Statistics, *, is_detailed: bool) -> None:
+    sites, columns = found.sites, found.columns
     where = f"{len(sites)} site{'s' * (len(sites) > 1)}"
-    unit = "persons" if found.get("group_column") or found.get("by_person") == sites else "rows"
-    print(f"{found['dataset']}: {found['rows']:,} {unit} at {where} ({abridged(sites, NAMES_SHOWN)})\n")
+    unit = "persons" if found.group_column or found.by_person == sites else "rows"
+    print(f"{found.dataset}: {found.rows:,} {unit} at {where} ({abridged(sites, NAMES_SHOWN)})\n")
     print_table(
         ("column", "type", "missing", "mean", "deviation", "25 %", "median", "75 %", "histogram"),
         (_row(name, summary) for name, summary in columns.items()),
@@ -111,53 +112,51 @@ def _print(found: Json, *, is_detailed: bool) -> None:
         if lines := [*_remarks(summary, len(sites)), *_cells(summary, is_detailed=is_detailed)]:
             print(f"\n{clean(name)}", *lines, sep="\n  ")
     print(f"\nValues based on fewer than {CELL_ROWS_MIN} {unit} are hidden (? in a histogram).")
-    if epsilon := found.get("epsilon"):
+    if epsilon := found.epsilon:
         print(f"All but the {unit} have noise; each site has charged its ledger epsilon {epsilon:g}.")
-        if column := found.get("group_column"):
+        if column := found.group_column:
             print(f"It protects all rows of one {clean(column)}: only a random one of them is counted.")
         else:
             print("It protects single rows; --group-column protects all rows of a person.")
-        if any(summary["kind"] == TEXT for summary in columns.values()):
+        if any(summary.kind == TEXT for summary in columns.values()):
             print("With noise, a column counts as text unless it has --range COLUMN=LOW,HIGH.")
     if not is_detailed:
         print("--columns A,B shows the histograms and quantiles of these columns in full.")
-    if any(summary["kind"] in (TEXT, CLASSES) and not summary.get("classes") for summary in columns.values()):
+    if any(summary.kind in (TEXT, CLASSES) and not summary.classes for summary in columns.values()):
         print("Sites tell no texts; --classes COLUMN=A,B counts those that you list.")
-    for label in found["labels"]:
+    for label in found.labels:
         print(f"Keep these numbers within {clean(label)}: that is the label of a site's dataset.")
 
 
-def _row(name: str, column: Json) -> list[str]:
-    kind = column["kind"]
-    row = [name, kind, "" if kind == UNCLEAR else _count(column["missing"])]
+def _row(name: str, column: ColumnStatistics) -> list[str]:
+    kind = column.kind
+    row = [name, kind, "" if kind == UNCLEAR else _count(column.missing)]
     if "mean" not in column:
         return [*row, *[""] * 6]
-    deviation = _value(column["deviation"])
-    if kind == DATES and column["deviation"] is not None:
+    deviation = _value(column.deviation)
+    if kind == DATES and column.deviation is not None:
         deviation += " days"
-    quartiles = (_value(column["quantiles"][quartile], kind) for quartile in QUARTILES)
-    return [*row, _value(column["mean"], kind), deviation, *quartiles, _outline(column["histogram"])]
+    quartiles = (_value(column.quantiles[quartile], kind) for quartile in QUARTILES)
+    return [*row, _value(column.mean, kind), deviation, *quartiles, _outline(column.histogram)]
 
 
-def _remarks(column: Json, sites: int) -> Iterator[str]:
-    if column["kind"] == UNCLEAR:
+def _remarks(column: ColumnStatistics, sites: int) -> Iterator[str]:
+    if column.kind == UNCLEAR:
         yield "jobs cannot read its cells; atoll doctor at the sites says why"
-    if column["sites"] < sites:
-        others = "".join(f"; {clean(kind)} at {n}" for kind, n in column["other_kinds"].items())
-        yield (
-            f"{clean(column['kind'])} at only {column['sites']} of {sites} sites, with {column['rows']:,} rows{others}"
-        )
+    if column.sites < sites:
+        others = "".join(f"; {clean(kind)} at {n}" for kind, n in column.other_kinds.items())
+        yield (f"{clean(column.kind)} at only {column.sites} of {sites} sites, with {column.rows:,} rows{others}")
 
 
-def _cells(column: Json, *, is_detailed: bool) -> Iterator[str]:
+def _cells(column: ColumnStatistics, *, is_detailed: bool) -> Iterator[str]:
     """The lines of a column's classes, or else of its quantiles and histogram."""
-    kind, cells = column["kind"], []
-    if column.get("classes"):
-        cells = [*column["classes"].items(), ("(others)", column["others"])]
+    kind, cells = column.kind, []
+    if column.classes:
+        cells = [*column.classes.items(), ("(others)", column.others)]
     elif is_detailed and "mean" in column:
-        quantiles = column["quantiles"].items()
+        quantiles = column.quantiles.items()
         yield ", ".join(f"{100 * float(at):.0f} %: {_value(quantile, kind)}" for at, quantile in quantiles)
-        cells = [(_range(bucket, kind), bucket["rows"]) for bucket in column["histogram"]]
+        cells = [(_range(bucket, kind), bucket.rows) for bucket in column.histogram]
     width = max((len(clean(name)) for name, _ in cells), default=0)
     most = max((rows or 0 for _, rows in cells), default=0) or 1
     for name, rows in cells:
@@ -165,20 +164,20 @@ def _cells(column: Json, *, is_detailed: bool) -> Iterator[str]:
         yield f"{clean(name):<{width}}  {_count(rows):>9}  {bar}".rstrip()
 
 
-def _outline(bars: Sequence[Json]) -> str:
-    levels, most = _levels(), max((bar["rows"] or 0 for bar in bars), default=0) or 1
-    return "".join("?" if bar["rows"] is None else levels[-(-bar["rows"] * (len(levels) - 1) // most)] for bar in bars)
+def _outline(bars: Sequence[HistogramBar]) -> str:
+    levels, most = _levels(), max((bar.rows or 0 for bar in bars), default=0) or 1
+    return "".join("?" if bar.rows is None else levels[-(-bar.rows * (len(levels) - 1) // most)] for bar in bars)
 
 
 def _levels() -> str:
     return LEVELS if (sys.stdout.encoding or "").lower().startswith("utf") else ASCII_LEVELS
 
 
-def _range(bar: Json, kind: str) -> str:
-    if bar["from"] is None:
-        return f"below {_value(bar['to'], kind)}"
-    start = _value(bar["from"], kind)
-    return f"{start} or more" if bar["to"] is None else f"{start} to below {_value(bar['to'], kind)}"
+def _range(bar: HistogramBar, kind: str) -> str:
+    if bar.from_ is None:
+        return f"below {_value(bar.to, kind)}"
+    start = _value(bar.from_, kind)
+    return f"{start} or more" if bar.to is None else f"{start} to below {_value(bar.to, kind)}"
 
 
 def _count(rows: int | None) -> str:

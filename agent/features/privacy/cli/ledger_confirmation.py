@@ -6,6 +6,7 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 from agent.features.privacy.cli.privacy_tables import budget_lines
 from agent.foundation.errors import UsageError
+from agent.wire.answers.privacy import LedgerReport
 
 
 def confirm(args: argparse.Namespace) -> int:
@@ -17,7 +18,7 @@ def confirm(args: argparse.Namespace) -> int:
             mend="atoll audit report says what the budget waits for",
         )
     body = {"dataset": args.dataset, **given} | ({"unit": "person"} if args.for_person else {})
-    ledger = admin_client(args).post("/1/privacy/confirm", body)
+    ledger = LedgerReport.read(admin_client(args).post("/1/privacy/confirm", body))
     if args.json:
         print_json(ledger)
     else:

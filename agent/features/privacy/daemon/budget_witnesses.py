@@ -238,7 +238,9 @@ class BudgetWitnesses:
             message = {"spent": own, "settled": dict.fromkeys(found, SPENT_MAX), **self._own_times(own)}
             await self._hear(self._site.me, self._site.identity.claims.names, message)
         await self._tell()
-        return {"spent": {key.partition("/")[2]: round(epsilon, 2) for key, (_name, epsilon) in found.items()}}
+        return SettledSpending(
+            spent={key.partition("/")[2]: round(epsilon, 2) for key, (_name, epsilon) in found.items()}
+        )
 
     def check(self) -> list[Finding]:
         """Name the sites that are gone and whose spending nobody has accounted for."""

@@ -1,7 +1,7 @@
 """Tells what has left each data set, under which protection, and how much of its budget remains.
 
 ======  ====================  ==========================================================================
-GET     /1/privacy            ``{"datasets": [...]}``: this site's ledgers, as ``ledgers`` describes them
+GET     /1/privacy            this site's ledgers
 POST    /1/privacy/confirm    ``{"dataset", "spent", "unit", "continues", "is_other_data"}`` -> the ledger
 ======  ====================  ==========================================================================
 
@@ -10,14 +10,13 @@ of rows.
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import asdict
 from math import ceil
 from typing import Any, cast
 
 from aiohttp import web
 
 from agent.daemon.api.derived import open_to_members
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.findings import Finding, Reader
@@ -38,6 +37,15 @@ from agent.foundation.ids import SiteId
 from agent.foundation.ids import short as short_id
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.logic.site.site import Site
+from agent.wire.answers.privacy import (
+    AccountRow,
+    Budget,
+    JobProtection,
+    LedgerList,
+    LedgerReport,
+    SiteAccount,
+    UnknownJob,
+)
 from agent.wire.catalog_documents import Job
 from agent.wire.question_types import JobAccount
 from agent.wire.questions import PRIVACY_ACCOUNT
@@ -54,8 +62,6 @@ SELECT DISTINCT json_extract(entry.value, '$.site') AS site
 FROM rounds, json_each(replace(replace(counted, 'NaN', '0'), 'Infinity', '0')) AS entry WHERE job = ?
 """
 """SQLite would refuse the whole round for a metric that is not finite."""
-_NUMBERS = ("updates", "evaluations", "epsilon", "epsilon_total", "spent", "room")
-_UNITS = ("unit", "spent_unit")
 
 
 class AdminPrivacy(JobPrivacy):
@@ -68,22 +74,11 @@ class AdminPrivacy(JobPrivacy):
         self._site, self._ledgers, self._questions, self._witnesses = site, ledgers, questions, witnesses
         self._last: tuple[object, float, FleetAnswers[JobAccount]] = (None, 0.0, FleetAnswers())
 
-    def ledgers(self) -> list[Json]:
-        """Each data set's ledger.
-
-        Keys: dataset, epsilon_total (None: no budget), delta, spent (epsilon of all that has left with noise),
-        with_reserved (the same once the open jobs are done), room (about the largest epsilon of one more job; None: no
-        budget), has_exact (something has left without noise), is_in_doubt, unknown_jobs [{job, protection, epsilon}]
-        (while in doubt: jobs that may have had more than their accounts say, with the most that each costs), spent_max
-        (``spent`` and all of these), accounts [{name, protection, updates, evaluations, answers, epsilon (None: no
-        noise), unit, first_at, last_at}], person (the data set's column; None: it names none), budget_unit (what the
-        floor demands), spent_unit (what ``spent`` holds for), predecessor (while in doubt: who may have spent of the
-        same data, in words; ``spent_max`` includes it), waits_for_witness, and former_epsilon_total if restored
-        settings allow more than the site last did. A unit is ``record`` or ``person``.
-        """
+    def ledgers(self) -> list[LedgerReport]:
+        """Each data set's ledger."""
         return [self._describe_ledger(self._ledgers.ledger(name)) for name in self._ledgers.names()]
 
-    def _describe_ledger(self, ledger: Ledger) -> Json:
+    def _describe_ledger(self, ledger: Ledger) -> LedgerReport:
         accounts = sorted(ledger.accounts.values(), key=lambda account: account.first_s)
         jobs = self._ledgers.cycles_with_epsilon(ledger.dataset) if ledger.is_in_doubt else []
         delta = ledger.floor.delta
@@ -96,17 +91,17 @@ class AdminPrivacy(JobPrivacy):
         with_unknown = epsilon_of(self._ledgers.before_merge.get(ledger.dataset, ledger.spent()), delta) + sum(
             cost for _, cost in unknown
         )
-        return {
-            **_budget(ledger),
-            **({"former_epsilon_total": total} if (total := self._ledgers.former_budget(ledger.dataset)) else {}),
-            "predecessor": ", ".join(f"{who} has spent epsilon {epsilon:.2f}" for who, epsilon in former) or None,
-            "waits_for_witness": ledger.is_in_doubt and self._ledgers.waits_for_witness(ledger.dataset),
-            "unknown_jobs": [
-                {"job": job.id, "protection": protection_of(job.privacy), "epsilon": _up(cost)} for job, cost in unknown
-            ],
-            "spent_max": _up(max(epsilon_of(ledger.spent(), delta), with_unknown) + inherited),
-            "accounts": [_account(account, ledger) for account in accounts],
-        }
+        report = LedgerReport.merge(_budget(ledger))
+        if total := self._ledgers.former_budget(ledger.dataset):
+            report.former_epsilon_total = total
+        report.predecessor = ", ".join(f"{who} has spent epsilon {epsilon:.2f}" for who, epsilon in former) or None
+        report.waits_for_witness = ledger.is_in_doubt and self._ledgers.waits_for_witness(ledger.dataset)
+        report.unknown_jobs = [
+            UnknownJob(job=job.id, protection=protection_of(job.privacy), epsilon=_up(cost)) for job, cost in unknown
+        ]
+        report.spent_max = _up(max(epsilon_of(ledger.spent(), delta), with_unknown) + inherited)
+        report.accounts = [_account(account, ledger) for account in accounts]
+        return report
 
     def check(self) -> Finding:
         """Whether a budget waits for a confirmation."""
@@ -137,17 +132,21 @@ class AdminPrivacy(JobPrivacy):
         updates, evaluations = sum(cycle.updates for cycle in cycles), sum(cycle.evaluations for cycle in cycles)
         spent, is_exact = add(*(cycle.spent for cycle in cycles)), any(cycle.is_exact for cycle in cycles)
         account = Account("", "", 0.0, 0.0, updates, evaluations, spent=spent, is_exact=is_exact)
-        known = _budget(ledger) | _account(account, ledger)
-        known["unit"] = ledger.unit_of(cycles) if any(spent) else None
-        return cast("JobAccount", {key: known[key] for key in JobAccount.__annotations__})
+        budget = _budget(ledger)
+        return JobAccount(
+            updates=updates,
+            evaluations=evaluations,
+            epsilon=_account(account, ledger).epsilon,
+            unit=ledger.unit_of(cycles) if any(spent) else None,
+            epsilon_total=budget.epsilon_total,
+            spent=budget.spent,
+            spent_unit=budget.spent_unit,
+            room=budget.room,
+            is_in_doubt=budget.is_in_doubt,
+        )
 
-    async def of_job(self, machine: JobMachine, store: Store) -> Json:
-        """What ``atoll job show`` says.
-
-        Keys: those of ``[privacy]``, protection, sites [{name, updates, evaluations, epsilon, unit, and of the data
-        set epsilon_total, spent, spent_unit, room, is_in_doubt}], and unanswered (see ``FleetAnswers``).
-        Only for a protected job are other sites asked.
-        """
+    async def of_job(self, machine: JobMachine, store: Store) -> JobProtection:
+        """What ``atoll job show`` says. Only for a protected job are other sites asked."""
         job, value = machine.job, machine.value
         progress = job.id, value and (value.round, value.state)
         about, asked_at, accounts = self._last
@@ -155,14 +154,22 @@ class AdminPrivacy(JobPrivacy):
             accounts = await self._ask_accounts(job, await _list_senders(machine, store))
             if job.privacy.epsilon or job.privacy.secure_sum:
                 self._last = progress, monotonic_s(), accounts
-        keys = {key: term for key, term in asdict(job.privacy).items() if key != "rounds"}
+        privacy = job.privacy
         each = " in each cycle" if job.repeat and job.privacy.epsilon else ""
-        return {
-            **keys,
-            "protection": protection_of(job.privacy) + each,
-            "sites": _list_accounts(accounts),
-            "unanswered": accounts.list_unanswered(),
-        }
+        return JobProtection(
+            secure_sum=privacy.secure_sum,
+            colluders=privacy.colluders,
+            epsilon=privacy.epsilon,
+            delta=privacy.delta,
+            clip=privacy.clip,
+            unit=privacy.unit,
+            shards=privacy.shards,
+            change_max=privacy.change_max,
+            group_column=privacy.group_column,
+            protection=protection_of(job.privacy) + each,
+            sites=_list_accounts(accounts),
+            unanswered=accounts.list_unanswered(),
+        )
 
     async def warning(self, job: Job) -> str:
         """For the author of a new job: the sites whose budget it may exceed, and those whose budget is unknown.
@@ -175,10 +182,9 @@ class AdminPrivacy(JobPrivacy):
             wanted = epsilon_max(job, job.privacy.delta)
         accounts = await self._ask_accounts(job)
         short = [
-            account["name"]
-            + (" (not confirmed)" if account["is_in_doubt"] else f" (room for about {account['room']:.2f})")
+            account.name + (" (not confirmed)" if account.is_in_doubt else f" (room for about {account.room:.2f})")
             for account in _list_accounts(accounts)
-            if account["is_in_doubt"] or (account["room"] is not None and account["room"] < round(wanted, 2))
+            if account.is_in_doubt or (account.room is not None and account.room < round(wanted, 2))
         ]
         unit = "person" if job.privacy.group_column else "record"
         what = f"the job costs a {unit} epsilon {wanted:.2f}, and dataset '{job.dataset}' may lack the budget"
@@ -224,7 +230,7 @@ class AdminPrivacy(JobPrivacy):
         """Routes of the admin API, for ``AdminServer.start``."""
 
         async def ledgers(_: web.Request) -> web.Response:
-            return answer({"datasets": self.ledgers()})
+            return answer(LedgerList(datasets=self.ledgers()))
 
         async def confirm(request: web.Request) -> web.Response:
             body = await read_object(request, ("dataset", "spent", "unit", "continues", "is_other_data"))
@@ -269,16 +275,29 @@ async def _list_senders(machine: JobMachine, store: Store) -> set[SiteId]:
     return senders
 
 
-def _list_accounts(accounts: FleetAnswers[JobAccount]) -> list[Json]:
+def _list_accounts(accounts: FleetAnswers[JobAccount]) -> list[SiteAccount]:
     """Return a row for each site that has the data set."""
-    rows: list[Json] = []
-    for name, told in sorted(accounts.answers.items()):
-        if told:
-            numbers = {key: _number(told.get(key)) for key in _NUMBERS}
-            # Older sites name no unit.
-            units = {key: "person" if told.get(key) == "person" else "record" for key in _UNITS}
-            rows.append({"name": name, **numbers, **units, "is_in_doubt": told.get("is_in_doubt") is True})
-    return rows
+    return [
+        SiteAccount(
+            name=name,
+            updates=_number(told.get("updates")),
+            evaluations=_number(told.get("evaluations")),
+            epsilon=_number(told.get("epsilon")),
+            epsilon_total=_number(told.get("epsilon_total")),
+            spent=_number(told.get("spent")),
+            room=_number(told.get("room")),
+            unit=_unit(told.get("unit")),
+            spent_unit=_unit(told.get("spent_unit")),
+            is_in_doubt=told.get("is_in_doubt") is True,
+        )
+        for name, told in sorted(accounts.answers.items())
+        if told
+    ]
+
+
+def _unit(told: str | None) -> str:
+    """Older sites name no unit."""
+    return "person" if told == "person" else "record"
 
 
 def _abridge(names: list[str]) -> str:
@@ -299,35 +318,35 @@ def _up(epsilon: float) -> float:
     return ceil(100 * epsilon) / 100
 
 
-def _budget(ledger: Ledger) -> Json:
+def _budget(ledger: Ledger) -> Budget:
     total, delta = ledger.floor.epsilon_total, ledger.floor.delta
-    return {
-        "dataset": ledger.dataset,
-        "epsilon_total": total or None,
-        "delta": delta,
-        "spent": round(epsilon_of(ledger.spent(), delta), 2),
-        "spent_unit": ledger.unit_of(ledger.accounts.values()),
-        "budget_unit": ledger.floor.unit,
-        "person": ledger.person or None,
-        "with_reserved": round(epsilon_of(ledger.committed(), delta), 2),
-        "room": round(ledger.room(), 2) if total else None,
-        "is_in_doubt": ledger.is_in_doubt,
-        "has_exact": any(account.is_exact for account in ledger.accounts.values()),
-    }
+    return Budget(
+        dataset=ledger.dataset,
+        epsilon_total=total or None,
+        delta=delta,
+        spent=round(epsilon_of(ledger.spent(), delta), 2),
+        spent_unit=ledger.unit_of(ledger.accounts.values()),
+        budget_unit=ledger.floor.unit,
+        person=ledger.person or None,
+        with_reserved=round(epsilon_of(ledger.committed(), delta), 2),
+        room=round(ledger.room(), 2) if total else None,
+        is_in_doubt=ledger.is_in_doubt,
+        has_exact=any(account.is_exact for account in ledger.accounts.values()),
+    )
 
 
-def _account(account: Account, ledger: Ledger) -> Json:
-    return {
-        "name": account.name,
-        "protection": account.protection,
-        "updates": account.updates,
-        "evaluations": account.evaluations,
-        "answers": account.answers,
-        "epsilon": None if account.is_exact else round(epsilon_of(account.spent, ledger.floor.delta), 2),
-        "unit": None if account.is_exact else "person" if ledger.protects_person(account) else "record",
-        "first_at": account.first_s,
-        "last_at": account.last_s,
-    }
+def _account(account: Account, ledger: Ledger) -> AccountRow:
+    return AccountRow(
+        name=account.name,
+        protection=account.protection,
+        updates=account.updates,
+        evaluations=account.evaluations,
+        answers=account.answers,
+        epsilon=None if account.is_exact else round(epsilon_of(account.spent, ledger.floor.delta), 2),
+        unit=None if account.is_exact else "person" if ledger.protects_person(account) else "record",
+        first_at=account.first_s,
+        last_at=account.last_s,
+    )
 
 
 def _number(value: object) -> float | None:

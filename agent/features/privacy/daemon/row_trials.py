@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from aiohttp import web
 
 from agent.daemon.api.derived import RECIPIENT
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, Reader, for_each
 from agent.daemon.jobs.code_approval import AdminCode, checked_digest
@@ -28,6 +28,8 @@ from agent.logic.site.site_events_and_effects import JobEventReceived
 from agent.logic.training.egress_policy import full_text
 from agent.logic.training.origin_policy import OPERATOR
 from agent.logic.training.trainer_messages import RowTrialReply
+from agent.wire.answers.code import CodeTrials, JobTrial, TriedJob
+from agent.wire.answers.jobs import RowsVerdict
 from agent.wire.catalog_documents import Job
 
 LOOK_S = 1.0
@@ -210,8 +212,8 @@ class RowTrials:
         else:
             self._reports[whole] = _Report(CheckResult.PASSED, f"the code has worked on all {parts}")
 
-    def describe(self, job: Job) -> Json | None:
-        """Return result, reason, tried and failed (rows, or None) to the operator; None to all others."""
+    def describe(self, job: Job) -> RowsVerdict | None:
+        """Return the result of the trial to the operator; None to all others."""
         if RECIPIENT.get() != OPERATOR or not (job.code and job.privacy.epsilon):
             return None
         report = self._reports.get(job.id)
@@ -219,7 +221,7 @@ class RowTrials:
             if job.dataset not in self._core.settings.datasets or self._machines[job.id].is_over:
                 return None
             report = _Report(CheckResult.NOT_MEASURED, f"run atoll code try {job.code.hex()[:SHOWN_CHARS]}")
-        return {"result": str(report.result), "reason": report.reason, "tried": report.tried, "failed": report.failed}
+        return RowsVerdict(result=str(report.result), reason=report.reason, tried=report.tried, failed=report.failed)
 
     def check(self) -> Iterator[Finding]:
         """Yield the notices, which depend on no row, and for the operator the failures."""
@@ -254,7 +256,9 @@ class RowTrials:
                         self._tried_before.add(job.id)
                     example = await asyncio.shield(self._start(job, is_asked=True))
                     if report := self.describe(job):
-                        jobs.append({"id": job.id, "dataset": job.dataset, **report, "example": example})
-            return answer({"digest": digest.hex(), "jobs": jobs})
+                        trial = JobTrial.merge(TriedJob(id=job.id, dataset=job.dataset), report)
+                        trial.example = example
+                        jobs.append(trial)
+            return answer(CodeTrials(digest=digest.hex(), jobs=jobs))
 
         return [web.post("/1/code/try", try_code)]

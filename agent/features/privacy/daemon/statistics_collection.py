@@ -15,13 +15,14 @@ from dataclasses import replace
 
 from aiohttp import web
 
-from agent.daemon.api.json_bodies import Json, read_hex, read_object
+from agent.daemon.api.json_bodies import read_hex, read_object
 from agent.daemon.api.logins import this_site
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.drivers.datasets.reader_process import READ_S_MAX
 from agent.drivers.mesh.client import MeshClient
 from agent.features.privacy.daemon.statistics_contribution import WAIT_S, StatisticsContribution
+from agent.features.privacy.logic.answers import OmittedSite, Statistics, StatisticsScope
 from agent.features.privacy.logic.data_statistics.masked_sums import CohortTotal, check_offer
 from agent.features.privacy.logic.data_statistics.request import StatisticsRequest
 from agent.features.privacy.logic.data_statistics.sums import ADDED_COLUMNS_MAX, Totals
@@ -69,7 +70,7 @@ class AdminStatistics:
         wanted = StatisticsWanted(text, author, signature)
         return await answer_slowly(request, self.statistics(wanted))
 
-    async def statistics(self, wanted: StatisticsWanted) -> Json:
+    async def statistics(self, wanted: StatisticsWanted) -> Statistics:
         """Return what may be shown of the total, and which sites are in it.
 
         Raises:
@@ -84,7 +85,7 @@ class AdminStatistics:
         finally:
             self._under_way -= 1
 
-    async def _collect(self, request: StatisticsRequest, wanted: StatisticsWanted) -> Json:
+    async def _collect(self, request: StatisticsRequest, wanted: StatisticsWanted) -> Statistics:
         from agent.features.privacy.logic.data_statistics.disclosure import describe  # noqa: PLC0415 - loaded on first use
 
         sites = self._sites(request)
@@ -106,16 +107,16 @@ class AdminStatistics:
                 why = f"{who} allows only sums of {offer.key.sites_min} sites or more"
                 left_out[offer.key.site] = why
         reasons = sorted((names[site], why) for site, why in left_out.items())
-        return {
-            "dataset": request.dataset,
-            "sites": sorted(names[site] for site in counted),
-            "left_out": [{"site": name, "why": why} for name, why in reasons],
-            "labels": sorted({offer.label for offer in counted.values()} - {()}),
-            "epsilon": request.epsilon or None,
-            "group_column": request.group_column or None,
-            "by_person": sorted(names[site] for site, offer in counted.items() if offer.is_by_person),
-            **await asyncio.to_thread(describe, totals),
-        }
+        scope = StatisticsScope(
+            dataset=request.dataset,
+            sites=sorted(names[site] for site in counted),
+            left_out=[OmittedSite(site=name, why=why) for name, why in reasons],
+            labels=sorted({offer.label for offer in counted.values()} - {()}),
+            epsilon=request.epsilon or None,
+            group_column=request.group_column or None,
+            by_person=sorted(names[site] for site, offer in counted.items() if offer.is_by_person),
+        )
+        return Statistics.merge(scope, await asyncio.to_thread(describe, totals))
 
     async def _offers(
         self, sites: Iterable[SiteId], wanted: StatisticsWanted

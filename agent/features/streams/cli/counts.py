@@ -11,7 +11,7 @@ from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.csv_tables import csv_text
 from agent.cli.shared.output import format_site_note, print_json, print_table
-from agent.features.streams.logic.answers import CountingSites
+from agent.features.streams.logic.answers import CountingSites, FleetCounts
 from agent.features.streams.logic.total_periods import FIGURES
 from agent.foundation.errors import AtollError
 from agent.foundation.fleet_answers import FleetAnswers
@@ -29,7 +29,7 @@ def show_counts(args: argparse.Namespace) -> int:
     sites = list(found.answers.values())
     silent = found.describe_failures()
     if args.json:
-        print_json({"sites": sites, "silent": silent, "unanswered": found.list_unanswered()})
+        print_json(FleetCounts(sites=sites, silent=silent, unanswered=found.list_unanswered()))
         return int(bool(silent))
     rows = [*count_rows(sites, silent)]
     if args.csv:

@@ -24,6 +24,15 @@ class CountingSites(JsonObject):
     fleet: list[str]
 
 
+class FleetCounts(JsonObject):
+    """What ``atoll stream counts --json`` prints."""
+
+    sites: list[CountPage]
+    silent: dict[str, str]
+    """Why each of the other sites has given no answer."""
+    unanswered: list[Unanswered]
+
+
 class FleetStream(StreamRow):
     """A row in the web UI's table of streams."""
 

@@ -10,19 +10,25 @@ from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
 from agent.cli.jobs.tensorboard_events import event_file
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
+from agent.wire.answers.jobs import JobDetails
 from tests.unit.workers.recipes_bench import JOB
 
 ROUNDS = range(1, 301)
-ANSWER = {
-    "id": "cancer-0000000a",
-    "state": "finished",
-    "mean_over_sites": ["größe (%)"],
-    "best": {"round": 7},
-    "rounds_done": [
-        *({"round": n, "committed_at": 1.7e9 + n, "metrics": {"loss": 1 / n, "größe (%)": 2.0 * n}} for n in ROUNDS),
-        {"round": 301, "committed_at": None, "metrics": {}},
-    ],
-}
+ANSWER = JobDetails.read(
+    {
+        "id": "cancer-0000000a",
+        "state": "finished",
+        "mean_over_sites": ["größe (%)"],
+        "best": {"round": 7},
+        "rounds_done": [
+            *(
+                {"round": n, "committed_at": 1.7e9 + n, "metrics": {"loss": 1 / n, "größe (%)": 2.0 * n}}
+                for n in ROUNDS
+            ),
+            {"round": 301, "committed_at": None, "metrics": {}},
+        ],
+    }
+)
 
 
 def test_tensorboard_reads_each_round(tmp_path: Path):

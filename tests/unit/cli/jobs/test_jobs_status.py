@@ -11,6 +11,7 @@ import pytest
 
 from agent.cli.jobs import status
 from agent.cli.jobs.status import _standing
+from agent.wire.answers.jobs import JobDetails, JobRow
 from agent.wire.catalog_documents import Job, Stamp
 
 if TYPE_CHECKING:
@@ -243,8 +244,11 @@ def test_a_job_with_epsilon_says_that_its_metrics_have_noise_or_why_it_has_none(
 
 def test_a_job_s_rule_and_bits_are_shown_unless_they_are_the_usual_ones() -> None:
     told = {"rule": "trimmed", "bad_sites_max": 2, "update_bits": 4}
-    assert [*status._settings(told)] == ["rule: trimmed, bad_sites_max = 2", "updates: 4 bits for each value"]
-    assert not [*status._settings({"rule": "mean", "bad_sites_max": None, "update_bits": 32})]
+    assert [*status._settings(JobDetails.read(told))] == [
+        "rule: trimmed, bad_sites_max = 2",
+        "updates: 4 bits for each value",
+    ]
+    assert not [*status._settings(JobDetails.read({"rule": "mean", "bad_sites_max": None, "update_bits": 32}))]
 
 
 def test_submitting_and_watching_as_json_is_one_object_a_line(
@@ -325,7 +329,7 @@ def test_a_job_is_listed_and_shown_with_its_own_metrics(
         return {**row, "id": name, "committee": [], "participants": [], "rounds_done": rounds}
 
     monkeypatch.setattr(canned, "job", job)
-    monkeypatch.setattr(canned, "jobs", AsyncMock(return_value=[row]))
+    monkeypatch.setattr(canned, "jobs", AsyncMock(return_value=[JobRow.read(row)]))
     assert "mae 2.5000   about 10 min left" in atoll("job", "list").out
     shown = atoll("job", "show", ID).out
     assert "aggregator berlin, about 10 min left" in shown

@@ -12,6 +12,7 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from agent.daemon.jobs import jobs
 from agent.daemon.jobs.jobs import AdminJobs
+from agent.wire.answers.jobs import JobProgress, JobRow
 from agent.wire.mesh_calls import CohortReport
 
 
@@ -26,7 +27,7 @@ class Driver:
 
 
 async def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(jobs, "underway", lambda *_: {"trained": None})
+    monkeypatch.setattr(jobs, "underway", lambda *_: JobProgress(trained=None))
     monkeypatch.setattr(jobs, "observe", AsyncMock())
     driver, now = Driver(), {"round": 0, "reason": "", "activity": ""}
     operations = AdminJobs(driver.site, driver, None, None, None, None, dict, None)  # type: ignore[arg-type]
@@ -64,7 +65,9 @@ async def test_the_list_asks_the_aggregator_why_a_job_rests(reply, withheld, rea
     site.site_jobs.machines = {"job": machine}
     site.swim.members.return_value = {machine.value.aggregator: Mock(state="alive")}
     admin = AdminJobs(site, None, None, None, Mock(call=AsyncMock(return_value=(None, reply))), None, dict, None)
-    admin.jobs = AsyncMock(return_value=[{"id": "job", "state": "resting", "reason": "", "withheld": withheld}])
+    admin.jobs = AsyncMock(
+        return_value=[JobRow.read({"id": "job", "state": "resting", "reason": "", "withheld": withheld})]
+    )
     (application := web.Application()).add_routes(admin.routes())
     async with TestClient(TestServer(application)) as client:
         assert (await (await client.get("/1/jobs?reasons=1")).json())["jobs"][0]["reason"] == reason

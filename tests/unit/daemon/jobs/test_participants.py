@@ -6,6 +6,7 @@ import pytest
 
 from agent.daemon.jobs import participants
 from agent.daemon.jobs.participants import ASKED_MAX, JobCohorts
+from agent.wire.answers.jobs import ParticipantRow, RoundRow
 from agent.wire.membership_records import Feature
 from agent.wire.mesh_calls import COHORT_TOLD_MAX, CohortReport, CohortReportEntry, NoticeReply
 
@@ -56,10 +57,10 @@ async def test_a_complete_list_names_no_site():
 
 
 def test_an_ended_job_lists_each_site_of_its_rounds_once():
-    own = {"site": "berlin", "name": "berlin", "state": "over", "reason": ""}
+    own = ParticipantRow(site="berlin", name="berlin", state="over", reason="")
     rounds = [
         {"counted": [{"site": "berlin"}, {"site": "lyon"}], "left_out": []},
         {"counted": [{"site": "lyon"}], "left_out": [{"site": "rome", "name": "rome"}]},
     ]
-    rows = participants.with_former_participants([own], rounds, lambda update: update["site"])
+    rows = participants.with_former_participants([own], [*map(RoundRow.read, rounds)], lambda update: update["site"])
     assert [(row["name"], row["state"]) for row in rows] == [("berlin", "over"), ("lyon", "over"), ("rome", "over")]

@@ -9,8 +9,15 @@ from collections import Counter
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
 from math import ceil
-from typing import Any, Final
+from typing import Final
 
+from agent.features.privacy.logic.answers import (
+    ClassCounts,
+    ColumnStatistics,
+    HistogramBar,
+    NumberFigures,
+    TableStatistics,
+)
 from agent.features.privacy.logic.data_statistics.buckets import bar_edges, edges
 from agent.features.privacy.logic.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, ColumnTotal, Totals
 from agent.logic.bundles.column_kinds import CLASSES, DATES, EMPTY, NUMBERS
@@ -23,40 +30,40 @@ SOLVED_VALUES_MAX: Final = 3
 """Count, mean and deviation are three equations, from which the rows of three known values follow."""
 
 
-def describe(totals: Totals) -> dict[str, Any]:
+def describe(totals: Totals) -> TableStatistics:
     """Return ``rows`` and ``columns``, as docs/train/statistics.md lists their keys."""
     kinds: dict[str, dict[str, ColumnTotal]] = {}
     for (name, kind), total in sorted(totals.columns.items()):
         kinds.setdefault(name, {})[kind] = total
     columns = {name: _column(some, totals.classes.get(name, ())) for name, some in kinds.items()}
-    return {"rows": totals.rows, "columns": columns}
+    return TableStatistics(rows=totals.rows, columns=columns)
 
 
-def _column(kinds: dict[str, ColumnTotal], classes: Sequence[str]) -> dict[str, Any]:
+def _column(kinds: dict[str, ColumnTotal], classes: Sequence[str]) -> ColumnStatistics:
     """Describe the kind that most rows have. Sites where the column is empty fit any."""
     kind = max(kinds, key=lambda other_kind: (other_kind != EMPTY, other_kind != UNCLEAR, kinds[other_kind].rows))
     fitting = [total for other_kind, total in kinds.items() if other_kind in (kind, EMPTY)]
     total, missing = kinds[kind], sum(part.missing for part in fitting)
-    found: dict[str, Any] = {
-        "kind": kind,
-        "sites": sum(part.sites for part in fitting),
-        "rows": total.count + missing,
-        "other_kinds": {
-            other_kind: other.sites for other_kind, other in kinds.items() if other_kind not in (kind, EMPTY)
-        },
-        "count": None,
-        "missing": None,
-    }
+    found = ColumnStatistics(
+        kind=kind,
+        sites=sum(part.sites for part in fitting),
+        rows=total.count + missing,
+        other_kinds={other_kind: other.sites for other_kind, other in kinds.items() if other_kind not in (kind, EMPTY)},
+        count=None,
+        missing=None,
+    )
     if kind == UNCLEAR:
         return found
     if kind in (NUMBERS, DATES):
-        shown_missing, more = _numbers(kind, total, missing)
+        found.missing, figures = _numbers(kind, total, missing)
+        found = ColumnStatistics.merge(found, figures)
     elif kind == CLASSES:
-        shown_missing, more = _classes(classes, total, missing)
+        found.missing, counts = _classes(classes, total, missing)
+        found = ColumnStatistics.merge(found, counts)
     else:
-        shown_missing, more = _hidden([total.count], missing)[1], {}
-    count = None if shown_missing is None else total.count
-    return found | {"count": count, "missing": shown_missing} | more
+        found.missing = _hidden([total.count], missing)[1]
+    found.count = None if found.missing is None else total.count
+    return found
 
 
 def _hidden(cells: Sequence[int], missing: int) -> tuple[list[int | None], int | None]:
@@ -77,16 +84,16 @@ def _hidden(cells: Sequence[int], missing: int) -> tuple[list[int | None], int |
     return shown, None if len(cells) in hidden else missing
 
 
-def _classes(names: Sequence[str], total: ColumnTotal, missing: int) -> tuple[int | None, dict[str, Any]]:
+def _classes(names: Sequence[str], total: ColumnTotal, missing: int) -> tuple[int | None, ClassCounts]:
     """A rare class counts among the others, so that listing somebody's name changes no number."""
     common = {name: rows for name, rows in zip(names, total.classes, strict=True) if rows >= CELL_ROWS_MIN}
     others = total.count - sum(common.values())
     cells, shown_missing = _hidden([*common.values(), *([others] if others else [])], missing)
     counts = dict.fromkeys(names) | dict(zip(common, cells, strict=False))
-    return shown_missing, {"classes": counts, "others": cells[-1] if others else 0}
+    return shown_missing, ClassCounts(classes=counts, others=cells[-1] if others else 0)
 
 
-def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, dict[str, Any]]:
+def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, NumberFigures]:
     count = total.count
     # Sites send buckets for a limited number of columns, and for every column with few different values.
     buckets = total.buckets if total.buckets.total() == count else Counter()
@@ -107,14 +114,10 @@ def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, d
     before = [[0, *up_to][bisect_left(filled, start)] for start in starts]
     cells, shown_missing = _hidden([b - a for a, b in pairwise([0, *before, count])], missing)
     ends = pairwise([None, *(lower[start] for start in starts), None])
-    bars = [{"from": a, "to": b, "rows": rows} for (a, b), rows in zip(ends, cells, strict=True)]
-    return shown_missing, {
-        "mean": mean,
-        "deviation": deviation,
-        "median": quantiles["0.5"],
-        "quantiles": quantiles,
-        "histogram": bars if starts else [],
-    }
+    bars = [HistogramBar(from_=a, to=b, rows=rows) for (a, b), rows in zip(ends, cells, strict=True)]
+    return shown_missing, NumberFigures(
+        mean=mean, deviation=deviation, median=quantiles["0.5"], quantiles=quantiles, histogram=bars if starts else []
+    )
 
 
 def _moments_betray(buckets: Counter[int]) -> bool:

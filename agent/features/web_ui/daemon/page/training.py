@@ -17,13 +17,14 @@ from typing import cast, get_args
 from aiohttp import web
 
 from agent.daemon.api.derived import itemized
-from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.error_texts import without_error_texts
 from agent.daemon.jobs.result_routes import Part, ResultOperations
 from agent.features.web_ui.logic.answers import Drafts
 from agent.foundation.errors import NotFound
 from agent.logic.catalog.catalog import Catalog
+from agent.wire.answers.jobs import JobDetails
 from agent.wire.catalog_documents import Job, Key
 from agent.wire.documents.kinds import BODIES
 
@@ -33,11 +34,11 @@ ENDINGS = {"model": "onnx", "final": "safetensors", "best": "safetensors"}
 
 
 def routes(
-    show_job: Callable[[str, int], Awaitable[Json]], catalog: Catalog, results: ResultOperations
+    show_job: Callable[[str, int], Awaitable[JobDetails]], catalog: Catalog, results: ResultOperations
 ) -> list[web.RouteDef]:
     """Routes of this module."""
 
-    async def shown(job: object, rounds_max: int = ROUNDS_MAX) -> Json:
+    async def shown(job: object, rounds_max: int = ROUNDS_MAX) -> JobDetails:
         return without_error_texts(await show_job(_job(job).id, rounds_max))
 
     async def whole(request: web.Request) -> web.Response:
@@ -47,7 +48,9 @@ def routes(
         return answer(await shown(request.query.get("job")))
 
     async def summary(request: web.Request) -> web.Response:
-        return answer(await shown(request.query.get("job")) | {"warnings": []})
+        job = await shown(request.query.get("job"))
+        job.warnings = []
+        return answer(job)
 
     async def cancel(request: web.Request) -> web.Response:
         wanted = _job((await read_object(request, ("job",))).get("job"))

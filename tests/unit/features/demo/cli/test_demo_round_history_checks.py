@@ -1,25 +1,25 @@
 import copy
-from typing import Any
 
 import pytest
 
 from agent.cli.shared.demo_cluster import DemoFailed
 from agent.features.demo.cli.round_history_checks import check_history, compare, counted_names
+from agent.wire.answers.jobs import RoundRow
 
-Json = dict[str, Any]
 
-
-def history() -> list[Json]:
+def history() -> list[RoundRow]:
     return [
-        {
-            "round": number,
-            "epoch": 1 if number < 3 else 2,
-            "parameters": f"p{number}",
-            "contributions": f"c{number}",
-            "counted": [
-                {"site": site, "name": f"name-{site}", "update": f"u{number}{site}"} for site in ("a", "b", "c")
-            ],
-        }
+        RoundRow.read(
+            {
+                "round": number,
+                "epoch": 1 if number < 3 else 2,
+                "parameters": f"p{number}",
+                "contributions": f"c{number}",
+                "counted": [
+                    {"site": site, "name": f"name-{site}", "update": f"u{number}{site}"} for site in ("a", "b", "c")
+                ],
+            }
+        )
         for number in (1, 2, 3)
     ]
 

@@ -9,6 +9,7 @@ import pytest
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.drivers.training.job_files import parse_job_file
 from agent.features.privacy.cli import statistics_for_code
+from agent.features.privacy.logic.answers import Statistics
 from agent.foundation.errors import UsageError
 
 
@@ -17,7 +18,9 @@ def growing_data(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Each answer of the sites has a hundred rows more."""
     rows = iter(range(100, 1000, 100))
     answer = {"sites": ["a"], "left_out": [], "columns": {"age": {"mean": 1.5}}}
-    monkeypatch.setattr(statistics_for_code, "ask_statistics", lambda *_: {**answer, "rows": next(rows)})
+    monkeypatch.setattr(
+        statistics_for_code, "ask_statistics", lambda *_: Statistics.read({**answer, "rows": next(rows)})
+    )
     (tmp_path / "main.py").write_text("def model(): ...\n")
 
 
