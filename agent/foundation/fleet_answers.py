@@ -1,8 +1,8 @@
 """The result of asking many sites: each site that was meant has an answer, or a reason why it has none."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from agent.foundation.errors import AtollError, Refused, TooOld, Withheld
 from agent.foundation.json_object import JsonObject

@@ -223,18 +223,18 @@ def outcome(answer: JobSummary) -> list[str]:
         labelled = {"the evaluation": answer.final}
     elif answer.patience and answer.best:
         labelled = {"the last round": answer.final, "the best round, which is the result": answer.best}
-    for label, one in labelled.items():
-        if one is None or not (metrics := metrics_of(one)):
+    for label, result in labelled.items():
+        if result is None or not (metrics := metrics_of(result)):
             continue
         lines.append(
-            f"{label} (round {one.round}): "
-            f"{listed(metrics, means=means_in(answer))} on {one.images} samples held out,"
-            f" parameters {clean(one.parameters)[:12]}"
+            f"{label} (round {result.round}): "
+            f"{listed(metrics, means=means_in(answer))} on {result.images} samples held out,"
+            f" parameters {clean(result.parameters)[:12]}"
         )
         results = {check.name: check.result for check in answer.checks}
-        if "result" in label and one.is_at_chance and results.get("learning") != "passed":
+        if "result" in label and result.is_at_chance and results.get("learning") != "passed":
             lines.append(
-                f"NOTHING WAS LEARNED: guessing would be right for {one.chance:.4f} of the"
+                f"NOTHING WAS LEARNED: guessing would be right for {result.chance:.4f} of the"
                 " samples; try another learning_rate, more rounds, or outer = 'none', and look at the data's labels"
             )
     if answer.best_unknown:

@@ -137,15 +137,15 @@ class AdminClient:
         self, names: list[str], question: "Question[Arguments, Answer]", arguments: "Arguments"
     ) -> "FleetAnswers[Answer]":
         """The answer of each site to a question that every member may ask, or why it gave none."""
-        from agent.foundation.fleet_answers import FleetAnswers  # noqa: PLC0415 - most commands need no dataclasses
+        from agent.foundation.fleet_answers import FleetAnswers, SiteLine  # noqa: PLC0415 - most commands need no dataclasses
 
         body = json.dumps({"sites": names, "arguments": arguments}).encode()
         found: FleetAnswers[Answer] = FleetAnswers()
         with self._response("POST", f"/1/questions/{question.name}", STREAM_TIMEOUT_S, body, is_read=True) as response:
             while line := response.readline(LINE_BYTES_MAX):
-                row = _decoded(line)
-                outcome = error_from(row["status"], row) if "error" in row else read_as(question.answer, row["answer"])
-                found.add(row["site"], outcome)
+                row = SiteLine.read(_decoded(line))
+                outcome = error_from(row.status, row) if "error" in row else read_as(question.answer, row.answer)
+                found.add(row.site, outcome)
             found = found.select(names)
             if found.not_asked:
                 raise http.client.HTTPException("it went away before all sites had responded")

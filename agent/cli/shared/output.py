@@ -10,9 +10,10 @@ import sys
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from itertools import compress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from agent.foundation.fleet_answers import Unanswered
+if TYPE_CHECKING:  # most commands need no dataclasses
+    from agent.foundation.fleet_answers import Unanswered
 
 PLAIN_WIDTH = 400
 """Width of tables that go to a pipe or a file."""
@@ -123,7 +124,7 @@ def abridged(names: Sequence[str], shown_max: int) -> str:
     return f"{shown} and {len(names) - shown_max} more" if len(names) > shown_max else shown
 
 
-def print_unanswered(unanswered: Iterable[Unanswered], lack: str) -> None:
+def print_unanswered(unanswered: Iterable["Unanswered"], lack: str) -> None:
     """Name the sites that an answer lacks, after words like ``no ledger from``. Agents before 0.5 name none."""
     for group in unanswered:
         why = clean(group.why)

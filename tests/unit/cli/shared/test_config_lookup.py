@@ -64,8 +64,9 @@ def test_the_python_client_finds_a_running_site_whose_settings_have_an_error(tmp
     socket.touch()
     assert config_lookup.admin_client(site)._path == socket
     assert admin_key_path(argparse.Namespace(**vars(site), admin_key=None)) == tmp_path / "identity/admin.key"
-    monkeypatch.setattr(config_lookup.AdminClient, "get", lambda client, *_, **__: str(client._path))
-    assert reply_to({"words": ["job", "list"], "options": {"config": config}, "key": None})["result"] == str(socket)
+    monkeypatch.setattr(config_lookup.AdminClient, "get", lambda client, *_, **__: {"socket": str(client._path)})
+    reply = reply_to({"words": ["job", "list"], "options": {"config": config}, "key": None})
+    assert reply["result"] == {"socket": str(socket)}
 
 
 def test_a_misspelt_folder_does_not_lead_to_the_installed_site(tmp_path):
