@@ -111,6 +111,7 @@ class CertificateRenewal:
 
     def __init__(
         self,
+        site: Site,
         keys: SiteKeys,
         trust: TrustLog,
         identities: KnownIdentities,
@@ -124,6 +125,7 @@ class CertificateRenewal:
         """Start with the keys on disk.
 
         Args:
+            site: has the members. Features may ask about them before ``start``.
             keys: this site's.
             trust: names issuers.
             identities: of the members.
@@ -139,7 +141,7 @@ class CertificateRenewal:
         self._trust, self._identities, self._rng, self._spawn = trust, identities, rng, spawn
         self._book = read_book(book, keys.root)
         self._calls = RenewalCalls(lambda: self.keys, lambda: trust.head, proxy)
-        self._site: Site | None = None
+        self._site = site
         self._users: CertificateUsers | None = None
         self._plan: RenewalPlan | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -149,9 +151,9 @@ class CertificateRenewal:
         self.renewed_by = ""
         """Who renewed it last since the start."""
 
-    def start(self, site: Site, users: CertificateUsers) -> None:
+    def start(self, users: CertificateUsers) -> None:
         """Start renewing."""
-        self._site, self._users = site, users
+        self._users = users
         now = monotonic_s()
         self._plan = RenewalPlan(
             self.keys.identity,
@@ -308,7 +310,6 @@ class CertificateRenewal:
 
     def _are_others_valid(self) -> bool:
         """Whether most members' certificates are valid by this site's clock."""
-        assert self._site is not None, "started"
         now = wall()
         known = [self._identities.get(site) for site in self._site.swim.members()]
         holds = [identity.not_before <= now <= identity.not_after for identity in known if identity is not None]
@@ -317,7 +318,6 @@ class CertificateRenewal:
     # --- candidates ------------------------------------------------------------------------------
     def _candidates(self) -> list[RenewalAddress]:
         """Addresses of members, the peer book and discovery, each once, with the most that is known of it."""
-        assert self._site is not None, "started"
         holders = self._holders()
         members = self._site.swim.members()
         records = {identity.site: record for identity, record in self._book}
@@ -400,7 +400,7 @@ class CertificateRenewal:
         waiter: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._waiting.append(waiter)
         self._step(Wanted())
-        link_s = 0.0 if self._site is None else self._site.swim.record.link_ms / 1000
+        link_s = self._site.swim.record.link_ms / 1000
         try:
             async with asyncio.timeout(link_limit_s(timeout_s or NOW_TIMEOUT_S, link_s, DIRECT_ROUND_TRIPS)):
                 error = await waiter
@@ -437,7 +437,7 @@ class CertificateRenewal:
 
     def away(self) -> list[tuple[Identity, Endpoint]]:
         """Sites of the peer book that are not members because their certificates have expired."""
-        members = () if self._site is None else self._site.swim.members()  # features ask before the start, too
+        members = self._site.swim.members()
         now = wall()
         return [
             (identity, record.endpoint)
@@ -483,8 +483,6 @@ class CertificateRenewal:
 
     def _are_issuers_hidden(self) -> bool:
         """Renewal uses no relay, because it must work without a valid certificate."""
-        if self._site is None:
-            return False
         records = {site: member.record for site, member in self._site.swim.members().items()}
         records[self._site.me] = self._site.swim.record
         issuers = [records.get(SiteId(site)) for site in self._holders()]

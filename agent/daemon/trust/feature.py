@@ -51,6 +51,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
     own_admin = None if keys.admin is None else key_id(keys.admin.public_key())
     retired = partial(retired_issuers, site)
     renewing = CertificateRenewal(
+        site,
         keys,
         site.trust,
         core.identities,
@@ -81,7 +82,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
     def start(server: MeshServer, tell_gateway: Callable[[], None]) -> None:
         driver.spawn(issuing.check_certified())
         users = CertificateUsers(core.mesh, server, joining, driver.feed, tell_gateway)
-        renewing.start(site, users)
+        renewing.start(users)
 
     def certificate_checks() -> Iterator[Finding]:
         return renewing.checks(site.swim.members())

@@ -47,6 +47,7 @@ class World:
 
     renewing: CertificateRenewal
     identities: KnownIdentities
+    site: SimpleNamespace
     shown: list[str] = field(default_factory=list)
     asked: list[Endpoint] = field(default_factory=list)
     reply: Callable[[Endpoint], RenewalReply] | None = None
@@ -59,13 +60,7 @@ class World:
 
     def start(self, monkeypatch: pytest.MonkeyPatch, hints: tuple[Endpoint, ...] = ()) -> None:
         monkeypatch.setattr(self.renewing._calls, "ask", self.ask)
-        site = SimpleNamespace(
-            me=self.renewing.keys.site,
-            swim=SimpleNamespace(members=dict, record=SimpleNamespace(closed=0, link_ms=0)),
-            discovery=SimpleNamespace(
-                hints=[SimpleNamespace(endpoint=e, site=None, mechanisms={"seed"}) for e in hints]
-            ),
-        )
+        self.site.discovery.hints = [SimpleNamespace(endpoint=e, site=None, mechanisms={"seed"}) for e in hints]
 
         def noted(what: str) -> Callable[..., None]:
             return lambda *_: self.shown.append(what)
@@ -78,7 +73,7 @@ class World:
             self.shown.append(f"site until {event.identity.not_after:%Y}")
 
         shown = CertificateUsers(client, server, joining, feed, noted("gateway"))  # type: ignore[arg-type]
-        self.renewing.start(cast("Site", site), shown)
+        self.renewing.start(shown)
 
 
 def world(keys: SiteKeys, book: tuple[Introduction, ...] = ()) -> World:
@@ -92,7 +87,13 @@ def world(keys: SiteKeys, book: tuple[Introduction, ...] = ()) -> World:
         tasks.add(task)
         task.add_done_callback(tasks.discard)
 
-    return World(CertificateRenewal(keys, trust, identities, book, Random(1), spawn), identities)
+    site = SimpleNamespace(
+        me=keys.site,
+        swim=SimpleNamespace(members=dict, record=SimpleNamespace(closed=0, link_ms=0)),
+        discovery=SimpleNamespace(hints=[]),
+    )
+    renewing = CertificateRenewal(cast("Site", site), keys, trust, identities, book, Random(1), spawn)
+    return World(renewing, identities, site)
 
 
 async def test_an_issuer_renews_its_own_ended_certificate_and_shows_it_everywhere(
