@@ -67,6 +67,9 @@ SETTLED_S_MAX, SETTLED_STEP_S = 20.0, 0.05
 
 REJOIN_S = 15.0
 """Time for a restarted site to find the others, which may have restarted with it."""
+COLD_START_S = 1.0
+"""Replaces ``SETTLED_S_MAX`` and ``REJOIN_S`` if the site has not restarted. The gateway can be up before the worker
+has loaded even a small model, and before the first other site has answered."""
 
 YOUNG_OBJECTS_MAX = 5000
 """New objects that start a search for cycles. Ten requests in progress would reach Python's default of 700."""
@@ -199,7 +202,7 @@ async def serve(channel: Channel, settings: GatewaySettings, kept: Sequence[int]
             state.shutdown.leave_connections.append(grpc.leave_connections)
     calls = listen_privately(Path(settings.calls_socket)) if settings.calls_socket else None
     await control.say_ready(http.port, data.port, *(0 if server is None else server.port for server in (grpc, metrics)))
-    start = partial(_start_when_settled, state, SETTLED_S_MAX if settings.waits_for_models else 0.0)
+    start = partial(_start_when_settled, state, SETTLED_S_MAX if settings.waits_for_models else COLD_START_S)
     background = [
         control.report(),
         control.report_models(),
@@ -260,8 +263,7 @@ async def _start_when_settled(state: SiteState, within_s: float, listener: Liste
 
 def _new_state(settings: GatewaySettings, site: str) -> SiteState:
     state = SiteState(settings.limits)
-    if settings.rejoins:
-        state.rejoins_until = monotonic_s() + REJOIN_S
+    state.rejoins_until = monotonic_s() + (REJOIN_S if settings.rejoins else COLD_START_S)
     if settings.collector:
         try:
             from agent.drivers.telemetry.span_export import SpanExport  # noqa: PLC0415 - an extra that few sites have

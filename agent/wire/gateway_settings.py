@@ -44,7 +44,7 @@ class GatewaySettings(Struct):
     grpc_fd: int | None = None
     """The same for ``grpc_port``."""
     waits_for_models: bool = True
-    """Whether clients at these sockets, who may be there since a restart, wait until the models are loaded."""
+    """Whether clients at these sockets, who may be there since a restart, wait long for the models to load."""
     rejoins: bool = False
     """Whether the site has restarted, so that requests without a server should wait a little for the other sites."""
     metrics_port: int | None = None
