@@ -120,6 +120,7 @@ async def _start(
     await add_optional_features(core, "main")
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.
+    # Gossip has waited too, as it can begin work that a feature must check or charge for.
     core.driver.start()
     models.inference.start()
     trust.start(mesh.server, models.inference.certificate_renewed)
@@ -130,6 +131,7 @@ async def _start(
     core.add(wire_log_origins(core, models.inference))
     await add_optional_features(core, "late")
     core.add(await wire_logins(core, trust, audit.log, models))
+    mesh.server.resume()  # only now, because any feature may answer calls and questions
 
     admin_api = await AdminServer.start(settings.admin_socket, core.routes())
     lifecycle.close_later(admin_api.close)

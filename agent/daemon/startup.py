@@ -1,7 +1,7 @@
 """Builds the core of a site, on which its features stand.
 
 In order: identity, ports, database, hardware, boot epoch (durable before the first packet), state from the database,
-the site's machine, its driver, and the gossip socket.
+the site's machine, its driver, and the gossip socket, which is not read until the features are wired.
 """
 
 import asyncio
@@ -158,7 +158,7 @@ async def open_core(
     )
     driver = Driver(site, restrictions.commit, effect_runner)
     lifecycle.close_later(driver.stop)
-    await gossip.open(addresses.mesh_hosts, settings.listen.mesh_port)
+    await gossip.open(addresses.mesh_hosts, settings.listen.mesh_port, is_paused=True)
     core = Core(
         settings=settings,
         config=config,

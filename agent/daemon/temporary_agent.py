@@ -79,6 +79,7 @@ async def _start(settings: SiteSettings, addresses: Addresses, lifecycle: Lifecy
     core.driver.feed(DrainRequested(is_draining=True))
     trust.start(mesh.server, lambda: None)
     mesh.start()
+    mesh.server.resume()
     await core.start_tasks()
     return core
 

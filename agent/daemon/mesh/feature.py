@@ -54,13 +54,13 @@ class MeshFeature(Feature):
     members: AdminMembers
     traffic: MonthlyTraffic
     start: Callable[[], None]
-    """Starts to look for other sites."""
+    """Starts to read gossip, and to look for other sites."""
 
 
 async def wire_mesh(
     core: Core, network: MeshNetwork, joining: Admission, renew: Join, enrol: Enrol, certificate: Check
 ) -> MeshFeature:
-    """Open the mesh port.
+    """Open the mesh port. Callers wait there until ``server.resume``.
 
     ``renew`` answers sites that ask for a new certificate, and ``enrol`` machines with an enrolment key.
     ``certificate`` finds why the members refuse this site.
@@ -87,6 +87,7 @@ async def wire_mesh(
     members = AdminMembers(site, status, mdns, core.away, core.obstacles)
 
     def start() -> None:
+        core.gossip.resume()
         driver.spawn(network.run(driver.feed, core.effect_runner.watch_models))
         data_port = core.first_location.endpoint.data_port
         for host, port in settings.seeds:

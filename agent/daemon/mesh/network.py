@@ -100,8 +100,8 @@ class MeshNetwork:
         self.changed()
 
     async def serve(self, server: MeshServer, host: str, port: int) -> None:
-        """Start the mesh port; arguments and errors as for ``MeshServer.start``."""
-        await server.start(host, port, self.gateway.adopt)
+        """Open the mesh port, paused; arguments and errors as for ``MeshServer.start``."""
+        await server.start(host, port, self.gateway.adopt, is_paused=True)
         assert server.gate is not None, "started"
         self.dialer.adopt = server.gate.adopt
         self._server = server

@@ -113,8 +113,10 @@ class GossipSocket:
         self.sent = self.received = 0
         self.sent_bytes = self.received_bytes = 0
 
-    async def open(self, hosts: str | Sequence[str], port: int) -> None:
+    async def open(self, hosts: str | Sequence[str], port: int, *, is_paused: bool = False) -> None:
         """Bind to one address, or to one of each IP version, and start receiving.
+
+        ``is_paused``: packets wait in the kernel until ``resume``.
 
         Raises:
             ConfigError: an address cannot be bound; then none is.
@@ -125,6 +127,13 @@ class GossipSocket:
         except ConfigError:
             self.close()
             raise
+        if not is_paused:
+            self.resume()
+
+    def resume(self) -> None:
+        """Receive packets, beginning with those that have waited."""
+        for bound in self._sockets.values():
+            asyncio.get_running_loop().add_reader(bound.fileno(), self._readable, bound)
 
     def _bind(self, host: str, port: int) -> None:
         is_v6 = ":" in host
@@ -151,7 +160,6 @@ class GossipSocket:
         _waited_s(bound)  # the kernel notes arrivals only after the first question
         self._sockets[version] = bound
         self._paths.versions = frozenset(self._sockets)
-        asyncio.get_running_loop().add_reader(bound.fileno(), self._readable, bound)
 
     def _readable(self, bound: socket.socket) -> None:
         """Read datagrams, but at most ``_DATAGRAMS_PER_TURN``."""

@@ -95,8 +95,10 @@ class MeshServer:
         self.refused = 0
         """Refused connections and calls: no certificate, revoked, or invalid."""
 
-    async def start(self, host: str, port: int, divert: Divert | None = None) -> None:
+    async def start(self, host: str, port: int, divert: Divert | None = None, *, is_paused: bool = False) -> None:
         """Start to listen; with an empty ``host``, serve only adopted connections. ``divert``: see ``HandshakeGate``.
+
+        ``is_paused``: connections wait in the kernel until ``resume``.
 
         Raises:
             ConfigError: the address cannot be bound.
@@ -131,13 +133,18 @@ class MeshServer:
         self.gate.divert = divert
         try:
             if host:
-                self.gate.open(host, port)
+                self.gate.open(host, port, is_paused=is_paused)
         except OSError as error:
             raise ConfigError(
                 f"cannot listen for members at {host} TCP port {port}",
                 why=error.strerror or str(error),
                 mend="stop what holds the port (ss -ltnp), or choose another [listen] mesh_port",
             ) from None
+
+    def resume(self) -> None:
+        """Accept connections, beginning with those that have waited."""
+        if self.gate is not None and self.gate.port:
+            self.gate.start()
 
     def recertified(self, keys: SiteKeys, chain: bytes) -> None:
         """Use the renewed certificate for new connections; open ones stay."""

@@ -169,17 +169,17 @@ class HandshakeGate:
         else:
             self._queue(_Pending(connection, host and _network(host), relay), is_member=is_member)
 
-    def open(self, host: str, port: int, listening: socket.socket | None = None) -> None:
+    def open(self, host: str, port: int, listening: socket.socket | None = None, *, is_paused: bool = False) -> None:
         """Start to listen.
 
-        ``listening``: the socket, if it is open already. It accepts connections after ``start``.
+        ``listening``: the socket, if it is open already. With it, or if ``is_paused``, connections wait for ``start``.
 
         Raises:
             OSError: the address cannot be bound.
         """
         self._listening = listening or self._bind(host, port)
         self._listening.setblocking(False)
-        if listening is None:
+        if listening is None and not is_paused:
             self.start()
 
     def start(self) -> None:
