@@ -14,7 +14,7 @@ from agent.features.learning.logic.evidence import Evidence, case_of
 from agent.features.learning.logic.failure_decision import add_counts, compare_on_failures, inherit
 from agent.features.learning.logic.failures import Reading
 from agent.features.learning.logic.learning_messages import Candidate
-from agent.features.learning.workers.kept_alarms import KeptAlarms
+from agent.features.learning.workers.alarm_regression import KeptAlarms
 from agent.logic.serving.model_answers import Result
 from agent.wire.internal.collected_data import CollectionTerms
 from agent.wire.membership_records import Comparison

@@ -12,11 +12,11 @@ from report import Row, row
 
 from agent.features.learning.logic.class_veto import ROWS_ENOUGH
 from agent.features.learning.logic.decision import FEEDBACK_MIN, PICKS_MAX, decide
-from agent.features.learning.logic.disputes import Picks, gain
+from agent.features.learning.logic.disagreements import Picks, gain
 from agent.features.learning.logic.evidence import Evidence, case_of
 from agent.features.learning.logic.feedback_bias import FeedbackCounts
+from agent.features.learning.logic.implicit_feedback import outcome_of
 from agent.features.learning.logic.metrics import added, is_error, recalls, totals_of, value
-from agent.features.learning.logic.silence import outcome_of
 from agent.wire.membership_records import Comparison
 
 SEEDS = range(2000, 2200)

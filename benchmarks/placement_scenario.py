@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import harness  # noqa: F401 - finds the agent
 import numpy as np
 
-from agent.features.demand.logic.surroundings import Terms
+from agent.features.demand.logic.environment import Terms
 from agent.simulation.placement.topology import FORWARD_S, SiteSpec
 
 HOUR_S = 3600

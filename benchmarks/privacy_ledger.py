@@ -12,7 +12,7 @@ from agent.features.privacy.logic.budget.accountant import epsilon_of
 from agent.features.privacy.logic.budget.ledger import Ledger
 from agent.features.privacy.logic.budget.plan import metrics_noise, plan_for
 from agent.foundation.ids import JobId
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 
 TITLE = "The ledger's epsilon beside dp-accounting's"
 ROWS, DELTA = 7500, 1e-5

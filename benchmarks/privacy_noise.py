@@ -21,7 +21,7 @@ from report import Row, row
 from training_mnist import MNIST, ROOT, SITES, load, write_idx
 
 from agent.cli.jobs.code_bundling import make_bundle
-from agent.cli.jobs.trial_runner import JobTrial
+from agent.cli.jobs.dry_run_simulation import JobTrial
 from agent.drivers.training.job_files import parse_job_file
 from agent.drivers.training.processes import Trainers
 from agent.foundation.ids import JobId

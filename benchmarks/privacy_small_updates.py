@@ -12,7 +12,7 @@ from pathlib import Path
 from report import Row, row
 from training_mnist import MNIST, SITES
 
-from agent.cli.jobs.trial_runner import JobTrial
+from agent.cli.jobs.dry_run_simulation import JobTrial
 from agent.foundation.ids import JobId
 from agent.logic.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job

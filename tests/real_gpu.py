@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 import torch
 
-from agent.cli.doctor.gpu.trial_site import MODELS
-from agent.daemon.models.late_driver import Probe, try_driver
+from agent.cli.doctor.gpu.temporary_site import MODELS
+from agent.daemon.models.gpu_driver_wait import Probe, try_driver
 from agent.features.language.workers.generation.decoder import Decoder
 from agent.features.language.workers.gpu_memory import GpuMemory
 from agent.features.language.workers.providers import decoders_differ

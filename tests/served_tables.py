@@ -19,7 +19,7 @@ from agent.features.tables.workers.saved_models import load
 from agent.features.tables.workers.served_table import ServedTable
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import FREE, Signature, TensorSpec
-from agent.logic.serving.named.questions import Message, read_question
+from agent.logic.serving.named.input_conversion import Message, read_question
 from agent.logic.serving.request import parse_request
 from agent.workers.runtime.tensors import array_of
 

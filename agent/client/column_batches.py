@@ -10,8 +10,8 @@ from typing import Any, Final
 from agent.client.frames import pandas
 from agent.client.values import body_of, is_a
 from agent.logic.serving.named.column_tensors import DATA_FRAME, read_outputs
+from agent.logic.serving.named.input_conversion import Message, most_rows
 from agent.logic.serving.named.model_names import ModelNames
-from agent.logic.serving.named.questions import Message, most_rows
 
 BATCH_CELLS_MAX: Final = 120_000
 """As float64, they fit into a MiB."""

@@ -27,8 +27,8 @@ from agent.logic.bundles.cell_values import OTHERS
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.named.column_tensors import TAKES_COLUMNS
+from agent.logic.serving.named.input_conversion import Message
 from agent.logic.serving.named.model_names import NOTE, PERSON_FIELDS, ModelNames, read_names
-from agent.logic.serving.named.questions import Message
 from agent.logic.serving.named.rows import RowReader
 from agent.logic.serving.request import HEADER_NAME
 

@@ -21,13 +21,13 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.last_run import LastRunFile
 from agent.daemon.core.ledger_interface import Ledgers
 from agent.daemon.core.lifecycle import Lifecycle
-from agent.daemon.core.note_state import load_note_key
 from agent.daemon.core.restrictions_copy import RestrictionsCopy, apply_restrictions, mark_missing_database
 from agent.daemon.core.revoked_code import apply_revocations, copy_revocations
-from agent.daemon.core.sealed_notes import SealedNotes
 from agent.daemon.core.startup_state_loading import raise_boot_epoch, restore
 from agent.daemon.core.state_machine_driver import Driver
-from agent.daemon.enrolment.copied_state import CopiedState, take_new_identity
+from agent.daemon.core.witness_record_state import load_note_key
+from agent.daemon.core.witness_records import SealedNotes
+from agent.daemon.enrolment.cloned_state import CopiedState, take_new_identity
 from agent.daemon.hardware.feature import detected_hardware
 from agent.daemon.jobs.trainer_settings import trainers_of
 from agent.daemon.mesh.gossip import gossip_socket

@@ -1,7 +1,7 @@
 """The membership simulation with NAT: hubs at public addresses, and shops behind routers.
 
 Each site also runs the machines that decide about paths: ``GossipPaths``, ``HomeSelection``, ``InboundReachability``
-and ``ConnectionPlanner``. This world stands in for their drivers (``gossip_transport``, ``home_connections``,
+and ``ConnectionPlanner``. This world stands in for their drivers (``gossip_transport``, ``home_relay_connections``,
 ``dialer`` and ``agent.daemon.mesh.network``). It has IPv4 only, and punches no holes.
 """
 
@@ -29,7 +29,7 @@ from agent.logic.membership.events import (
     SyncWith,
 )
 from agent.logic.membership.gossip_paths import GossipPaths, Hop
-from agent.logic.membership.home_selection import HomeSelection
+from agent.logic.membership.home_relay_selection import HomeSelection
 from agent.logic.site.mesh.connection_planning import ConnectionPlanner, Way
 from agent.logic.site.mesh.inbound_reachability import InboundReachability
 from agent.logic.site.mesh.peer_candidate_addresses import HELLO_RETRY

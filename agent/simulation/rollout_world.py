@@ -25,7 +25,7 @@ from agent.logic.catalog.rollout import (
     restored,
     waves,
 )
-from agent.logic.catalog.rollout_gates import BOUNDS_S, RequestCounts
+from agent.logic.catalog.rollout_checks import BOUNDS_S, RequestCounts
 from agent.simulation.network import Faults, Network
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import Condition, RolloutProgress, Stage

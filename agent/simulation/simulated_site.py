@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from agent.foundation.ids import SiteId
 from agent.foundation.randomness import Rng
 from agent.logic.routing.decisions.attempt_log import Awaited
-from agent.logic.routing.decisions.situation import Flow
+from agent.logic.routing.decisions.routing_context import Flow
 from agent.logic.routing.retry_budget import new_hedge_budget, new_retry_budget
 from agent.logic.routing.router import Router
 from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
@@ -16,7 +16,7 @@ from agent.wire.placement_messages import NoHostFound
 
 @dataclass(frozen=True, slots=True)
 class SimulatedRequest:
-    """See ``routing.decisions.situation.Request``."""
+    """See ``routing.decisions.routing_context.Request``."""
 
     routing: RoutingRequest
     deadline: float
@@ -47,7 +47,7 @@ class _NoDemand:
 
 
 class SimulatedSite:
-    """See ``routing.decisions.situation.Situation``. Its world sets ``wait_s`` and ``under_way``."""
+    """See ``routing.decisions.routing_context.Situation``. Its world sets ``wait_s`` and ``under_way``."""
 
     is_stopping = False
     rejoins_until = 0.0

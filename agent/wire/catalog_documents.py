@@ -482,7 +482,7 @@ class Job(Body):
     """What the model inherits from the served version (``agent.logic.serving.inheritance``);
     see ``Capability.CONTRACTS``."""
     publish_if_worse: bool = omitted(False)
-    """No metric holds the model back (``agent.logic.federation.rounds.publication_gate``), as at older aggregators."""
+    """No metric holds the model back (``agent.logic.federation.rounds.publication_check``), as at older aggregators."""
     is_start_altered: bool = omitted(False)
     """With this job's base or code, ``start`` may give other answers than it did in ``start_job``."""
 

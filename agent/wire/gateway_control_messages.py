@@ -632,13 +632,13 @@ class Counted(Struct):
     errors: Counter
     """Status 500 or 504, or lost with a worker."""
     times: Annotated[tuple[Counter, ...], AtMost(64)]
-    """Requests in each interval of ``catalog.rollout_gates.BOUNDS_S``."""
+    """Requests in each interval of ``catalog.rollout_checks.BOUNDS_S``."""
     invalid: Counter = 0
     """Status 400; not included in ``requests``."""
     asked: Counter = 0
     missed: Counter = 0
     shared_errors: Counter = 0
-    """These three as in ``catalog.rollout_gates.RequestCounts``."""
+    """These three as in ``catalog.rollout_checks.RequestCounts``."""
 
 
 class Traffic(Struct):

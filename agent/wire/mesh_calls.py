@@ -57,7 +57,6 @@ from agent.wire.membership_records import (
     Site,
 )
 from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, omitted
-from agent.wire.note_messages import KeepNote, NoteKept
 from agent.wire.placement_messages import (
     ClaimVerdicts,
     CopyAnswer,
@@ -85,6 +84,7 @@ from agent.wire.secure_sum_messages import (
 from agent.wire.spare_messages import FilesLost, SpareTaken, SpareWanted
 from agent.wire.statistics_messages import MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsOffer, StatisticsWanted
 from agent.wire.usage_records import KeepUsage, UsageKept
+from agent.wire.witness_record_messages import KeepNote, NoteKept
 
 JobName = Annotated[str, AtMost(80)]
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
@@ -822,7 +822,7 @@ Reply = (
 )
 DerivesFrom = Literal["job", "itemized", "open to members", "no data"]
 """What the reply to a call derives from. ``job``: the rows of the named job, whose residency then applies.
-``itemized``: whoever makes the reply asks the policy. The others are as in ``agent.daemon.api.derived``."""
+``itemized``: whoever makes the reply asks the policy. The others are as in ``agent.daemon.api.data_provenance``."""
 _CALLS: dict[int, tuple[type, DerivesFrom]] = {
     1: (SyncRequest, "open to members"),
     2: (Push, "open to members"),

@@ -123,7 +123,7 @@ class CopyWanted(Struct):
     is_overdue: bool = False
     """No site has had an unused copy either, so models take turns."""
     is_returned: bool = False
-    """It is to replace the sender's own copy (``agent.features.demand.logic.returns``)."""
+    """It is to replace the sender's own copy (``agent.features.demand.logic.replica_handback``)."""
 
 
 class CopyAnswer(Struct):

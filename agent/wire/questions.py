@@ -37,7 +37,10 @@ class Question(Generic[Arguments, Answer]):
     askers: Literal["members", "admins"]
     """Who may ask it from another site. An admin signs each question."""
     derives_from: Literal["no data", "open to members", "itemized", "figures", "load"]
-    """See ``agent.daemon.api.derived``. With the last two, the whole answer is that detail of the feature's origins."""
+    """See ``agent.daemon.api.data_provenance``.
+
+    With the last two, the whole answer is that detail of the feature's origins.
+    """
     needs: Capability
     """A site without it is too old, and is not called."""
     is_audited: bool = False

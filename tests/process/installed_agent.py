@@ -12,7 +12,7 @@ from pathlib import Path
 
 import agent
 from agent.cli.main import main
-from agent.daemon.core import kept_listener
+from agent.daemon.core import persistent_listeners
 from agent.daemon.upgrades import installer_link
 
 NOTIFY, KEPT = "notify", "kept"
@@ -64,7 +64,7 @@ if __name__ == "__main__":
     prefix = (folder / "current").resolve()
     os.environ["NOTIFY_SOCKET"] = str(folder / NOTIFY)
     descriptors = kept(folder)
-    kept_listener.kept_descriptors = lambda _: descriptors
+    persistent_listeners.kept_descriptors = lambda _: descriptors
     sys.prefix = str(prefix)
     agent.__version__ = installer_link.__version__ = prefix.name
     sys.exit(main(sys.argv[1:]))

@@ -92,7 +92,7 @@ class User:
         keepers = [
             process
             for process in psutil.process_iter(["cmdline"])
-            if {"agent.cli.serve.keeper", str(self.folder)} <= {*(process.info["cmdline"] or ())}
+            if {"agent.cli.serve.agent_supervisor", str(self.folder)} <= {*(process.info["cmdline"] or ())}
         ]
         return [process for keeper in keepers for process in (keeper, *keeper.children(recursive=True))]
 

@@ -15,7 +15,7 @@ from simulated_history import history_routes
 from simulated_sites import SimulatedSites
 from simulated_views import SimulatedViews
 
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.data_provenance import no_data
 from agent.daemon.api.roles import PageRoute
 from agent.drivers.system import keystore
 from agent.drivers.system.python_command import SOURCE_ROOT

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.rollout import GONE_BACK, GONE_ON, LocalVersion, RolloutPeer, SiteRollout, waves
-from agent.logic.catalog.rollout_gates import BOUNDS_S, P99_OF_MIN, RequestCounts
+from agent.logic.catalog.rollout_checks import BOUNDS_S, P99_OF_MIN, RequestCounts
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import RolloutProgress, Stage
 

@@ -45,7 +45,7 @@ MOVED_IMPORTS = {
     "from agent.features.privacy.logic.data_statistics.request import signed_text\n": (
         "from agent.wire.statistics_messages import signed_text\n"
     ),
-    "from agent.workers.gate import clipped_noise\nfrom agent.workers.training import trainer\n": (
+    "from agent.workers.privacy_filter import clipped_noise\nfrom agent.workers.training import trainer\n": (
         "import agent.features.privacy.workers.clipped_noise as clipped_noise\n"
         "import agent.features.privacy.workers.training.trainer_steps as trainer\n"
     ),
@@ -71,6 +71,19 @@ def extract(commit: str, folder: Path, *paths: str) -> None:
     subprocess.run(["tar", "-x", "-C", folder], input=run_git("archive", commit, *paths), check=True)
 
 
+def import_under_former_name(text: str, module: str, former: str, present: str) -> str:
+    """Turn ``from module import former`` into ``from module import present as former``."""
+    if former not in text:
+        return text
+
+    def rename(statement: re.Match[str]) -> str:
+        pattern = rf"(?<! as )\b{former}\b(?: as (\w+))?"
+        names = re.sub(pattern, lambda name: f"{present} as {name[1] or former}", statement[1])
+        return f"from {module} import {names}"
+
+    return re.sub(rf"from {re.escape(module)} import (\([^)]*\)|.*)", rename, text)
+
+
 def follow_moved_modules(tree: Path) -> None:
     """Let the release's tests call each moved module by the name that it has in the program."""
     if not (tree / "agent/logic").exists():
@@ -80,6 +93,10 @@ def follow_moved_modules(tree: Path) -> None:
         text = file.read_text()
         for former, present in moves:
             text = re.sub(rf"\b{re.escape(former)}\b", present, text)
+            package, _, name = former.rpartition(".")
+            present_package, _, present_name = present.rpartition(".")
+            if package == present_package:
+                text = import_under_former_name(text, package, name, present_name)
         if (tree / "agent/features/language").exists():  # its manifest names the worker
             text = text.replace("LANGUAGE.worker", '"agent.features.language.workers.language_worker"')
         file.write_text(text)

@@ -2,9 +2,9 @@
 
 import numpy as np
 
+from agent.features.demand.logic.environment import Terms
 from agent.features.demand.logic.events import GiveUp, Respond, Send, Take
 from agent.features.demand.logic.explanation import explain
-from agent.features.demand.logic.surroundings import Terms
 from agent.simulation.placement.gateways import Batch
 from agent.simulation.placement.topology import RTT_S_PER_KM, SiteSpec
 from agent.simulation.placement.world import PlacementWorld

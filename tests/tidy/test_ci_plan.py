@@ -28,12 +28,12 @@ def test_the_plan_fills_the_time_and_no_more(seconds, count):
 
 def test_a_changed_test_file_comes_before_the_rest_of_the_changed_areas():
     for commit in "abcde":
-        chosen = plan(["agent/features/streams/logic/seams.py", "tests/process/mesh/test_7.py"], 15, commit)
+        chosen = plan(["agent/features/streams/logic/video_boundaries.py", "tests/process/mesh/test_7.py"], 15, commit)
         assert [file.name for file in chosen.changed] == ["process/mesh/test_7.py"]
 
 
 def test_changed_areas_leave_a_fifth_of_the_time_to_the_others():
-    chosen = plan(["agent/features/streams/logic/seams.py"], 200)
+    chosen = plan(["agent/features/streams/logic/video_boundaries.py"], 200)
     assert {area_of(file.name) for file in chosen.changed} == {"streams", "unit"}
     assert (len(chosen.changed), len(chosen.rotating)) == (16, 4)
 

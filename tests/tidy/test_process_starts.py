@@ -10,7 +10,7 @@ STARTS = re.compile(
 )
 SUPERVISED = {
     "cli/shared/demo_cluster.py": 1,  # the demo's sites
-    "cli/serve/keeper.py": 1,  # the local site's agent
+    "cli/serve/agent_supervisor.py": 1,  # the local site's agent
     "cli/serve/local_site.py": 1,  # its keeper
     "features/web_ui/daemon/page/commands.py": 1,  # a command, which converses with the web UI
     "features/web_ui/daemon/page/deployment.py": 1,  # a push, which converses with the web UI

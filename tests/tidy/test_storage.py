@@ -18,11 +18,11 @@ OTHER_RENAMES = {
     "features/learning/daemon/waiting_requests.py": 2,
     "features/learning/daemon/sample_backups.py": 2,
     "features/backups/cli/restore.py": 2,
-    "daemon/enrolment/copied_state.py": 1,
+    "daemon/enrolment/cloned_state.py": 1,
     "drivers/processes/unpacked_wheels.py": 2,
     "drivers/system/keystore.py": 1,
     "installer/version_folders.py": 2,  # a folder and a link
-    "cli/jobs/trial_runner.py": 2,  # from here on: large working files
+    "cli/jobs/dry_run_simulation.py": 2,  # from here on: large working files
     "daemon/storage/database_copy.py": 1,
     "drivers/training/aggregation_process.py": 2,
     "features/launcher/drivers/launched_round.py": 1,
@@ -34,7 +34,7 @@ OTHER_RENAMES = {
     "drivers/database/store_downgrade.py": 1,
     "drivers/database/store_opening.py": 2,
     "drivers/telemetry/recent_log.py": 1,
-    "drivers/training/gate_process.py": 1,
+    "drivers/training/privacy_filter_process.py": 1,
     "installer/installer.py": 1,
 }
 OTHER_SYNCS = {

@@ -77,7 +77,7 @@ MACHINES = {
     "features/backups/cli/recovery/command.py": {"Recovery.run"},
     "features/backups/cli/recovery/sources.py": {"Source.read_secret", "unpack_backup"},
     "features/backups/cli/recovery/workspace.py": {"Workspace.list_own_datasets", "Workspace.prepare"},
-    "daemon/core/note_state.py": {"_read_secret"},
+    "daemon/core/witness_record_state.py": {"_read_secret"},
     "drivers/database/former_audit_logs.py": {"_count_entries"},
     "drivers/system/former_keys.py": {"read_former_keys"},
     "features/backups/cli/backup_commands.py": {"fetch"},
@@ -130,7 +130,7 @@ MACHINES = {
     },  # Python decodes its source itself
     "workers/sandbox/device_opening.py": {"OpenDevices.start"},
     "workers/sandbox/native_threads.py": {"_is_asleep"},
-    "features/model_servers/workers/llama_server_rehearsal.py": {"rehearse"},
+    "features/model_servers/workers/llama_server_dry_run.py": {"rehearse"},
     "workers/onnx/models.py": {"MemoryReader.__init__"},  # of its own process
     "features/language/cli/encoder_settings.py": {"_step"},
     "cli/models/folder_files.py": {"read_json", "tensor_names"},
@@ -178,7 +178,7 @@ MACHINES = {
     "cli/bundles/wheel_locking.py": {"_append", "_installed", "_pip", "_resolved"},
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
     "daemon/core/called_models.py": {"_called_by"},  # a blob
-    "cli/jobs/trial_runner.py": {"JobTrial.printed"},  # a trainer's log
+    "cli/jobs/dry_run_simulation.py": {"JobTrial.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
     "features/streams/drivers/outbox.py": {"Outbox.after"},
     "features/streams/workers/sources/connector.py": {"open_camera.opened"},

@@ -24,7 +24,7 @@ from agent.drivers.system.installer_files import ROOT_CERTIFICATE, why_fixed
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import Malformed
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.wire.answers.health import Checks
 
 UNIT = "atoll.service"

@@ -14,7 +14,7 @@ from agent.daemon.core.restrictions_copy import read_copy
 from agent.daemon.state.stores import list_stores
 from agent.drivers.database import deferred_audit_entries
 from agent.drivers.system.installer_files import load_journal
-from agent.drivers.system.tensor_memory import list_memories, read_memory
+from agent.drivers.system.tensor_meaning_files import list_memories, read_memory
 from agent.drivers.telemetry.recent_log import read_log_origins
 from agent.foundation.errors import Busy
 

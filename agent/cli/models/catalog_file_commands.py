@@ -29,7 +29,7 @@ from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
 from agent.cli.models.rollout import continue_rollouts, note_outcome
-from agent.cli.models.unknown_places import warn_of_unknown_places
+from agent.cli.models.unknown_locations import warn_of_unknown_places
 from agent.cli.models.unmeasured_conditions import warn_of_unmeasured
 from agent.cli.shared.caller import Caller, command_caller
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, submit_packed, unpack_body

@@ -42,7 +42,7 @@ from agent.wire.model_kinds import ONNX, UPSTREAM
 CHECK_TIMEOUT_S = 1800.0
 """The agent bounds each trial; another one may be before it."""
 GOLDEN = "golden question"
-"""In the reason of a model that fails on its own (``workers/runtime/golden.py``)."""
+"""In the reason of a model that fails on its own (``workers/runtime/smoke_tests.py``)."""
 
 
 class PushSigner(Protocol):

@@ -11,8 +11,8 @@ from agent.foundation.check_result import CheckResult
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.json_object import JsonObject
 from agent.logic.catalog.rollout import rollout_id
+from agent.logic.catalog.rollout_checks import P99_OF_MIN
 from agent.logic.catalog.rollout_conditions import KEYS, describe_needs, find_required
-from agent.logic.catalog.rollout_gates import P99_OF_MIN
 from agent.wire.answers.rollouts import AccuracySurveys, Baseline, SurveyedVersion
 from agent.wire.answers.waves import ConditionCheck
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, Body, Deployment, FleetSettings, Rollout

@@ -152,7 +152,9 @@ def _start_keeper(folder: LocalSiteFolder, port: int | None) -> None:
         os.ftruncate(running, 0)
         with folder.log.open("wb") as log:
             keeper = subprocess.Popen(
-                module_command("agent.cli.serve.keeper", str(folder.path), str(running), *map(str, temporary)),
+                module_command(
+                    "agent.cli.serve.agent_supervisor", str(folder.path), str(running), *map(str, temporary)
+                ),
                 env=environment,
                 cwd="/",
                 stdin=subprocess.DEVNULL,

@@ -8,7 +8,7 @@ from typing import Any
 
 from agent.cli.models.gateway_request import endpoint_of
 from agent.cli.serve import deployments
-from agent.cli.serve.example_trial import find_example
+from agent.cli.serve.example_probe import find_example
 from agent.cli.serve.fingerprint import fingerprint
 from agent.cli.serve.local_site import LocalSite
 from agent.cli.serve.site_settings import add_upstream

@@ -13,7 +13,7 @@ _TRIAL: Final = (
     "it runs the workers of a site on this machine, and their sandbox exists only on Linux",
     "run it on a machine with Linux, which may be a virtual one; see docs/operate/platforms.md",
 )
-_REASONS: Final = {"site.": _SITE, "doctor.": _SITE, "jobs.trial:": _TRIAL}
+_REASONS: Final = {"site.": _SITE, "doctor.": _SITE, "jobs.dry_run:": _TRIAL}
 """Why, and what to do, by the beginning of a command's ``module:function``."""
 _PORTABLE: Final = frozenset({"site.lifecycle:version"})
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from agent.cli.site.join_conversation import (
+from agent.cli.site.join_client import (
     ENROL_PATH,
     REFUSED,
     IssuedCredentials,

@@ -10,6 +10,7 @@ from agent.cli.shared.output import print_json
 from agent.cli.shared.passphrase import new_passphrase
 from agent.cli.shared.service_user import adopt
 from agent.cli.site.local_site_takeover import describe_models, finish_takeover, stopped_local_site, take_over
+from agent.cli.site.location_prompts import ask_address, ask_place
 from agent.cli.site.new_site_files import (
     add_settings,
     all_or_nothing,
@@ -21,7 +22,6 @@ from agent.cli.site.new_site_files import (
     start_or_advise,
     write_settings,
 )
-from agent.cli.site.place_questions import ask_address, ask_place
 from agent.config.announced_addresses import plan_addresses
 from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import found_cluster

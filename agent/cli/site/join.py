@@ -21,7 +21,7 @@ from agent.cli.shared.standard_streams import report
 from agent.cli.shared.text_files import read_line
 from agent.cli.site.enrolment import enrol
 from agent.cli.site.environment_proxy import keep_proxy
-from agent.cli.site.join_conversation import REFUSED, IssuedCredentials, Ways, admit
+from agent.cli.site.join_client import REFUSED, IssuedCredentials, Ways, admit
 from agent.cli.site.new_site_files import (
     add_settings,
     announce_setting,
@@ -36,7 +36,7 @@ from agent.cli.site.new_site_files import (
 )
 from agent.cli.site.packaged_service import is_packaged, stop_service
 from agent.cli.site.prepared_token import TOKEN_FILE, prepared_token
-from agent.cli.site.returning_site import find_returning_site, mark_lost_database, readmit
+from agent.cli.site.rejoin import find_returning_site, mark_lost_database, readmit
 from agent.config.field_validators import is_loopback
 from agent.config.proxy_settings import proxy_of
 from agent.config.settings import SiteSettings

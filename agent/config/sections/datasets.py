@@ -1,4 +1,4 @@
-"""A site's data sets, and what may use them. ``agent.logic.training.privacy_floor`` declares their ``privacy``."""
+"""A site's data sets, and what may use them. ``agent.logic.training.minimum_privacy`` declares their ``privacy``."""
 
 import operator
 from dataclasses import fields
@@ -18,7 +18,7 @@ from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, section, 
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.logic.bundles.notation import parse_notation
 from agent.logic.training.column_lists import Columns
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.wire.data_minimum import Minimum
 from agent.wire.internal.collected_data import CollectionTerms
 

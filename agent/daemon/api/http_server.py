@@ -28,7 +28,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from agent.daemon.api import unix_socket
-from agent.daemon.api.derived import answering
+from agent.daemon.api.data_provenance import answering
 from agent.daemon.api.error_responses import failure
 from agent.daemon.api.json_bodies import Json, answer
 from agent.foundation.errors import AtollError, Busy, Refused, UsageError

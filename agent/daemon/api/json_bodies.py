@@ -6,7 +6,7 @@ from typing import Any
 import orjson
 from aiohttp import web
 
-from agent.daemon.api.derived import encode
+from agent.daemon.api.data_provenance import encode
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest
 

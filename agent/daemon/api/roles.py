@@ -5,7 +5,7 @@ from typing import Literal, TypeAlias, get_args
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler
 
-from agent.daemon.api.derived import declared
+from agent.daemon.api.data_provenance import declared
 from agent.daemon.api.logins import LoginRole
 from agent.foundation.frozen_struct import Struct
 

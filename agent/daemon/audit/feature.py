@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from agent.config.holding_kinds import AUDIT_LOG
-from agent.daemon.api.derived import answer_with, no_data
+from agent.daemon.api.data_provenance import answer_with, no_data
 from agent.daemon.api.roles import View
 from agent.daemon.audit.egress import AdminEgressAudit, complete_decision
 from agent.daemon.audit.routes import routes

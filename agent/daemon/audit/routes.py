@@ -15,7 +15,7 @@ from typing import Protocol
 
 from aiohttp import web
 
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer, read_hex
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute

@@ -4,7 +4,7 @@ import socket
 
 from agent.config.announced_addresses import Location, plan_addresses
 from agent.config.settings import SiteSettings
-from agent.daemon.core import kept_listener, listen_checks
+from agent.daemon.core import listen_checks, persistent_listeners
 from agent.drivers.system.systemd import Notifier
 
 
@@ -18,7 +18,7 @@ class Addresses:
         self.mesh_hosts: tuple[str, ...] = ()
         """Where to listen for other sites; none if the site accepts no connections."""
         self.kept: dict[str, socket.socket] = {}
-        """See ``kept_listener``."""
+        """See ``persistent_listeners``."""
         self.may_clients_wait = False
         """Whether this start may be a restart, during which clients have connected."""
         self.is_restart = False
@@ -36,13 +36,13 @@ class Addresses:
             ConfigError: a port, or the certificate for applications, cannot be used.
         """
         settings, own = self.plan.settings, self.plan.own()
-        self.kept = kept_listener.taken_over(settings.listen)
+        self.kept = persistent_listeners.taken_over(settings.listen)
         self.is_restart = bool(self.kept)
         self.may_clients_wait = notifier.is_active or self.is_restart
         listen_checks.require_certificate(settings.listen)
         self.mesh_hosts = own.binds if settings.network.inbound else ()
         listen_checks.require_free(settings.listen, self.mesh_hosts, kept=self.kept)
-        for name in (kept_listener.HTTP, kept_listener.GRPC):
-            if name not in self.kept and (one := kept_listener.opened(settings.listen, notifier, name)):
+        for name in (persistent_listeners.HTTP, persistent_listeners.GRPC):
+            if name not in self.kept and (one := persistent_listeners.opened(settings.listen, notifier, name)):
                 self.kept[name] = one
         return self.plan.locate(own, self.resolved)

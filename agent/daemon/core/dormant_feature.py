@@ -25,15 +25,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.config.holding_kinds import HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import NO_DATA, Answerer, Outlet, itemized, no_data
+from agent.daemon.api.data_provenance import NO_DATA, Answerer, Outlet, itemized, no_data
 from agent.daemon.api.logins import Login
 from agent.daemon.api.roles import View, with_handler
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.holdings import Change, Found
-from agent.daemon.core.outlets import guarded, guarded_route
-from agent.daemon.core.sealed_notes import NotePart
+from agent.daemon.core.output_filtering import guarded, guarded_route
 from agent.daemon.core.store_queries import read_meta
+from agent.daemon.core.witness_records import NotePart
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.feature_registry import load
 from agent.drivers.system.ticks import sleep_until_tick

@@ -3,7 +3,7 @@
 import logging
 
 from agent.daemon.api import site_questions
-from agent.daemon.api.derived import answer_with, no_data, open_to_members
+from agent.daemon.api.data_provenance import answer_with, no_data, open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.reachability import clock_check
 from agent.daemon.core.state_machine_driver import Driver

@@ -16,7 +16,7 @@ from agent.config.announced_addresses import Location
 from agent.config.data_origins import live_origins
 from agent.config.holding_kinds import HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import NO_DATA, RECIPIENT, Answerer, Origins, Outlet, declared
+from agent.daemon.api.data_provenance import NO_DATA, RECIPIENT, Answerer, Origins, Outlet, declared
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.logins import Serve
 from agent.daemon.api.roles import View
@@ -27,7 +27,7 @@ from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.holdings import Finder, Holdings
 from agent.daemon.core.last_run import LastRunFile
 from agent.daemon.core.lifecycle import Lifecycle
-from agent.daemon.core.outlets import (
+from agent.daemon.core.output_filtering import (
     RecentRestrictions,
     guarded,
     guarded_route,
@@ -38,9 +38,9 @@ from agent.daemon.core.outlets import (
 )
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.reloading import Reconfigure, Reloading
-from agent.daemon.core.sealed_notes import NotePart, SealedNotes
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.state_machine_driver import Driver
+from agent.daemon.core.witness_records import NotePart, SealedNotes
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient

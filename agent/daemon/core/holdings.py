@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, get_args
 from aiohttp import web
 
 from agent.config.holding_kinds import KINDS, HoldingKind, Operation, unknown_row
-from agent.daemon.api.derived import NO_DATA, RECIPIENT, Origins, declared
+from agent.daemon.api.data_provenance import NO_DATA, RECIPIENT, Origins, declared
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.site_names import name_of

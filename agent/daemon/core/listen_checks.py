@@ -35,8 +35,8 @@ def require_free(
 ) -> None:
     """Check that every port of this site can be bound.
 
-    ``kept``: names of sockets that are open already (``kept_listener``). ``held``: ports that this site is about to
-    give up.
+    ``kept``: names of sockets that are open already (``persistent_listeners``). ``held``: ports that this site is about
+    to give up.
 
     Raises:
         ConfigError: names each that cannot, with its setting.

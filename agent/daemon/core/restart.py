@@ -1,7 +1,8 @@
 """Starts the agent again in the place of this process.
 
 The process id stays, so neither systemd nor a container's runtime sees the site end, and the installer counts no crash.
-The sockets of applications stay open, and the new program finds them as if systemd had kept them (``kept_listener``).
+The sockets of applications stay open, and the new program finds them as if systemd had kept them
+(``persistent_listeners``).
 """
 
 import contextlib

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import orjson
 
-from agent.daemon.api.derived import answering, encode
+from agent.daemon.api.data_provenance import answering, encode
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.requester import REMOTE_REQUESTER, Requester
 from agent.daemon.core.remote_admin import REMOTE_ADMIN

@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from agent.config.field_validators import split_host_port
-from agent.daemon.core.note_state import AWAITED_KEY, await_witnesses
 from agent.daemon.core.store_queries import read_meta, read_rows
+from agent.daemon.core.witness_record_state import AWAITED_KEY, await_witnesses
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_opening import FINDING
@@ -25,7 +25,7 @@ from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, JobId, SiteId
 from agent.logic.catalog.history import TABLE as FORMER
 from agent.logic.catalog.own_versions import OWN_VERSION_KEY, OwnVersion
 from agent.logic.catalog.rollout import FAILED_COUNTS_KEY, OBSERVATION_KEY, RolloutState
-from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.logic.federation.job_state_machine import Restored
 from agent.logic.federation.rounds.participant import COUNTS_KEY, DATA_KEY, Update
@@ -39,8 +39,8 @@ from agent.logic.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.logic.site.jobs import TERMS_KEY
 from agent.logic.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
 from agent.logic.site.model_load_overrides import ModelOverride
+from agent.logic.site.models.interim_versions import LAST_SERVED_KEY
 from agent.logic.site.models.spare_files import SPARE_KEY
-from agent.logic.site.models.stand_ins import LAST_SERVED_KEY
 from agent.logic.site.restored_state import COORDINATE_KEY, LOST_AT_KEY, VOTING_BARRED_KEY, StoredState, lost_at
 from agent.logic.site.upgrade import MEMORY_KEY as UPGRADE_KEY
 from agent.logic.training.ledger_rows import FORMER_KEY, LOSS_KEY

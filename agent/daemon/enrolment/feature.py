@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.enrolment import overview
-from agent.daemon.enrolment.copied_state import CopiedState
+from agent.daemon.enrolment.cloned_state import CopiedState
 from agent.daemon.enrolment.issuer import EnrolmentIssuer
 from agent.daemon.trust.join_server import JoinServer
 from agent.logic.site.site_events_and_effects import MeshLeft

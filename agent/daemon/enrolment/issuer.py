@@ -14,7 +14,7 @@ from dataclasses import asdict, replace
 from itertools import chain
 from typing import Any
 
-from agent.daemon.api.derived import Answerer, answer_with
+from agent.daemon.api.data_provenance import Answerer, answer_with
 from agent.daemon.api.json_bodies import read_hex
 from agent.daemon.api.many_sites import answer_within, ask_fleet
 from agent.daemon.core.remote_admin import require_key_to_replace

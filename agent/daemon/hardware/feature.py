@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from agent.config.sections.site import HardwarePart
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
 from agent.daemon.hardware.machine_sensors import MachineSensors

@@ -11,7 +11,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.daemon.api.derived import Answerer, answer_with
+from agent.daemon.api.data_provenance import Answerer, answer_with
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.state_files import remove_file, replace_file

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from agent.daemon.api.derived import answer_with, no_data, open_to_members
+from agent.daemon.api.data_provenance import answer_with, no_data, open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.health import limit_usage
 from agent.daemon.health.commands import AdminCommands

@@ -5,7 +5,7 @@ import logging
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from agent.daemon.api.derived import Answerer, answer_with
+from agent.daemon.api.data_provenance import Answerer, answer_with
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.reloading import Reloading

@@ -6,7 +6,7 @@ from typing import Any
 
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import shown_settings
-from agent.daemon.api.derived import RECIPIENT, Answerer, Origins, answer_with
+from agent.daemon.api.data_provenance import RECIPIENT, Answerer, Origins, answer_with
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import AdminStatus
 from agent.drivers.telemetry.recent_log import READ_MAX, read_recent, withheld_until

@@ -11,7 +11,7 @@ from typing import Any
 
 import psutil
 
-from agent.daemon.api.derived import RECIPIENT
+from agent.daemon.api.data_provenance import RECIPIENT
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.secret_redaction import redacted
 from agent.logic.training.origin_policy import Recipient

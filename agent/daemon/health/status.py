@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from aiohttp import web
 
 import agent
-from agent.daemon.api.derived import itemized
+from agent.daemon.api.data_provenance import itemized
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core

@@ -15,8 +15,8 @@ from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.revoked_code import copy_revocations
-from agent.daemon.core.sealed_notes import SealedNotes
 from agent.daemon.core.state_machine_driver import Driver
+from agent.daemon.core.witness_records import SealedNotes
 from agent.daemon.models.loading import shown
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from aiohttp import web
 
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.data_provenance import no_data
 from agent.daemon.api.json_bodies import answer, read_digest, read_hex, read_object
 from agent.daemon.api.logins import this_site
 from agent.daemon.api.many_sites import ask_fleet, sort_for_sample

@@ -7,7 +7,7 @@ from typing import Any
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer, read_object
-from agent.daemon.core.outlets import is_outside
+from agent.daemon.core.output_filtering import is_outside
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.observation import observe

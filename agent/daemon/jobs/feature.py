@@ -10,7 +10,7 @@ from aiohttp import web
 from agent.config.data_origins import dataset_origin
 from agent.config.holding_kinds import BUDGETS, TRAINING, VOTES, HoldingKind
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import answer_with, itemized
+from agent.daemon.api.data_provenance import answer_with, itemized
 from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
@@ -18,8 +18,8 @@ from agent.daemon.core.holdings import Finder
 from agent.daemon.core.ledger_interface import Ledgers
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
-from agent.daemon.jobs.code_note import code_part
 from agent.daemon.jobs.code_reviews import AdminReviews
+from agent.daemon.jobs.code_revocation_record import code_part
 from agent.daemon.jobs.committees import AdminCommittees
 from agent.daemon.jobs.election import barred_members, sites_that_know_end
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
@@ -28,7 +28,7 @@ from agent.daemon.jobs.output import AdminJobLog
 from agent.daemon.jobs.results import AdminJobResults
 from agent.daemon.jobs.review_log import ReviewLog
 from agent.daemon.jobs.trainer_settings import limit_trainers
-from agent.daemon.jobs.unread_totals import keep_unread_totals
+from agent.daemon.jobs.unread_ledger_totals import keep_unread_totals
 from agent.drivers.database.audit_log import AuditLog
 from agent.logic.federation.job_state_machine import JobMachine
 from agent.wire.answers.status import JobsStatus

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
-from agent.daemon.api.derived import RECIPIENT, itemized
+from agent.daemon.api.data_provenance import RECIPIENT, itemized
 from agent.daemon.api.http_server import stream_json
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.logins import LOGIN, Login, require_own_job, this_site
 from agent.daemon.api.roles import LoginRoute, PageRoute
-from agent.daemon.core.outlets import is_outside
+from agent.daemon.core.output_filtering import is_outside
 from agent.daemon.core.site_names import name_of, name_some
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.state_machine_driver import Driver
@@ -57,8 +57,8 @@ from agent.logic.federation.state.tombstone import Tombstone
 from agent.logic.membership.member_addresses import is_reachable
 from agent.logic.site.jobs import seat_of, without_data
 from agent.logic.site.site import Site
+from agent.logic.training.minimum_privacy import floor_refusal
 from agent.logic.training.origin_policy import job_origins
-from agent.logic.training.privacy_floor import floor_refusal
 from agent.wire.answers.jobs import (
     CountedUpdate,
     JobColumn,

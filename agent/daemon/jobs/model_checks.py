@@ -3,7 +3,7 @@
 from agent.foundation.check_result import CheckResult
 from agent.logic.bundles.answer_checks import HELD_OUT, SOME_HELD_OUT, TENSORS
 from agent.logic.federation.rounds.early_stopping import evaluation_of_result
-from agent.logic.federation.rounds.publication_gate import (
+from agent.logic.federation.rounds.publication_check import (
     AUC_OF_GUESSES,
     IGNORES_INPUT,
     ONLY_NOISE,

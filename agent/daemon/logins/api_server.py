@@ -13,7 +13,7 @@ from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.daemon.api.derived import answering
+from agent.daemon.api.data_provenance import answering
 from agent.daemon.api.http_server import SHUTDOWN_S, answer_errors, cancel_streams, make_application
 from agent.daemon.api.logins import LOGIN, RECORDED, Login
 from agent.daemon.api.requester import REQUESTER, Requester

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.config.field_validators import is_nobodys, split_host_port
-from agent.daemon.api.derived import answer_with, no_data
+from agent.daemon.api.data_provenance import answer_with, no_data
 from agent.daemon.api.logins import Login
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding

@@ -6,7 +6,7 @@ from random import SystemRandom
 from typing import TYPE_CHECKING, Protocol
 
 from agent.config.announced_addresses import Location
-from agent.daemon.api.derived import no_data, open_to_members
+from agent.daemon.api.data_provenance import no_data, open_to_members
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from random import SystemRandom
 
 from agent.drivers.mesh.gossip_transport import GossipSocket
-from agent.drivers.mesh.home_connections import HomeConnections
+from agent.drivers.mesh.home_relay_connections import HomeConnections
 from agent.drivers.system.cpu_starvation import cpu_wait_s
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.ids import SiteId

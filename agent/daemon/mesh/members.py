@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from aiohttp import web
 
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.api.site_listing import SiteFilter, by_region

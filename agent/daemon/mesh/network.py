@@ -15,8 +15,8 @@ from agent.config.settings import SiteSettings
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.dialer import Dialer
-from agent.drivers.mesh.home_connections import HEARTBEAT_S, HOME_PATH, HomeConnections
-from agent.drivers.mesh.older_relay import OlderRelay
+from agent.drivers.mesh.home_relay_connections import HEARTBEAT_S, HOME_PATH, HomeConnections
+from agent.drivers.mesh.legacy_relay import OlderRelay
 from agent.drivers.mesh.relay_server import RelayPlaces, RelayServer
 from agent.drivers.mesh.server import MemberHandler, MeshServer
 from agent.drivers.network import tls
@@ -25,7 +25,7 @@ from agent.drivers.system.keystore import SiteKeys
 from agent.drivers.system.ticks import find_next_tick
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.logic.membership.home_selection import HomeSelection
+from agent.logic.membership.home_relay_selection import HomeSelection
 from agent.logic.membership.member_addresses import has_older
 from agent.logic.site.mesh.relay_selection import WAITING_RELAYS, relays
 from agent.logic.site.site import Site

@@ -12,7 +12,7 @@ from agent.daemon.api.many_sites import ask_fleet, sort_for_sample
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.site_questions import SiteQuestions
-from agent.daemon.models.accuracy_gate import find_obstacle, probe_obstacle
+from agent.daemon.models.accuracy_check import find_obstacle, probe_obstacle
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.foundation.errors import Malformed
 from agent.logic.catalog.deployment_site_matching import place_of, selects

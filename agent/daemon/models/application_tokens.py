@@ -16,8 +16,8 @@ from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.findings import Finding, problem_if
 from agent.daemon.core.listen_checks import host_port
-from agent.daemon.core.sealed_notes import NotePart, SealedNotes
 from agent.daemon.core.store_queries import read_meta
+from agent.daemon.core.witness_records import NotePart, SealedNotes
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s

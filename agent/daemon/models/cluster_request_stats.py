@@ -15,7 +15,7 @@ from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES, RecentModelRequests
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.fleet_answers import FleetAnswers
-from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.site.site import Site
 from agent.wire.answers.models import ModelRequests, RequestFigures
 from agent.wire.gateway_control_messages import model_key

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from aiohttp import web
 
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.data_provenance import no_data
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute

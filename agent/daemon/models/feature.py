@@ -9,7 +9,7 @@ from functools import partial
 from aiohttp import web
 
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import answer_with, no_data, open_to_members
+from agent.daemon.api.data_provenance import answer_with, no_data, open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute, View
 from agent.daemon.core.feature_interface import Core, Feature

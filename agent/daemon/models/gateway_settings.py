@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 from agent.config.data_origins import person_fields
 from agent.config.settings import SiteSettings
-from agent.daemon.core.kept_listener import GRPC, HTTP
+from agent.daemon.core.persistent_listeners import GRPC, HTTP
 from agent.foundation.public_urls import host_of_public_url
 from agent.logic.serving.fair_queue import read_share
 from agent.wire.gateway_settings import GatewayLimits, GatewaySettings
@@ -16,7 +16,7 @@ def gateway_settings(
 ) -> GatewaySettings:
     """``data_host``: where other sites call; empty: nowhere.
 
-    ``kept``: open sockets for applications (``kept_listener``).
+    ``kept``: open sockets for applications (``persistent_listeners``).
 
     ``quiet_runs``: of the ``WorkerPlan``.
     """

@@ -6,7 +6,7 @@ from functools import partial
 
 from aiohttp import web
 
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.effect_runner import EffectRunner

@@ -12,7 +12,7 @@ from agent.daemon.api.json_bodies import answer, read_digest, read_object
 from agent.daemon.api.logins import LOGIN, Login, this_site
 from agent.daemon.api.roles import LoginRoute
 from agent.daemon.core.holdings import Holdings
-from agent.daemon.models.trial import UNCHECKED
+from agent.daemon.models.model_test_load import UNCHECKED
 from agent.daemon.models.unfit_sites import unfit_sites, why_unfit
 from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Mapping
 
 from agent.foundation.frozen_struct import Struct
-from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 
 SAMPLE_S = 10
 """The interval at which the gateway reports."""

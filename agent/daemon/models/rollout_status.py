@@ -8,7 +8,7 @@ from itertools import chain
 
 from aiohttp import web
 
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute
@@ -19,8 +19,8 @@ from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.check_result import CheckResult
 from agent.foundation.fleet_answers import Unanswered
 from agent.logic.catalog.rollout import GONE_BACK, RolloutPeer, has_ended_elsewhere, rollout_id
+from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 from agent.logic.catalog.rollout_conditions import NO_CONDITIONS
-from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.logic.site.site import Site
 from agent.wire.answers.rollouts import ModelRollout, RolloutList, RolloutTerms
 from agent.wire.answers.waves import ConditionCheck, OwnProgress, Waves, WaveSite

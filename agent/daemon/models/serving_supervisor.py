@@ -20,7 +20,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.logic.audit.hash_chain import Decision, Head
 from agent.logic.audit.refusals import RefusedRequests, decision_about
 from agent.logic.audit.write_ahead_journal_format import JournalEntry, decision_of, decode_all
-from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.federation.state.events import Label
 from agent.logic.membership.events import Doubted
 from agent.logic.serving.error_responses import status_of

@@ -13,17 +13,17 @@ from pathlib import Path
 
 from aiohttp import web
 
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
-from agent.daemon.models.accuracy_gate import AccuracyGate
+from agent.daemon.models.accuracy_check import AccuracyGate
 from agent.daemon.models.dedicated_workers import DedicatedWorkers
 from agent.daemon.models.delayed_unloads import ANSWER_S_MAX, UNLOAD_AFTER_S, DelayedUnloads
-from agent.daemon.models.late_driver import LateDriver
+from agent.daemon.models.gpu_driver_wait import LateDriver
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
+from agent.daemon.models.model_test_load import ModelTrial
 from agent.daemon.models.placer import Placer
 from agent.daemon.models.shared_workers import SharedWorkers
-from agent.daemon.models.trial import ModelTrial
 from agent.daemon.models.worker_gateway_links import CALLS_MAX, DEDICATED_INDEX_MIN, GatewayLinks, ToGateway
 from agent.daemon.models.worker_plan import DEVICE, Launch, WorkerPlan
 from agent.daemon.models.worker_process import Supervision, WorkerProcess

@@ -58,7 +58,7 @@ async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequen
                 await blobs.remove(digest)
             await asyncio.to_thread(delete_durably, [settings.state_dir / path for path in cleanup.paths])
             if any(Path(path).parent.name == settings.samples_dir.name for path in cleanup.paths):
-                from agent.daemon.core.printed_data import empty_logs  # noqa: PLC0415 - only after a move
+                from agent.daemon.core.log_erasure import empty_logs  # noqa: PLC0415 - only after a move
 
                 await asyncio.to_thread(empty_logs, settings)
             await asyncio.to_thread(_clean_up_stores, settings, place, groups)

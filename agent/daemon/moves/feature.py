@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from agent.daemon.api.derived import answer_with, itemized
+from agent.daemon.api.data_provenance import answer_with, itemized
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature

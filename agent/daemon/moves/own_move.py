@@ -14,7 +14,7 @@ from typing import Any
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.restart import require_startable
-from agent.daemon.moves import border
+from agent.daemon.moves import residency_conflicts
 from agent.daemon.moves.cleanup import schedule_cleanup
 from agent.daemon.trust.certificate_renewal import CertificateRenewal
 from agent.daemon.trust.join_server import JoinServer
@@ -109,14 +109,14 @@ class OwnMove:
         from agent.daemon.moves.former_names import name_obstacles  # noqa: PLC0415 - loaded on first use
 
         core = self._core
-        found = border.job_obstacles(self._site, after) + name_obstacles(self._site, after)
-        if border.is_crossed(self._claims, after):
+        found = residency_conflicts.job_obstacles(self._site, after) + name_obstacles(self._site, after)
+        if residency_conflicts.is_crossed(self._claims, after):
             if not await asyncio.to_thread(self._has_consent, after.jurisdiction):
                 found.append(
                     f"it has not consented: run `atoll site consent {after.jurisdiction}` there, or add"
                     f" {after.jurisdiction} to [fleet] move_to in its own file"
                 )
-            found += await border.obstacles(core, after.jurisdiction)
+            found += await residency_conflicts.obstacles(core, after.jurisdiction)
         if self._site.upgrade.is_under_way:
             found.append("it is being upgraded")
         if not is_urgent and (closed := self._site.settings.maintenance.closed_until(wall_s())):
@@ -141,8 +141,12 @@ class OwnMove:
         self._audit.note(move_decision(f"consent to {place}", "the operator", self._site.me), int(wall_s() * 1000))
         told = await self.answer({"jurisdiction": place, "region": self._claims.region}, "")
         self.wake()
-        is_here = not border.is_crossed(self._claims, replace(self._claims, jurisdiction=place))
-        note = "the site is there already, so this withdraws any other consent" if is_here else border.what_stays(place)
+        is_here = not residency_conflicts.is_crossed(self._claims, replace(self._claims, jurisdiction=place))
+        note = (
+            "the site is there already, so this withdraws any other consent"
+            if is_here
+            else residency_conflicts.what_stays(place)
+        )
         consent = MoveConsent.merge(told)
         consent.jurisdiction = place
         consent.notes = [note]
@@ -186,10 +190,10 @@ class OwnMove:
         """See ``Moving``."""
 
         async def schedule() -> None:
-            cleanup, _ = border.cleanup_for(self._core, after.jurisdiction)
+            cleanup, _ = residency_conflicts.cleanup_for(self._core, after.jurisdiction)
             await asyncio.to_thread(schedule_cleanup, self._core.settings, cleanup)
 
-        if border.is_crossed(self._claims, after):
+        if residency_conflicts.is_crossed(self._claims, after):
             await schedule()
             self._core.lifecycle.close_later(schedule)  # to keep what arrives until the site has stopped
         entry = self._site.catalog.get(Key(MOVE, move_name(self._site.me)))
@@ -215,7 +219,11 @@ class OwnMove:
         region, place = str(arguments.get("region", "")), str(arguments.get("jurisdiction", ""))
         check_place(claims.name, region, claims.tier, place, ())
         after = replace(claims, region=region, jurisdiction=place)
-        deletes = await border.deletions(self._core, place) if border.is_crossed(claims, after) else []
+        deletes = (
+            await residency_conflicts.deletions(self._core, place)
+            if residency_conflicts.is_crossed(claims, after)
+            else []
+        )
         obstacles = await self._obstacles(after, is_urgent=arguments.get("now") is True)
         return MoveEffects(moves=claims.moves, waits_for=obstacles, deletes=deletes)
 

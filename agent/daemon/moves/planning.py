@@ -8,8 +8,8 @@ from typing import Any
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change
 from agent.daemon.core.version_residency import forbidden_versions
-from agent.daemon.moves.border import is_crossed, what_stays
 from agent.daemon.moves.former_names import users_of
+from agent.daemon.moves.residency_conflicts import is_crossed, what_stays
 from agent.foundation.errors import Busy, NotFound, Refused, TooOld, Unreachable, UsageError
 from agent.logic.catalog.deployment_site_matching import place_of, selects
 from agent.logic.catalog.settings_documents import selects_place

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from random import SystemRandom
 
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.data_provenance import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.storage.blob_maintenance import AdminBlobs

@@ -6,17 +6,17 @@ from functools import partial
 from random import SystemRandom
 
 from agent.config.proxy_settings import proxy_of
-from agent.daemon.api.derived import answer_with, no_data
+from agent.daemon.api.data_provenance import answer_with, no_data
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check, Finding
 from agent.daemon.trust import only_admin_key, people, removed_key_checks
 from agent.daemon.trust.certificate_renewal import CertificateRenewal, CertificateUsers
+from agent.daemon.trust.certificates_by_name import Namesakes
 from agent.daemon.trust.holdings import dependent_sites
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
 from agent.daemon.trust.log_commands import AdminTrust
-from agent.daemon.trust.namesakes import Namesakes
 from agent.daemon.trust.publisher_expiry import check_expiry
 from agent.daemon.trust.retired_issuers import retired_issuers, sync_certificates
 from agent.drivers.mesh.server import MeshServer

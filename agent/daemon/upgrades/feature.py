@@ -1,6 +1,6 @@
 """Wires the link to the installer, and the status of an upgrade."""
 
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.data_provenance import no_data
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each

@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.wave_report import own_progress, report_checks, wave_report

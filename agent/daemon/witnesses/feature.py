@@ -7,13 +7,13 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from agent.daemon.api.derived import no_data, open_to_members
+from agent.daemon.api.data_provenance import no_data, open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
-from agent.daemon.core.sealed_notes import PATIENCE_S, SealedNotes
 from agent.daemon.core.site_names import name_of
-from agent.daemon.witnesses.note_keeping import NoteKeeping
+from agent.daemon.core.witness_records import PATIENCE_S, SealedNotes
+from agent.daemon.witnesses.record_storage import NoteKeeping
 from agent.logic.serving.error_responses import END_THE_WAIT
 from agent.wire.answers.status import WitnessesStatus, WitnessWait
 from agent.wire.answers.witnesses import SkippedWait, Witnesses, WitnessRow

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import count
 from typing import Any, Final
 
-from agent.drivers.mesh.home_connections import HomeConnections
+from agent.drivers.mesh.home_relay_connections import HomeConnections
 from agent.drivers.network import tcp_connect, tls
 from agent.drivers.network.connection_pool import Dialed, Target
 from agent.drivers.network.http_proxy import Proxy
@@ -27,7 +27,7 @@ from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.logic.membership.member_addresses import can_relay, has_one_port, ip_of, is_hidden, is_off_limits
 from agent.logic.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
-from agent.wire.home_messages import CallBack
+from agent.wire.home_relay_messages import CallBack
 from agent.wire.membership_records import Address
 
 FROM_PATH: Final = "/relay/2/from/{caller}"

@@ -13,7 +13,7 @@ from typing import Final
 from aiohttp import web
 
 from agent.drivers.mesh.dialer import ASK_PATH, COME_PATH, DETOUR_TIMEOUT_S, FROM_PATH, PUNCH_PATH, TO_PATH, Dialer
-from agent.drivers.mesh.home_connections import HOME_PATH, HomeConnections
+from agent.drivers.mesh.home_relay_connections import HOME_PATH, HomeConnections
 from agent.drivers.mesh.server import MemberHandler
 from agent.drivers.network.tls_detach import accept_detach
 from agent.drivers.system.link_timeouts import link_timeout
@@ -22,7 +22,7 @@ from agent.foundation.ids import ID_BYTES, SiteId
 from agent.logic.membership.member import REACHABLE
 from agent.logic.membership.member_addresses import has_one_port
 from agent.logic.site.mesh.connection_planning import ConnectionPlanner
-from agent.wire.home_messages import CallBack
+from agent.wire.home_relay_messages import CallBack
 from agent.wire.membership_records import Address, Feature
 
 NUMBER_DIGITS_MAX: Final = 15

@@ -27,8 +27,8 @@ from agent.drivers.system.feature_registry import load_part
 from agent.drivers.training.aggregation_process import AggregationProcess
 from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
-from agent.drivers.training.gate_process import Gate
 from agent.drivers.training.launcher_interface import RoundLauncher
+from agent.drivers.training.privacy_filter_process import Gate
 from agent.drivers.training.private_round import READER, WEIGHT, PrivateRound
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.trainer_client import (

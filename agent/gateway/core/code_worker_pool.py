@@ -17,12 +17,12 @@ from weakref import WeakValueDictionary
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
-from agent.gateway.core.fair_places import FairPlaces, ServerPlaces
+from agent.gateway.core.fair_slots import FairPlaces, ServerPlaces
 from agent.gateway.core.inference_dataclasses import Run
 from agent.gateway.core.model_to_model_connection import CallsLink
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone, WorkerLink
 from agent.logic.routing.decisions.attempt_log import RunHere
-from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.serving.admission import Admission, QueueTooLong, Ticket
 from agent.logic.serving.error_responses import OK, DeadlineExceeded, RequestLost
 from agent.logic.serving.fair_queue import QueueTurn, flow_requests_max

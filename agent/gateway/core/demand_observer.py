@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 
 from agent.foundation.ids import SiteId
 from agent.gateway.core.request_outcomes import RequestOutcome
-from agent.logic.routing.decisions.situation import Flow
+from agent.logic.routing.decisions.routing_context import Flow
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.routing.view import View
 from agent.wire.documents.application import ApplicationEntry

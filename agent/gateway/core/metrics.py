@@ -8,7 +8,7 @@ from typing import Any
 from agent.drivers.telemetry.histogram import REQUEST_BOUNDS_S, Histogram
 from agent.drivers.telemetry.prometheus_format import metric_family, metric_parts
 from agent.gateway.core.request_outcomes import RequestOutcome, Usage
-from agent.logic.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_checks import BOUNDS_S, NO_COUNTS, RequestCounts
 from agent.logic.serving import fair_queue
 from agent.logic.serving.admission import OTHERS
 from agent.logic.serving.fair_queue import PRIORITY_WEIGHTS, Priority

@@ -44,13 +44,13 @@ from agent.foundation.link_limits import DIRECT_ROUND_TRIPS, link_limit_s
 from agent.foundation.private_addresses import is_private
 from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core import forwarded_answer_framing
-from agent.gateway.core.fair_places import add_count
+from agent.gateway.core.fair_slots import add_count
 from agent.gateway.core.forwarded_answer_framing import read_frame
 from agent.gateway.core.multiplexed_pool import Key, Multiplexed, MultiplexedPool
 from agent.gateway.core.outcome_reports import OUTCOME_HEADER
 from agent.gateway.core.relay_watch import RelayWatch
 from agent.logic.identity.certificates import Identity, check_standing, read_verified_leaf
-from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.serving.connection_lanes import ConnectionLanes, Destination
 from agent.logic.serving.error_responses import FORBIDDEN, DeadlineExceeded, error_message
 from agent.logic.serving.multiplexing import Answer

@@ -16,7 +16,7 @@ from agent.foundation.read_only_dataclass import read_only
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, ModelAttempt, ReceiverFailed
 from agent.gateway.core.limit_stage import Permit
 from agent.gateway.core.stopped_work import StoppedAttempt
-from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.called_models import CalledModel
 from agent.logic.serving.error_responses import (

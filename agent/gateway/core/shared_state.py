@@ -80,7 +80,7 @@ class SiteState:
         self.hedges = new_hedge_budget()
         self.held = Counter[Awaited]()
         self.under_way: Mapping[SiteId, int] = {}
-        """These four as in ``routing.decisions.situation.Situation``, which this class provides."""
+        """These four as in ``routing.decisions.routing_context.Situation``, which this class provides."""
         self.waiting_requests: set[WaitingRequest] = set()
         """Those that could get a further attempt. They decide again when a site is suspected."""
         self.held_requests: set[WaitingRequest] = set()

@@ -21,9 +21,9 @@ from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Malformed, Unreachable
 from agent.foundation.read_only_dataclass import read_only
-from agent.gateway.core.fair_places import FairPlaces
+from agent.gateway.core.fair_slots import FairPlaces
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
-from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.serving.error_responses import OK, TooLarge, deadline_exceeded
 from agent.logic.serving.fair_queue import QueueTurn
 from agent.logic.serving.shared_memory_doorbell import (

@@ -19,7 +19,7 @@ from agent.foundation.ids import SiteId
 from agent.foundation.link_limits import link_limit_s
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.code_worker_pool import CodeEnded
-from agent.gateway.core.fair_places import add_count
+from agent.gateway.core.fair_slots import add_count
 from agent.gateway.core.forward_recorder import Audited, ForwardRecord
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece, drop_piece
 from agent.gateway.core.load_reports import note_load, note_run

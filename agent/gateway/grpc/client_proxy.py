@@ -1,9 +1,9 @@
 """Copies the bytes of gRPC clients to and from the library, which listens only at a Unix socket.
 
-The library can neither take over the socket that stays open during a restart (``agent.daemon.core.kept_listener``), nor
-stop without cancelling calls (``agent.gateway.grpc.goaway``), nor close silent connections to make room. So the gateway
-accepts the connections and ends their TLS itself. Asking the clients that have waited to connect again would not do:
-gRPC's C library repeats no call of more than 256 KiB.
+The library can neither take over the socket that stays open during a restart
+(``agent.daemon.core.persistent_listeners``), nor stop without cancelling calls (``agent.gateway.grpc.goaway``), nor
+close silent connections to make room. So the gateway accepts the connections and ends their TLS itself. Asking the
+clients that have waited to connect again would not do: gRPC's C library repeats no call of more than 256 KiB.
 
 Once a second, if more than ``CROWDED`` clients are connected, those that have been silent longest are closed until
 ``SPACIOUS`` are left, but none with a call in progress. Clients reconnect by themselves.

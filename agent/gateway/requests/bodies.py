@@ -14,7 +14,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.link_timeouts import kernel_round_trip_s
 from agent.foundation.errors import Busy, UsageError
 from agent.foundation.link_limits import link_limit_s
-from agent.gateway.core.fair_places import add_count
+from agent.gateway.core.fair_slots import add_count
 from agent.gateway.requests.body_heap import BodyHeap
 from agent.logic.serving.error_responses import TooLarge, TooSlow, UnknownEncoding
 from agent.wire.multiplexed_frames import INLINE_BYTES_MAX, Data

@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.gateway.core.control_channel import ControlChannel
-from agent.gateway.core.fair_places import add_count
+from agent.gateway.core.fair_slots import add_count
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.logic.serving.error_responses import (

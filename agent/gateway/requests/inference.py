@@ -18,7 +18,7 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.stopped_work_observer import StoppedWorkObserver
 from agent.gateway.forwarding.forwarding import Forwarding
 from agent.gateway.forwarding.text_requests import TextRouting
-from agent.gateway.requests.health_trials import HealthTrials
+from agent.gateway.requests.health_probes import HealthTrials
 from agent.gateway.requests.idempotency import IdempotencyCache
 from agent.gateway.requests.local_runs import LocalRuns
 from agent.gateway.requests.request_tap import RequestTap

@@ -24,7 +24,7 @@ from agent.gateway.requests.call_routing import routing_of_call
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_attempts import try_versions
-from agent.gateway.requests.named_questions import NamedQuestions
+from agent.gateway.requests.named_inputs import NamedQuestions
 from agent.logic.routing.policy_residency_labels import RequestOrigin
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import (
@@ -37,7 +37,7 @@ from agent.logic.serving.error_responses import (
     status_of,
 )
 from agent.logic.serving.fair_queue import Priority
-from agent.logic.serving.named.questions import read_question
+from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.onnx.ultralytics_signature import signature_for_body
 from agent.logic.serving.plain_input_conversion import infer_request
 from agent.logic.serving.plain_output_conversion import JSON, plain_response

@@ -15,7 +15,7 @@ from agent.gateway.core.long_responses import in_turns
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.forwarding.forwarding import METADATA_TIMEOUT_S, Forwarding, GoneThere
-from agent.gateway.requests.errands import MetadataLookup
+from agent.gateway.requests.internal_attempts import MetadataLookup
 from agent.gateway.requests.model_attempts import try_versions
 from agent.logic.routing.decisions.replicas import is_ready
 from agent.logic.routing.shown_reasons import show_reason

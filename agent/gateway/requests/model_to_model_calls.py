@@ -23,9 +23,9 @@ from agent.gateway.core.model_to_model_connection import Call
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.call_routing import routing_of_call
-from agent.gateway.requests.errands import LoadingCall
 from agent.gateway.requests.headers import REQUEST_ID_CHARS_MAX
 from agent.gateway.requests.inference import InferenceHandler
+from agent.gateway.requests.internal_attempts import LoadingCall
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_attempts import try_versions
 from agent.gateway.requests.model_choice import ModelChoice

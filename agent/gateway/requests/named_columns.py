@@ -16,12 +16,12 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.gateway.requests.named_questions import NamedQuestions
+from agent.gateway.requests.named_inputs import NamedQuestions
 from agent.logic.serving.error_responses import CLIENT_ERROR, OK, KeyReused
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.named.column_requests import ColumnRequest, read_column_request
+from agent.logic.serving.named.input_conversion import Message
 from agent.logic.serving.named.model_names import NOTE
-from agent.logic.serving.named.questions import Message
 from agent.logic.serving.plain_output_conversion import JSON
 from agent.logic.serving.request import header_length
 

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
-from agent.drivers.system.tensor_memory import TensorMemory, locate_memory, read_memory, write_memory
+from agent.drivers.system.tensor_meaning_files import TensorMemory, locate_memory, read_memory, write_memory
 from agent.foundation.errors import AtollError, Corruption, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, OnPiece
 from agent.gateway.core.shared_state import SiteState

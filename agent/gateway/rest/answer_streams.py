@@ -26,7 +26,7 @@ from agent.gateway.core.peer_calls import ID_HEADER, SERVED_BY_HEADER
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.requests.model_choice import fallback_headers
-from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.serving.error_responses import INTERNAL_ERROR, OK, DeadlineExceeded, error_body, status_of
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.plain_output_conversion import JSON, plain_response

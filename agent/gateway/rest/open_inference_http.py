@@ -66,7 +66,7 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_choice import ModelChoice, fallback_headers
 from agent.gateway.requests.model_repository import PUSH, Repository, read_parameters, read_ready_only
 from agent.gateway.requests.named_columns import NamedColumns
-from agent.gateway.requests.named_questions import NamedQuestions
+from agent.gateway.requests.named_inputs import NamedQuestions
 from agent.gateway.rest.answer_streams import EVENTS, FRAMES, REPORTING_FRAMES, AnswerStream, Encoding, events
 from agent.gateway.rest.hugging_face_forms import Translation, load_forms
 from agent.gateway.rest.model_openapi import model_document
@@ -87,8 +87,8 @@ from agent.logic.serving.error_responses import (
 from agent.logic.serving.hugging_face_requests import may_be_translated
 from agent.logic.serving.model_signature import Signature
 from agent.logic.serving.named.column_tensors import TAKES_COLUMNS
+from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.named.model_names import NOTE, PERSON_FIELDS
-from agent.logic.serving.named.questions import read_question
 from agent.logic.serving.onnx.ultralytics_signature import signature_for_body
 from agent.logic.serving.plain_input_conversion import infer_request
 from agent.logic.serving.plain_output_conversion import JSON, plain_response

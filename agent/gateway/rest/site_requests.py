@@ -25,7 +25,7 @@ from agent.gateway.rest.open_inference_http import answer_headers, with_body
 from agent.gateway.rest.routes import Ports, Route, Undocumented
 from agent.gateway.rest.stopped_requests import report_stopped
 from agent.logic.identity.certificates import Identity
-from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.serving.error_responses import INTERNAL_ERROR, DeadlineExceeded, error_body, status_of
 from agent.logic.serving.request import HEADER_NAME
 from agent.logic.serving.tenants import SITE

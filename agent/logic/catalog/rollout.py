@@ -4,7 +4,7 @@ Theory of operation. All sites that a deployment selects are sorted (rendezvous 
 1998, by site and version) and cut into waves. A site of the first wave starts at once. One of a later wave
 starts when all live sites of the earlier waves have passed, at least one of them alive in the wave just before.
 A site passes when it has served the new version for ``observe_s`` without a failed gate
-(``catalog/rollout_gates.py``). The evidence is each site's own signed record; there is no coordinator.
+(``catalog/rollout_checks.py``). The evidence is each site's own signed record; there is no coordinator.
 
 Slow sites are *late* when no further site of their wave has passed for ``observe_s + patience_s``. The rollout goes on
 without them if they are one site or less than half of the wave, and they follow when they can. If a late site is alone
@@ -35,14 +35,7 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.logic.catalog.rollout_conditions import (
-    NO_CONDITIONS,
-    describe_needs,
-    find_measured,
-    find_passed,
-    find_required,
-)
-from agent.logic.catalog.rollout_gates import (
+from agent.logic.catalog.rollout_checks import (
     ERRORS_OF_MIN,
     NO_COUNTS,
     REPORTED_MAX,
@@ -51,6 +44,13 @@ from agent.logic.catalog.rollout_gates import (
     evaluate_at_end,
     evaluate_gates,
     rounded,
+)
+from agent.logic.catalog.rollout_conditions import (
+    NO_CONDITIONS,
+    describe_needs,
+    find_measured,
+    find_passed,
+    find_required,
 )
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation, Observer
 from agent.wire.catalog_documents import Deployment, Rollout

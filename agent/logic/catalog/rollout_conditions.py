@@ -1,13 +1,14 @@
 """The conditions of a rollout: which ones the user has set, when each counts as measured, and its result.
 
-``rollout_gates.py`` decides whether a condition has failed. One that has not failed has passed only if it was measured.
+``rollout_checks.py`` decides whether a condition has failed. One that has not failed has passed only if it was
+measured.
 """
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from agent.foundation.check_result import CheckResult
-from agent.logic.catalog.rollout_gates import ERRORS_OF_MIN, P99_OF_MIN, RequestCounts
+from agent.logic.catalog.rollout_checks import ERRORS_OF_MIN, P99_OF_MIN, RequestCounts
 from agent.wire.catalog_documents import ERROR_RATE_MAX, Rollout
 from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
 

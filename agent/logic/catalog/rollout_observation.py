@@ -3,7 +3,7 @@
 from typing import Annotated
 
 from agent.foundation.frozen_struct import Struct
-from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 from agent.wire.messagepack_codec import AtMost
 
 LOOK_S = 10.0

@@ -23,7 +23,7 @@ from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.rounds.aggregator_takeover import STILL_READING
 from agent.logic.federation.rounds.early_stopping import evaluation_of_result
 from agent.logic.federation.rounds.job_protections import NO_PROTECTIONS, JobProtections
-from agent.logic.federation.rounds.publication_gate import find_published_form
+from agent.logic.federation.rounds.publication_check import find_published_form
 from agent.logic.federation.standby import RECOVERY_KEY
 from agent.logic.federation.state import effect_queue, tombstone
 from agent.logic.federation.state import events as job_events
@@ -41,8 +41,8 @@ from agent.logic.site.mesh.blocked_port_detection import Reachability
 from agent.logic.site.mesh.duplicate_identities import DUPLICATE
 from agent.logic.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.logic.site.unreachable_reason_codes import NO_ANSWER
-from agent.logic.training.job_terms import terms_digest, with_terms
-from agent.logic.training.privacy_floor import PrivacyFloor, floor_refusal
+from agent.logic.training.job_spec_fields import terms_digest, with_terms
+from agent.logic.training.minimum_privacy import PrivacyFloor, floor_refusal
 from agent.logic.training.recipe_permission import recipe_refusal
 from agent.wire.capability_levels import Capability, supports
 from agent.wire.catalog_documents import Job, Key, ModelVersion

@@ -16,7 +16,7 @@ from agent.logic.federation.job_state_machine import Restored
 from agent.logic.federation.state.tombstone import Tombstone
 from agent.logic.site.model_load_overrides import ModelOverride
 from agent.logic.site.transfer_hours import DAY_S
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.logic.training.recipe_permission import RecipePermission
 from agent.logic.upgrades.maintenance_windows import ALWAYS, MaintenanceWindows
 from agent.wire.catalog_documents import Document, Key, ModelVersion, Stamp

@@ -104,7 +104,7 @@ from agent.logic.site.site_events_and_effects import (
 )
 from agent.logic.site.transfer_hours import TransferHours
 from agent.logic.site.upgrade import SiteUpgrade
-from agent.logic.training.job_terms import require_same_terms
+from agent.logic.training.job_spec_fields import require_same_terms
 from agent.wire.backup_messages import BackupPieceWanted, BackupsWanted, DropBackups, HoldBackup
 from agent.wire.capability_levels import BITS_FOR_OLDER_SITES, OWN_LEVEL
 from agent.wire.catalog_documents import Body, Document, FleetSettings, Job, Release, Review, Reviewer, Stamp, Submitter
@@ -130,7 +130,6 @@ from agent.wire.mesh_calls import (
     SyncRequest,
     Testify,
 )
-from agent.wire.note_messages import KeepNote
 from agent.wire.placement_messages import (
     CopyClaims,
     CopyWanted,
@@ -143,6 +142,7 @@ from agent.wire.secure_sum_messages import MaskWanted
 from agent.wire.spare_messages import FilesLost, SpareWanted
 from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
 from agent.wire.usage_records import KeepUsage
+from agent.wire.witness_record_messages import KeepNote
 
 CLOCKS_MIN = 2
 """With fewer other clocks to compare with, nobody can say whose clock is wrong."""

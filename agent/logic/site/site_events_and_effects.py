@@ -10,7 +10,7 @@ from dataclasses import field
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import Woke
-from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.federation.state import events as job
 from agent.logic.federation.state.events import JobEvent
 from agent.logic.identity.certificates import Identity

@@ -19,7 +19,7 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.logic.catalog.catalog import Catalog
 from agent.logic.catalog.deployment_site_matching import as_set
 from agent.logic.catalog.rollout import GONE_BACK, GONE_ON, LocalVersion, RolloutPeer, RolloutState, waves
-from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.logic.identity.claims import Claims
 from agent.logic.identity.known_identities import KnownIdentities

@@ -6,7 +6,7 @@ from functools import reduce
 
 from agent.foundation.frozen_struct import Struct
 from agent.logic.catalog.rollout import NAMES_SHOWN
-from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 
 
 class RequestsByModel(Struct):

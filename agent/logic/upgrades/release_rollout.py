@@ -17,7 +17,7 @@ from packaging.version import InvalidVersion, Version
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.rollout import LocalVersion, RolloutPeer, RolloutState, SiteRollout
-from agent.logic.catalog.rollout_gates import ERRORS_OF_MIN, RequestCounts, evaluate_gates
+from agent.logic.catalog.rollout_checks import ERRORS_OF_MIN, RequestCounts, evaluate_gates
 from agent.logic.identity.certificates import Identity
 from agent.logic.membership.member import Member
 from agent.logic.upgrades.maintenance_windows import ClosedUntil, MaintenanceWindows

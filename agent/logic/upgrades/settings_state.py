@@ -12,7 +12,7 @@ from typing import Annotated
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
 from agent.logic.catalog.rollout import GONE_ON, REASON_CHARS_MAX, RolloutState
-from agent.logic.catalog.rollout_gates import NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_checks import NO_COUNTS, RequestCounts
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION, Observation
 from agent.wire.catalog_documents import Document, FleetSettings
 from agent.wire.documents.kinds import BODIES

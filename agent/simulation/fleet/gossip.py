@@ -9,7 +9,7 @@ from agent.foundation.ids import SiteId
 from agent.logic.identity.gossip_encryption import FORWARD_BYTES, FORWARDS_MAX
 from agent.logic.membership.events import Heard, SendGossip
 from agent.logic.membership.gossip_paths import Hop
-from agent.logic.membership.home_selection import HomeSelection
+from agent.logic.membership.home_relay_selection import HomeSelection
 from agent.logic.site.site_events_and_effects import HomesChanged
 from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.host import Process
@@ -48,7 +48,7 @@ class _Ways:
 
 
 class Gossip:
-    """Stands in for ``gossip_transport``, ``home_connections`` and ``agent.daemon.mesh.network``."""
+    """Stands in for ``gossip_transport``, ``home_relay_connections`` and ``agent.daemon.mesh.network``."""
 
     def __init__(self, links: Links, calls: Calls) -> None:
         """Start without sites."""

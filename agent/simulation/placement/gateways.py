@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from agent.features.demand.logic.surroundings import Label, Neighbor
+from agent.features.demand.logic.environment import Label, Neighbor
 from agent.foundation.ids import SiteId
 from agent.simulation.placement.gossip import Gossip
 from agent.simulation.placement.site import SimulatedSite

@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection
 from typing import Final
 
-from agent.features.demand.logic.surroundings import Label, Neighbor
+from agent.features.demand.logic.environment import Label, Neighbor
 from agent.foundation.ids import SiteId
 from agent.simulation.placement.topology import Topology
 

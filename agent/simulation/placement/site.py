@@ -2,8 +2,8 @@
 
 from collections.abc import Collection, Iterable, Mapping
 
+from agent.features.demand.logic.environment import CopyStage, Label, Neighbor, Terms
 from agent.features.demand.logic.machine import DemandPlacement
-from agent.features.demand.logic.surroundings import CopyStage, Label, Neighbor, Terms
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.catalog.replica_placement import TIERS

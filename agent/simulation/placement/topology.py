@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
-from agent.features.demand.logic.surroundings import Label, Neighbor
+from agent.features.demand.logic.environment import Label, Neighbor
 from agent.foundation.ids import SiteId
 from agent.logic.catalog.replica_placement import TIERS
 

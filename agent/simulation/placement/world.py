@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple, assert_never
 
-from agent.features.demand.logic.copy_count import PROMISE_S
+from agent.features.demand.logic.environment import Terms
 from agent.features.demand.logic.events import Answered, Called, Effect, Event, GiveUp, Respond, Send, Take
 from agent.features.demand.logic.machine import DECIDE_EVERY_S
-from agent.features.demand.logic.surroundings import Terms
+from agent.features.demand.logic.replica_count import PROMISE_S
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.simulation.placement.gateways import Batch, Gateways
 from agent.simulation.placement.gossip import Gossip

@@ -15,7 +15,7 @@ from agent.logic.training.update_ranges import parts_of
 from agent.simulation.job_checks import carried_of, mean_of, named, summed_metrics
 from agent.simulation.job_site import FleetAccess, JobSite
 from agent.simulation.job_site_effects import SimulatedEffects, carries
-from agent.simulation.secure_sums.liar import Liar
+from agent.simulation.secure_sums.malicious_aggregator import Liar
 from agent.wire.mesh_calls import NoticeReply, Offer
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import MaskedVector, SumCohort

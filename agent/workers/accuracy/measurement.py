@@ -24,7 +24,7 @@ from agent.workers.accuracy.answers import Prediction, count_right, prediction_r
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 from agent.workers.accuracy.held_out_rows import HeldOutRows
 from agent.workers.accuracy.model_link import ModelLink
-from agent.workers.accuracy.questions import answer_keys, question_for, text_columns
+from agent.workers.accuracy.row_requests import answer_keys, question_for, text_columns
 from agent.workers.data.persons import is_enough
 from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine

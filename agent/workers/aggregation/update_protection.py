@@ -1,8 +1,8 @@
 """The arithmetic with which the gate and the aggregation process protect updates."""
 
-from agent.logic.training.gate_messages import ReleaseUpdate
 from agent.logic.training.masking_messages import MaskUpdate, UnmaskSum
 from agent.logic.training.missing_protection import ProtectionMissing, needs_privacy
+from agent.logic.training.privacy_filter_messages import ReleaseUpdate
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import Parameters, Stored
 

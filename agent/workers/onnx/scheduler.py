@@ -566,7 +566,7 @@ def _handling_picture(work: Work, session: ModelSession) -> Iterator[None]:
 
 def _picture_preparation(session: ModelSession) -> _PreparePicture:
     try:
-        from agent.workers.onnx.ultralytics_pictures import UltralyticsPictures  # noqa: PLC0415 - it needs Pillow
+        from agent.workers.onnx.ultralytics_images import UltralyticsPictures  # noqa: PLC0415 - it needs Pillow
     except ModuleNotFoundError:
         raise RunFailed("this site lacks the package pillow", mend=site_advice("images")) from None
     notes = session.runtime_session.get_modelmeta().custom_metadata_map  # the signature may lack long ``names``

@@ -12,10 +12,10 @@ from agent.workers.onnx.providers import open_session
 from agent.workers.onnx.rounding_check import agrees
 from agent.workers.runtime.engine_cache import engine_options
 from agent.workers.runtime.exceptions import LoadRefused
-from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.onnx_extensions import NeedsOwnProcess, extensions_library, uses_extensions
 from agent.workers.runtime.session import CPU_PROVIDER, ModelSession
+from agent.workers.runtime.smoke_tests import check_golden
 
 
 class SessionOpener(Struct):

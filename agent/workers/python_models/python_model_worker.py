@@ -120,7 +120,7 @@ class CodeWorker:
         from agent.workers.python_models.cancellation import Interruption  # noqa: PLC0415
         from agent.workers.python_models.model_to_model_calls import ModelCallClient  # noqa: PLC0415
         from agent.workers.python_models.request_loop import CodeRequests  # noqa: PLC0415
-        from agent.workers.runtime.golden import check_golden  # noqa: PLC0415
+        from agent.workers.runtime.smoke_tests import check_golden  # noqa: PLC0415
 
         interruption = Interruption()
         calls = ModelCallClient(interruption.check)

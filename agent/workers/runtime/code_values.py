@@ -172,7 +172,7 @@ def _opened(read: Callable[[], Any], content: Content, name: str, expected: str)
 
 def check_image(content: Content | str, name: str) -> None:
     """Raise the ``UsageError`` of ``read_value`` for an image, without keeping its pixels."""
-    from agent.workers.pictures import check_pixels  # noqa: PLC0415 - not every site has Pillow
+    from agent.workers.image_decoding import check_pixels  # noqa: PLC0415 - not every site has Pillow
 
     file = read_base64(content, name) if isinstance(content, str) else bytes(content)
     _read_image(lambda: check_pixels(file), file, name)
@@ -185,13 +185,13 @@ def read_image_with(decode: Callable[[Any], Any], content: Content | str, name: 
 
 
 def _image_header(content: Content, name: str) -> Any:
-    from agent.workers.pictures import opened  # noqa: PLC0415 - not every site has Pillow
+    from agent.workers.image_decoding import opened  # noqa: PLC0415 - not every site has Pillow
 
     return _read_image(lambda: opened(bytes(content)), content, name)
 
 
 def _image(content: Content, name: str) -> Any:
-    from agent.workers.pictures import decoded  # noqa: PLC0415 - as above
+    from agent.workers.image_decoding import decoded  # noqa: PLC0415 - as above
 
     return read_image_with(decoded, content, name)
 

@@ -1,6 +1,6 @@
 """The duties of every worker that may compute on a GPU, whichever library it uses.
 
-- It reports the GPU's memory, and that it waits for a late driver (``agent.daemon.models.late_driver``).
+- It reports the GPU's memory, and that it waits for a late driver (``agent.daemon.models.gpu_driver_wait``).
 - It returns the memory that runs have left when a model is idle, when it is asked, and when a run lacks memory.
 - It repeats such a run, and never blames the request for it.
 - It exits when its context is broken: after an illegal access, CUDA refuses all work of the process.

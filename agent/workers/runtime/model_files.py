@@ -33,7 +33,7 @@ class Source(Struct):
     site: str
     providers: tuple[str, ...]
     golden: str = ""
-    """See ``agent.workers.runtime.golden``; empty if it has none."""
+    """See ``agent.workers.runtime.smoke_tests``; empty if it has none."""
     weights: Weights | None = None
     """None: the weights are in the model's own file."""
     may_fuse: bool = False

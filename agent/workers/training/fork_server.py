@@ -50,7 +50,7 @@ Run = Callable[[BlockingChannel, ForkRequest], None]
 _MODULES = {
     "trainer": "agent.workers.training.trainer",
     "aggregation": "agent.workers.aggregation.aggregation",
-    "gate": "agent.workers.gate.gate",
+    "gate": "agent.workers.privacy_filter.filter_process",
 }
 """The module of each kind of worker."""
 

@@ -123,9 +123,9 @@ from agent.workers.training.job_code import JobCode, site_arguments, takes_table
 from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
 from agent.workers.training.moved_classes import move_classes
-from agent.workers.training.naming.made_up_data import check_same, image_size, made_up_inputs, made_up_table, specs_of
 from agent.workers.training.naming.preprocessing import Preprocessing
 from agent.workers.training.naming.row_tables import Sample, column_of, kept_rows, made_up_sample, real_sample
+from agent.workers.training.naming.synthetic_data import check_same, image_size, made_up_inputs, made_up_table, specs_of
 from agent.workers.training.private_steps import PrivateSteps
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.optional import RecipeTrainer, RecipeTraining

@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from agent.cli.doctor.gpu import steps
-from agent.cli.doctor.gpu.trial_site import TrialSite
+from agent.cli.doctor.gpu.temporary_site import TrialSite
 from tests.effort import PROVES
 from tests.llama_cpp_programs import program
 

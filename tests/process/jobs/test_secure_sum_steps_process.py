@@ -14,7 +14,7 @@ from agent.features.privacy.daemon.secure_sum_effects import SecureSumEffects
 from agent.features.privacy.drivers.sum_secrets import KEY_IS_GONE, UNUSED_MAX
 from agent.features.privacy.logic.rounds.sum_contribution import terms_of
 from agent.features.privacy.logic.secure_sums.envelopes import Envelope
-from agent.features.privacy.logic.secure_sums.figures import RoundKey
+from agent.features.privacy.logic.secure_sums.metric_rows import RoundKey
 from agent.logic.federation.state import events
 from agent.logic.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy

@@ -19,7 +19,7 @@ from failing_models import CASES, ROWS, FailingServer, chat
 from serving_site import times_model
 
 from agent.drivers.processes.shared_memory import SharedSlots
-from agent.logic.catalog.rollout_gates import ERRORS_OF_MIN
+from agent.logic.catalog.rollout_checks import ERRORS_OF_MIN
 from agent.logic.serving.named.model_names import load_version
 from agent.logic.serving.outlier_detection import FAILURES_IN_A_ROW
 from agent.wire.gateway_control_messages import model_key

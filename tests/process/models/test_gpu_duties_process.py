@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
-from agent.daemon.models.late_driver import Probe, try_driver
+from agent.daemon.models.gpu_driver_wait import Probe, try_driver
 from agent.daemon.models.worker_plan import find_worker
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.child_process import bare_environment

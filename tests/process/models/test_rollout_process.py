@@ -16,7 +16,7 @@ from onnx import TensorProto, helper
 from page_client import viewer
 from serving_site import save_model, times_model
 
-from agent.logic.catalog.rollout_gates import ERRORS_OF_MIN
+from agent.logic.catalog.rollout_checks import ERRORS_OF_MIN
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(180)]
 

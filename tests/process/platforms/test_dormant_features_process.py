@@ -25,7 +25,7 @@ ALWAYS_LOADED = {
     "applications.daemon.token_expiry": "the same",
     "web_ui.daemon.history.*": "every site records its history",
     "web_ui.drivers.history_file": "the same",
-    "demand.daemon.unknown_places": "finds a misspelt site in any deployment",
+    "demand.daemon.unknown_locations": "finds a misspelt site in any deployment",
     "privacy.*": "budgets and secure sums are parts of the machines of jobs",
     "trees.daemon.allowed_columns": "what the settings allow, which the site's pure machine gets at the start",
     "trees.logic.permission": "the same",

@@ -7,7 +7,7 @@ from http.client import HTTPConnection
 import pytest
 from daemon_cluster import Daemon, that_met, wait_for
 
-from agent.daemon.core.note_state import SECRET_FILE, ensure_note_secret
+from agent.daemon.core.witness_record_state import SECRET_FILE, ensure_note_secret
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

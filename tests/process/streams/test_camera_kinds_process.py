@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 from aiohttp import web
 
-from agent.features.streams.logic.picture_size import Fit
+from agent.features.streams.logic.image_size import Fit
 from agent.features.streams.logic.source_spec import SourceSpec
 from agent.features.streams.settings.sections import SourcePart
 from agent.features.streams.workers.sources import connector, decoder

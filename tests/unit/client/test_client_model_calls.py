@@ -11,6 +11,7 @@ from scipy.sparse import csr_matrix
 from agent.client import Busy, UsageError, model_calls
 from agent.logic.serving.error_responses import TooLarge
 from agent.logic.serving.named.column_tensors import TAKES_COLUMNS
+from agent.logic.serving.named.input_conversion import Message
 from agent.logic.serving.named.model_names import (
     NOTE,
     NUMBER,
@@ -21,7 +22,6 @@ from agent.logic.serving.named.model_names import (
     Prediction,
     Term,
 )
-from agent.logic.serving.named.questions import Message
 
 ROWS = pd.DataFrame({"age": [50, 60], "visit": ["a", "b"]})
 

@@ -14,8 +14,8 @@ import torch
 from safetensors.torch import load_file
 
 from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
+from agent.logic.serving.named.input_conversion import Message, read_question
 from agent.logic.serving.named.model_names import names_of
-from agent.logic.serving.named.questions import Message, read_question
 from agent.logic.serving.request import parse_request
 from agent.logic.training.export_verdict import verdict_of
 from agent.logic.training.trainer_messages import (

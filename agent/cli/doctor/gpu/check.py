@@ -24,7 +24,7 @@ from typing import Any, Final
 from agent import __version__
 from agent.cli.doctor.findings import Finding, fine_if, not_measured
 from agent.cli.doctor.gpu import steps
-from agent.cli.doctor.gpu.trial_site import Sections, TrialSite
+from agent.cli.doctor.gpu.temporary_site import Sections, TrialSite
 from agent.cli.doctor.machine import machine_findings
 from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings
 from agent.cli.shared.demo_cluster import DemoFailed

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any, Final
 
 from agent.cli.doctor.findings import Finding, fine, fine_if, problem
-from agent.cli.doctor.gpu.trial_site import LOAD_S, TrialSite
+from agent.cli.doctor.gpu.temporary_site import LOAD_S, TrialSite
 from agent.cli.shared.demo_cluster import until
 from agent.foundation.errors import AtollError
 from agent.foundation.memory_shortage import find_shortage

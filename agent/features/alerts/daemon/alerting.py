@@ -18,7 +18,7 @@ from typing import Annotated, Any, Final
 
 from aiohttp import web
 
-from agent.daemon.api.derived import Answerer, answer_with
+from agent.daemon.api.data_provenance import Answerer, answer_with
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.site_names import name_of
@@ -31,8 +31,8 @@ from agent.features.alerts.daemon.delivery import as_event, as_json, channels, f
 from agent.features.alerts.daemon.dormant import STORED_KEY
 from agent.features.alerts.logic.alerts import ALERTS_MAX, NEXT_SITES, SHARED, Alert, Alerts, Cause, gone, senders
 from agent.features.alerts.logic.answers import ChannelResult, ChannelResults
-from agent.features.alerts.logic.lasting import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
 from agent.features.alerts.logic.messages import CAUSES_SHOWN, KEPT_S, MESSAGES_MAX, AlertOutbox, Message, compose
+from agent.features.alerts.logic.remote_alerts import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
 from agent.features.alerts.settings import AlertsPart
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused

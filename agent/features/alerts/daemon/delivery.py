@@ -53,7 +53,7 @@ def as_json(message: Message) -> Json:
 
 
 def as_event(cluster: str, site: str, alert: Alert) -> Json:
-    """Return the fields of ``workers.alert_forms.Event``; ``site`` is the site that sends the alert."""
+    """Return the fields of ``workers.alert_formats.Event``; ``site`` is the site that sends the alert."""
     cause = alert.cause
     return {
         "cluster": cluster,

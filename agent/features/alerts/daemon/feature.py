@@ -1,7 +1,7 @@
 """Wires the alerts."""
 
 from agent.config.proxy_settings import proxy_of
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.data_provenance import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.hardware.feature import HardwareFeature
 from agent.features.alerts.daemon.alerting import Alerting

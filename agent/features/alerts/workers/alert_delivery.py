@@ -31,7 +31,7 @@ from urllib.parse import SplitResult, urlsplit
 from agent.config.field_validators import is_loopback, split_host_port, webhook_url
 from agent.drivers.network.http_proxy import Proxy, ProxyRefused
 from agent.drivers.system.clock import wall_s
-from agent.features.alerts.workers import alert_forms
+from agent.features.alerts.workers import alert_formats
 from agent.foundation.errors import UsageError
 from agent.foundation.secret_redaction import redacted
 from agent.foundation.text_file_encoding import decode_text
@@ -66,9 +66,9 @@ class Order:
     """``mail``, ``webhook`` or ``receiver NAME``."""
     settings: Mapping[str, Any]
     """The mail settings that ``daemon.delivery`` passes on, or the fields of a ``ReceiverPart``."""
-    message: alert_forms.Message
+    message: alert_formats.Message
     events: Sequence[Mapping[str, Any]] = ()
-    """The fields of each ``alert_forms.Event``."""
+    """The fields of each ``alert_formats.Event``."""
     proxy: Mapping[str, Any] | None = None
     """The fields of a ``Proxy``; None for a direct connection."""
 
@@ -173,10 +173,10 @@ def _one_line(text: object) -> str:
 def _post(order: Order) -> DeliveryResult:
     settings, form = order.settings, order.settings["format"]
     key = _secret_of(settings, "key")
-    default = alert_forms.PAGERDUTY_URL if form == "pagerduty" else ""
+    default = alert_formats.PAGERDUTY_URL if form == "pagerduty" else ""
     given = _secret_of(settings, "url") or settings["url"] or default
-    url = alert_forms.address(form, _checked_url(given, settings, has_key=bool(key)))
-    headers = {"Content-Type": "application/json", "User-Agent": alert_forms.user_agent(form)}
+    url = alert_formats.address(form, _checked_url(given, settings, has_key=bool(key)))
+    headers = {"Content-Type": "application/json", "User-Agent": alert_formats.user_agent(form)}
     if form == "alertmanager" and key:
         headers["Authorization"] = _authorization(settings["user"], key)
     host, target = url.hostname or "", (url.path or "/") + (f"?{url.query}" if url.query else "")
@@ -187,9 +187,9 @@ def _post(order: Order) -> DeliveryResult:
     )
     # ``set_tunnel`` would not explain why a proxy refuses.
     connection._create_connection = lambda address, *_: _connect(order, *address)  # type: ignore[attr-defined]  # noqa: SLF001
-    events = [alert_forms.Event(**event) for event in order.events]
+    events = [alert_formats.Event(**event) for event in order.events]
     with closing(connection):
-        for content in alert_forms.bodies(form, order.message, events, key, wall_s()):
+        for content in alert_formats.bodies(form, order.message, events, key, wall_s()):
             body = json.dumps(content, ensure_ascii=form == "atoll").encode()
             if form == "atoll" and key:
                 digest = hmac.new(key.encode(), body, hashlib.sha256).hexdigest()

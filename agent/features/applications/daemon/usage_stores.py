@@ -16,7 +16,7 @@ from agent.drivers.system.state_files import delete_durably
 from agent.features.applications.daemon.former_usage import take_former_usage
 from agent.features.applications.daemon.restored_usage import restore_usage
 from agent.features.applications.drivers.usage_store import FORMAT, DamagedUsage, UsageStore
-from agent.features.applications.logic.usage.copy_plan import may_keep
+from agent.features.applications.logic.usage.replication_plan import may_keep
 from agent.foundation.state_entries import StateFile
 from agent.wire.residency_matching import Group
 

@@ -34,7 +34,7 @@ from agent.drivers.system.age_keys import BackupKey
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.file_locks import FileLock
 from agent.drivers.system.state_files import open_replacement
-from agent.drivers.system.tensor_memory import list_memories
+from agent.drivers.system.tensor_meaning_files import list_memories
 from agent.features.backups.cli.backup_file import BEFORE_KEYS, SETTINGS, STATE, read_backup, write_backup
 from agent.foundation.errors import Busy, Corruption, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short

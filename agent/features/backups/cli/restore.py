@@ -32,7 +32,7 @@ from agent.drivers.system.age_encryption import refuse_encrypted_to_key
 from agent.drivers.system.clock import wall
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.keystore import SiteKeys
-from agent.drivers.system.tensor_memory import restore_memories
+from agent.drivers.system.tensor_meaning_files import restore_memories
 from agent.features.backups.cli.backup import BACKUP
 from agent.features.backups.cli.backup_file import STATE, Part, read_about, read_backup
 from agent.features.backups.cli.restored_audit_log import copy_later_entries, keep_audit_log

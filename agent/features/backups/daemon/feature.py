@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import answer_with, open_to_members
+from agent.daemon.api.data_provenance import answer_with, open_to_members
 from agent.daemon.api.json_bodies import read_hex, read_object
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute
@@ -18,11 +18,11 @@ from agent.daemon.trust.feature import TrustFeature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import SiteKeys
+from agent.features.backups.daemon.backup_metadata import BackupMemory, load_memory
+from agent.features.backups.daemon.backup_status import Standing
 from agent.features.backups.daemon.dormant import VIEWS
 from agent.features.backups.daemon.fleet_report import list_last_backups, tell_last_backup
-from agent.features.backups.daemon.holding import HeldBackups
-from agent.features.backups.daemon.memory import BackupMemory, load_memory
-from agent.features.backups.daemon.standing import Standing
+from agent.features.backups.daemon.held_backups import HeldBackups
 from agent.features.backups.logic.answers import BackupList, FetchedBackup, MadeBackup
 from agent.features.backups.settings import BackupsPart
 from agent.foundation.errors import NotFound, Refused
@@ -75,7 +75,7 @@ class AdminBackups:
     def reconfigure(self, settings: SiteSettings) -> None:
         """Load the schedule when it is first wanted, because its modules take memory."""
         if settings.get_section(BackupsPart).recipients and self._schedule is None:
-            from agent.features.backups.daemon.making import BackupMaker  # noqa: PLC0415
+            from agent.features.backups.daemon.backup_creation import BackupMaker  # noqa: PLC0415
             from agent.features.backups.daemon.schedule import BackupSchedule  # noqa: PLC0415
 
             self._schedule = BackupSchedule(self._core, BackupMaker(self._core, self._audit, self._keys), self._memory)

@@ -6,8 +6,8 @@ from typing import Any, Final
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import living_names
-from agent.features.backups.daemon.holding import HeldBackups
-from agent.features.backups.daemon.standing import Standing
+from agent.features.backups.daemon.backup_status import Standing
+from agent.features.backups.daemon.held_backups import HeldBackups
 from agent.foundation.errors import UsageError
 from agent.wire.answers.backups import FleetBackups, LastBackup, SiteBackup
 from agent.wire.question_types import AbsentSites, has_type

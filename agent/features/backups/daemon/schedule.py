@@ -21,12 +21,12 @@ from agent.config.read import DEFAULT_PATH, text_of
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.disk_errors import as_store_fault
+from agent.features.backups.daemon.backup_creation import HOLDERS_TRIED_MAX, BackupMaker
+from agent.features.backups.daemon.backup_metadata import BackupMemory, save_memory
+from agent.features.backups.daemon.backup_status import Round, Standing, judge
 from agent.features.backups.daemon.destinations import Destination, OperatorFolder, OtherSite
-from agent.features.backups.daemon.making import HOLDERS_TRIED_MAX, BackupMaker
-from agent.features.backups.daemon.memory import BackupMemory, save_memory
 from agent.features.backups.daemon.residency import list_labels
 from agent.features.backups.daemon.search import search_backups
-from agent.features.backups.daemon.standing import Round, Standing, judge
 from agent.features.backups.drivers.backup_folder import StoredBackup
 from agent.features.backups.logic.backup_plan import Holder, find_period, rank_holders, select_surplus
 from agent.features.backups.logic.backup_signing import Backup

@@ -3,7 +3,7 @@
 from itertools import islice
 
 from agent.cli.models.scaling_reports import NAMES_SHOWN_MAX, ScalingReports
-from agent.cli.models.unknown_places import describe_unknown_places
+from agent.cli.models.unknown_locations import describe_unknown_places
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_table, print_unanswered
 from agent.foundation.errors import NotFound
 from agent.wire.answers.placement import CopyList, HostCheck, ModelDemand, PlacementReport

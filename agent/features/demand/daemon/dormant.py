@@ -8,7 +8,7 @@ from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.dormant_feature import WAKE, Dormant
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import monotonic_s
-from agent.features.demand.daemon.unknown_places import find_unknown_places
+from agent.features.demand.daemon.unknown_locations import find_unknown_places
 from agent.wire.catalog_documents import Deployment
 from agent.wire.questions import PLACEMENT
 

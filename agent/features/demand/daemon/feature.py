@@ -4,7 +4,7 @@ from functools import partial
 
 from aiohttp import web
 
-from agent.daemon.api.derived import answer_with, itemized, no_data, open_to_members
+from agent.daemon.api.data_provenance import answer_with, itemized, no_data, open_to_members
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.models.feature import ModelsFeature
@@ -18,7 +18,7 @@ from agent.features.demand.daemon.site_report import (
     list_demand_origins,
     list_unlabelled_origins,
 )
-from agent.features.demand.daemon.unknown_places import check_places, find_unknown_places
+from agent.features.demand.daemon.unknown_locations import check_places, find_unknown_places
 from agent.wire.origin import Origin
 from agent.wire.questions import PLACEMENT
 

@@ -4,14 +4,14 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from agent.daemon.api.derived import RECIPIENT
+from agent.daemon.api.data_provenance import RECIPIENT
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import monotonic_s
 from agent.features.demand.logic.demand_placement import SitePlacement
 from agent.features.demand.logic.dormant import DormantPlacement
+from agent.features.demand.logic.environment import Label
 from agent.features.demand.logic.explanation import FAILURE_SHOWN_S, RECENT_S, Explanation, count_labels, explain
 from agent.features.demand.logic.machine import DemandPlacement
-from agent.features.demand.logic.surroundings import Label
 from agent.logic.site.models.handovers import HANDED_OVER
 from agent.logic.site.site import Site
 from agent.logic.training.origin_policy import WITHHELD

@@ -9,7 +9,7 @@ from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.gateway.core.demand_observer import DemandObserver
 from agent.gateway.core.request_outcomes import RequestOutcome
-from agent.logic.routing.decisions.situation import Flow
+from agent.logic.routing.decisions.routing_context import Flow
 from agent.logic.routing.policy_residency_labels import forwarded_label
 from agent.logic.routing.site_eligibility import RESIDENCY_MAX, THROTTLED_S, RoutingRequest
 from agent.logic.routing.view import View

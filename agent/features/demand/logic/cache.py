@@ -13,8 +13,8 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from agent.features.demand.logic.demand import START_BYTES_PER_S, Demand, Worth
+from agent.features.demand.logic.environment import CopyStage, Surroundings
 from agent.features.demand.logic.events import Emit, GiveUp, Take
-from agent.features.demand.logic.surroundings import CopyStage, Surroundings
 
 DOWNLOAD_BYTES_PER_S: Final = 1e9
 """One second of saved latency pays for a download of this size."""

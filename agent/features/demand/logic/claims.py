@@ -7,8 +7,8 @@ from typing import Final
 
 from agent.features.demand.logic.cache import Cache
 from agent.features.demand.logic.demand import START_S, Demand
+from agent.features.demand.logic.environment import Surroundings
 from agent.features.demand.logic.events import Emit, Send
-from agent.features.demand.logic.surroundings import Surroundings
 from agent.foundation.ids import SiteId
 from agent.wire.placement_messages import AMOUNT_MAX, ROWS_MAX, Claim, ClaimVerdicts, CopyClaims, CopyWanted, Verdict
 

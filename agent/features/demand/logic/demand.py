@@ -8,9 +8,9 @@ import math
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from agent.features.demand.logic.environment import Label, Neighbor, Surroundings
 from agent.features.demand.logic.estimates import WINDOWS_S, FadingSum, RecentMean, RequestRate
 from agent.features.demand.logic.referred_demand import ReferredDemand
-from agent.features.demand.logic.surroundings import Label, Neighbor, Surroundings
 from agent.foundation.ids import SiteId
 from agent.wire.placement_messages import LABELS_MAX, ModelCounts, Referral
 

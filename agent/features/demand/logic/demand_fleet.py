@@ -6,7 +6,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from agent.features.demand.logic.surroundings import Label, Neighbor
+from agent.features.demand.logic.environment import Label, Neighbor
 from agent.foundation.ids import SiteId, short
 from agent.logic.catalog.deployment_site_matching import PlacementCandidate, place_of, selects
 from agent.logic.catalog.replica_placement import TIERS, score
@@ -49,7 +49,7 @@ class _Selection:
 
 
 class DemandFleet:
-    """The part of ``agent.features.demand.logic.surroundings.Surroundings`` that is about other sites."""
+    """The part of ``agent.features.demand.logic.environment.Surroundings`` that is about other sites."""
 
     def __init__(
         self, claims: Claims, swim: Swim, identities: KnownIdentities, index: MemberIndex, shortlists: ReplicaShortlists

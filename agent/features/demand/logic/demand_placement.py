@@ -4,11 +4,11 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Final, assert_never
 
-from agent.features.demand.logic.demand_surroundings import SiteSurroundings
 from agent.features.demand.logic.events import Answered, Called, Event, GiveUp, Respond, Send, Take
 from agent.features.demand.logic.former_versions import FormerVersions
-from agent.features.demand.logic.holder_news import HolderNews
+from agent.features.demand.logic.holder_record_fetch import HolderNews
 from agent.features.demand.logic.machine import DemandPlacement
+from agent.features.demand.logic.site_environment import SiteSurroundings
 from agent.foundation.ids import SiteId
 from agent.logic.site.model_load_overrides import NameAndVersion
 from agent.logic.site.models.scaling_machine import Loadable, Offered, ScalingHost, ScalingMachine

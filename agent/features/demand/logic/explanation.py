@@ -5,9 +5,9 @@ from typing import Final, NamedTuple
 
 from agent.features.demand.logic.cache import MARGIN
 from agent.features.demand.logic.demand import SHOWN_WINDOW_S, Flow, Worth
+from agent.features.demand.logic.environment import Label, Surroundings
 from agent.features.demand.logic.machine import DemandPlacement
 from agent.features.demand.logic.referrals import is_overloaded
-from agent.features.demand.logic.surroundings import Label, Surroundings
 
 RECENT_S: Final = 300.0
 """Older demand is not shown."""

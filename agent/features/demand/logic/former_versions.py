@@ -6,7 +6,7 @@ that. Sites that have not tried hear of it by gossip, unless the version has wor
 
 from typing import NamedTuple
 
-from agent.features.demand.logic.demand_surroundings import SiteSurroundings
+from agent.features.demand.logic.site_environment import SiteSurroundings
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.logic.site.models.member_index import MemberIndex
 from agent.wire.gateway_control_messages import model_key

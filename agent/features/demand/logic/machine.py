@@ -4,11 +4,11 @@ The site is a cache. It counts its ``demand``, and its ``cache`` says which mode
 Four conversations connect the sites:
 
 - ``referrals``: demand that a site does not meet itself adds up at a nearby site, usually its hub.
-- ``claims``: a model's coordinator counts its copies (``copy_count``), so that they stay within ``replicas_max``.
+- ``claims``: a model's coordinator counts its copies (``replica_count``), so that they stay within ``replicas_max``.
 - ``searches``: a copy that is needed at once is offered to one site after the other.
-- ``returns``: a small site hands a copy that must exist somewhere back to a larger one.
+- ``replica_handback``: a small site hands a copy that must exist somewhere back to a larger one.
 
-No site can be told to take a model. Each applies its own rules, which ``surroundings`` brings in.
+No site can be told to take a model. Each applies its own rules, which ``environment`` brings in.
 """
 
 from collections import defaultdict, deque
@@ -17,13 +17,13 @@ from typing import Final, assert_never
 
 from agent.features.demand.logic.cache import Cache, Copy
 from agent.features.demand.logic.claims import Claims
-from agent.features.demand.logic.copy_count import CopyCount
 from agent.features.demand.logic.demand import Demand
+from agent.features.demand.logic.environment import Surroundings
 from agent.features.demand.logic.events import Answered, Called, Effect, Event, Respond, Send
 from agent.features.demand.logic.referrals import Referrals
-from agent.features.demand.logic.returns import Returns
+from agent.features.demand.logic.replica_count import CopyCount
+from agent.features.demand.logic.replica_handback import Returns
 from agent.features.demand.logic.searches import Searches
-from agent.features.demand.logic.surroundings import Surroundings
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.wire.placement_messages import (

@@ -6,8 +6,8 @@ from typing import Final
 
 from agent.features.demand.logic.cache import Cache
 from agent.features.demand.logic.demand import FORWARD_S, SAMPLES_MIN, Demand, Flow
+from agent.features.demand.logic.environment import Label, Neighbor, Surroundings
 from agent.features.demand.logic.events import Emit, Send
-from agent.features.demand.logic.surroundings import Label, Neighbor, Surroundings
 from agent.foundation.ids import SiteId
 from agent.wire.placement_messages import AMOUNT_MAX, ROWS_MAX, DemandReferred, ModelCounts, ModelsDeclined, Referral
 

@@ -4,10 +4,10 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from agent.features.demand.logic.copy_count import CopyCount
+from agent.features.demand.logic.environment import Label, Surroundings
 from agent.features.demand.logic.events import Emit, Send
 from agent.features.demand.logic.host_search import ASK_AGAIN_S, HostSearch
-from agent.features.demand.logic.surroundings import Label, Surroundings
+from agent.features.demand.logic.replica_count import CopyCount
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.placement_messages import REASON_CHARS_MAX, HostFound, NoHostFound

@@ -385,7 +385,7 @@ class Story:
 
     def _ask_with_pictures(self, job: JobDetails, runner: DemoSite, asker: DemoSite) -> None:
         """Let one site run the job's ``predict``, and send files to another."""
-        from agent.features.demo.cli.picture_client import ask  # noqa: PLC0415 - Pillow
+        from agent.features.demo.cli.image_client import ask  # noqa: PLC0415 - Pillow
 
         if job.final is None or job.final.answers_checked_on != HELD_OUT:
             raise DemoFailed("no site has checked the model's predictions before it was published")
@@ -406,7 +406,7 @@ class Story:
 
     def _stream(self, site: DemoSite) -> None:
         """Let the new model watch a folder at the site that runs its ``predict``."""
-        from agent.features.demo.cli.picture_client import png  # noqa: PLC0415 - Pillow
+        from agent.features.demo.cli.image_client import png  # noqa: PLC0415 - Pillow
 
         screen, cluster = self.screen, self._cluster
         screen.step("A stream: images in, events out")

@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature

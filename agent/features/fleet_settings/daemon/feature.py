@@ -1,14 +1,14 @@
 """Wires the settings from the catalog."""
 
-from agent.daemon.api.derived import answer_with, no_data, open_to_members
+from agent.daemon.api.data_provenance import answer_with, no_data, open_to_members
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
 from agent.daemon.core.stored_settings import StoredSettingsFeature
 from agent.daemon.models.feature import ModelsFeature
 from agent.features.fleet_settings.daemon.dormant import VIEWS
 from agent.features.fleet_settings.daemon.health import SiteHealth
+from agent.features.fleet_settings.daemon.rollout_driver import SettingsTrials
 from agent.features.fleet_settings.daemon.status import AdminSettings
-from agent.features.fleet_settings.daemon.trials import SettingsTrials
 from agent.wire.catalog_documents import FleetSettings
 from agent.wire.questions import SETTINGS_LABELS, SETTINGS_ORIGINS, SETTINGS_REASONS
 

@@ -30,7 +30,7 @@ from agent.drivers.system.file_descriptors import open_without_link
 from agent.drivers.system.short_process import Outcome
 from agent.features.language.cli.conversion_check import compare, not_compared
 from agent.features.language.cli.tokenizer_files import read_tokenizer
-from agent.features.language.logic.decoder_notes import decoder_notes
+from agent.features.language.logic.decoder_metadata import decoder_notes
 from agent.foundation.errors import UsageError
 from agent.logic.serving.onnx.metadata_props import encoded_notes
 from agent.wire.limits import BLOB_BYTES_MAX

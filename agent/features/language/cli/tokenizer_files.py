@@ -11,7 +11,7 @@ from agent.cli.shared.output import clean
 from agent.cli.shared.reporting import note
 from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.extras import install_advice
-from agent.features.language.logic.decoder_notes import TokenizerFiles
+from agent.features.language.logic.decoder_metadata import TokenizerFiles
 from agent.foundation.errors import UsageError
 
 EXPORTER = "agent.features.language.workers.convert.tokenizer_export"

@@ -1,7 +1,7 @@
 """Remembers which sites have read the beginning of a prompt before (prefix affinity).
 
 Whoever continues a conversation sends all of it again. The site that has answered before keeps what it has computed
-(``agent.features.language.workers.generation.kept_prefixes``), so it begins the next answer sooner than others.
+(``agent.features.language.workers.generation.prefix_cache``), so it begins the next answer sooner than others.
 Predicted run times take that into account.
 
 The beginnings of prompts are known by keyed digests, which never leave the process. Each digest covers a quarter more

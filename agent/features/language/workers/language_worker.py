@@ -43,11 +43,11 @@ from agent.workers.onnx.device_start import begin_gpu_duties, confine_with_devic
 from agent.workers.onnx.providers import check_required
 from agent.workers.onnx.scheduler import end_process
 from agent.workers.runtime.control_channel import ControlChannel, refusal, unexpected
-from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import GatewayConnection
 from agent.workers.runtime.session import CPU_PROVIDER, RUNTIME, ModelSession
+from agent.workers.runtime.smoke_tests import check_golden
 
 STANDARD_COST = PROMPT_TOKENS + ANSWER_TOKENS * ANSWER_TOKEN_COST
 """A standard request takes as long as a prompt of this many tokens."""

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, format_site_note, print_json, print_table, utc
 from agent.features.learning.logic.answers import LearningRow, OfSite, SiteLearning
-from agent.features.learning.logic.unreported import list_unreported
+from agent.features.learning.logic.unreported_sites import list_unreported
 from agent.foundation.fleet_answers import FleetAnswers
 from agent.logic.training.origin_policy import WITHHELD
 from agent.wire.answers.learning import (

@@ -12,7 +12,7 @@ import orjson
 from agent.config.sections.datasets import DatasetPart
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.printed_data import empty_logs
+from agent.daemon.core.log_erasure import empty_logs
 from agent.drivers.datasets.reader_process import run_reader
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 
-from agent.daemon.api.derived import answer_with, figures_of, itemized, no_data
+from agent.daemon.api.data_provenance import answer_with, figures_of, itemized, no_data
 from agent.daemon.audit.access_log import AccessLog
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature

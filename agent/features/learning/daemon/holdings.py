@@ -1,7 +1,7 @@
 """Finds this site's labelled samples, its teachers, and the data sets whose requests wait for feedback."""
 
 from agent.config.holding_kinds import AWAITED_FEEDBACK, LABELS, TEACHERS, HoldingKind
-from agent.daemon.api.derived import figures_of
+from agent.daemon.api.data_provenance import figures_of
 from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.holdings import Change, Finder, Found, Uncertain

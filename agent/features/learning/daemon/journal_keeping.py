@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.sealed_notes import NotePart
+from agent.daemon.core.witness_records import NotePart
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.state_files import remove_file
 from agent.features.learning.drivers.erasure_journal import Journal, journal_path, read_journal, write_journal

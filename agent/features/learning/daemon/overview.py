@@ -10,7 +10,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.daemon.api.derived import Derived, derived, itemized
+from agent.daemon.api.data_provenance import Derived, derived, itemized
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import LoginRoute, PageRoute
@@ -25,7 +25,7 @@ from agent.features.learning.daemon.supervisor import LearningSupervisor
 from agent.features.learning.logic.answers import FleetLearning, OfSite, SiteLearning, WorkerQuality
 from agent.features.learning.logic.learning_messages import QUARTERS
 from agent.features.learning.logic.learning_routes import DRIFT_PATH
-from agent.features.learning.logic.unreported import list_unreported
+from agent.features.learning.logic.unreported_sites import list_unreported
 from agent.foundation.errors import AtollError
 from agent.wire.answers.learning import (
     ComparisonFigures,

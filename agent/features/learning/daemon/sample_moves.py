@@ -13,9 +13,9 @@ from pathlib import Path
 
 from agent.config.data_origins import source_origins
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import RECIPIENT
+from agent.daemon.api.data_provenance import RECIPIENT
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.printed_data import empty_logs
+from agent.daemon.core.log_erasure import empty_logs
 from agent.daemon.core.version_residency import forbidden_versions
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.features.learning.drivers.sample_store import SampleStore, read_origins

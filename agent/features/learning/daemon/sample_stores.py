@@ -59,12 +59,12 @@ class Samples(DatasetStore):
         return sample_store.is_damaged(folder)
 
     def list_sample_sets(self, samples_dir: Path) -> tuple[list["SampleSet"], list[str]]:
-        from agent.features.learning.daemon.backup_places import list_sample_sets  # noqa: PLC0415 - much of the agent
+        from agent.features.learning.daemon.backup_residency import list_sample_sets  # noqa: PLC0415 - much of the agent
 
         return list_sample_sets(samples_dir)
 
     async def select_places(self, core: "Core", dataset: str, places: Collection[str]) -> set[str]:
-        from agent.features.learning.daemon.backup_places import select_places  # noqa: PLC0415 - much of the agent
+        from agent.features.learning.daemon.backup_residency import select_places  # noqa: PLC0415 - much of the agent
 
         return await select_places(core, dataset, places)
 

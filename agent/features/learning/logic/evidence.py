@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Final
 
-from agent.features.learning.logic.disputes import error
+from agent.features.learning.logic.disagreements import error
 from agent.features.learning.logic.labels import Label
 from agent.features.learning.logic.metrics import Totals, by_class, totals_of
 

@@ -14,7 +14,7 @@ from statistics import median
 from typing import Final, NamedTuple, TypeAlias
 
 from agent.features.learning.logic.decision import ROWS_MIN_OF_KNOWN_CLASSES, Decision, decide
-from agent.features.learning.logic.disputes import gain
+from agent.features.learning.logic.disagreements import gain
 from agent.features.learning.logic.evidence import Case, Evidence, case_of
 from agent.features.learning.logic.failures import Episode, Reading, find_episodes, score
 from agent.features.learning.logic.learning_messages import CaseCounts

@@ -11,9 +11,9 @@ from itertools import accumulate
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
-from agent.features.learning.logic.disputes import error
+from agent.features.learning.logic.disagreements import error
+from agent.features.learning.logic.implicit_feedback import Outcome, unconfirmed
 from agent.features.learning.logic.labels import Label, Task
-from agent.features.learning.logic.silence import Outcome, unconfirmed
 
 PERIOD_ROWS: Final = 50
 PERIODS_MAX: Final = 256
@@ -126,7 +126,7 @@ class FeedbackCounts:
         return bool(self._starts) and self.unconfirmed().get(self._start_of(at), False)
 
     def unconfirmed(self) -> dict[float, bool]:
-        """Return ``silence.unconfirmed`` for each period with outcomes, by its start."""
+        """Return ``implicit_feedback.unconfirmed`` for each period with outcomes, by its start."""
         if self._unconfirmed is None:
             outcomes = {start: counts for start in self._starts if (counts := self._periods[start]["outcomes"])}
             self._unconfirmed = dict(zip(outcomes, unconfirmed([*outcomes.values()]), strict=True))

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from statistics import fmean
 from typing import Final, TypeAlias
 
-from agent.features.learning.logic.disputes import unmatched
+from agent.features.learning.logic.disagreements import unmatched
 from agent.features.learning.logic.labels import Label, Task
 from agent.logic.catalog.rollout_metrics import METRICS
 

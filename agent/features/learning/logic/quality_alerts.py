@@ -11,7 +11,7 @@ from itertools import chain
 from statistics import median
 from typing import Final, Literal, NotRequired, TypedDict
 
-from agent.features.learning.logic.changes import (
+from agent.features.learning.logic.change_detection import (
     REFERENCE_MAX,
     SURPRISE_MIN,
     SURPRISE_TO_STAY,

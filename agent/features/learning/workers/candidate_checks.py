@@ -5,8 +5,8 @@ from typing import Final
 from agent.drivers.system.clock import monotonic_s
 from agent.features.learning.logic.answers import CheckDetails, LostAlarm
 from agent.features.learning.logic.learning_messages import Candidate
+from agent.features.learning.workers.alarm_regression import KeptAlarms
 from agent.features.learning.workers.collector import Collector
-from agent.features.learning.workers.kept_alarms import KeptAlarms
 from agent.features.learning.workers.local_models import LocalModels
 from agent.features.learning.workers.required_cases import RequiredCases
 

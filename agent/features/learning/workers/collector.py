@@ -31,6 +31,7 @@ from agent.features.learning.drivers.sample_store import (
     SampleStore,
 )
 from agent.features.learning.logic.feedback_bias import FeedbackCounts
+from agent.features.learning.logic.implicit_feedback import outcome_of
 from agent.features.learning.logic.labels import (
     Label,
     LabelRules,
@@ -42,7 +43,6 @@ from agent.features.learning.logic.labels import (
     task_of,
 )
 from agent.features.learning.logic.sampling import DAY_S, Reason, Sampler
-from agent.features.learning.logic.silence import outcome_of
 from agent.features.learning.workers.former_limits import (
     FORMER_LIMITS,
     FORMER_SIZE,
@@ -51,9 +51,9 @@ from agent.features.learning.workers.former_limits import (
     FormerLimits,
     FormerSize,
 )
+from agent.features.learning.workers.images import Picture
 from agent.features.learning.workers.labelled_data import write_labelled
 from agent.features.learning.workers.observations import Input, Observation
-from agent.features.learning.workers.pictures import Picture
 from agent.features.streams.logic.windows import DeviceTable
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name

@@ -17,8 +17,8 @@ from agent.features.learning.logic.learning_messages import LearningSettings
 from agent.features.learning.logic.learning_routes import ERASE_PATH, EXPIRE_PATH, REPEAT_PATH
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.fleet_forgetting import FleetForgetting
+from agent.features.learning.workers.pending_feedback import RecentRequests
 from agent.features.learning.workers.removed_datasets import expire, open_removed
-from agent.features.learning.workers.waiting import RecentRequests
 from agent.logic.bundles.column_kinds import column_name
 from agent.wire.erasure_messages import SearchTerms
 from agent.wire.messagepack_codec import unpack

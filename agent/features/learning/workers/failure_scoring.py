@@ -8,7 +8,7 @@ from typing import Any, Final
 from agent.drivers.system.clock import wall_s
 from agent.features.learning.drivers.sample_store import Sample
 from agent.features.learning.logic.answers import Dispute
-from agent.features.learning.logic.disputes import OUTCOMES, gain
+from agent.features.learning.logic.disagreements import OUTCOMES, gain
 from agent.features.learning.logic.evidence import Case
 from agent.features.learning.logic.failure_decision import (
     CANDIDATE,

@@ -9,7 +9,7 @@ from agent.features.learning.drivers.sample_store import Draft, Sample
 from agent.features.learning.logic.labels import Label
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.observations import Observation
-from agent.features.learning.workers.waiting import RecentRequests
+from agent.features.learning.workers.pending_feedback import RecentRequests
 from agent.foundation.errors import Busy, NotFound, UsageError
 
 _FORM: Final = 'send {"id": "ID", "label": LABEL}, or "labels" with one for each row; ID is in Atoll-Request-Id'

@@ -10,7 +10,7 @@ from agent.features.learning.drivers.erasure_journal import Entry, hash_person, 
 from agent.features.learning.drivers.sample_store import Sample
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.forgetting import Found, delete_rows, place_of, search_rows
-from agent.features.learning.workers.waiting import RecentRequests
+from agent.features.learning.workers.pending_feedback import RecentRequests
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.bundles.persons import compared_key, loose_forms, written_key
 from agent.wire.erasure_messages import SearchTerms

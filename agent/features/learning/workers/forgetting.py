@@ -24,7 +24,7 @@ from agent.features.learning.drivers.sample_store import REPEATED, Sample
 from agent.features.learning.logic.answers import WorkerForgotten
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.observations import Observation
-from agent.features.learning.workers.waiting import RecentRequests
+from agent.features.learning.workers.pending_feedback import RecentRequests
 from agent.foundation.errors import Corruption, UsageError
 from agent.logic.bundles.cell_values import ClassNumbers
 from agent.logic.bundles.column_kinds import column_name

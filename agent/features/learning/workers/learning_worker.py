@@ -40,10 +40,10 @@ from agent.features.learning.workers.feedback import take_feedback
 from agent.features.learning.workers.local_models import LocalModels
 from agent.features.learning.workers.monitor import Monitor
 from agent.features.learning.workers.observations import Observation, read_observations
+from agent.features.learning.workers.pending_feedback import RECENT_S, RecentRequests, settle, wait_on_disk
 from agent.features.learning.workers.review_routes import ReviewRoutes
 from agent.features.learning.workers.sample_routes import SampleRoutes
 from agent.features.learning.workers.teacher import Teacher
-from agent.features.learning.workers.waiting import RECENT_S, RecentRequests, settle, wait_on_disk
 from agent.foundation.errors import AtollError, Busy, NotFound, Unreachable
 from agent.wire.messagepack_codec import unpack
 

@@ -13,8 +13,8 @@ import orjson
 
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.features.learning.logic.learning_messages import TappedRequest
+from agent.features.learning.workers.images import Picture
 from agent.features.learning.workers.observations import Input, read_observations
-from agent.features.learning.workers.pictures import Picture
 from agent.features.streams.logic.model_requests import ModelRequest, frame_request
 from agent.features.streams.logic.window_requests import window_request
 from agent.foundation.errors import AtollError

@@ -10,14 +10,14 @@ from agent.features.learning.drivers.sample_store import RESERVE
 from agent.features.learning.logic.answers import Review
 from agent.features.learning.logic.drift import Drift
 from agent.features.learning.logic.learning_messages import Candidate, Watched
-from agent.features.learning.logic.returns import explain_return, note_cause
+from agent.features.learning.logic.rollback_reasons import explain_return, note_cause
 from agent.features.learning.workers.account_keeper import AccountKeeper
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.failure_scoring import SCORED_CASES
 from agent.features.learning.workers.local_models import LocalModels
 from agent.features.learning.workers.observations import Observation
 from agent.features.learning.workers.quality_watch import QualityWatch
-from agent.features.learning.workers.reserve import Reserve
+from agent.features.learning.workers.reserved_labels import Reserve
 from agent.features.learning.workers.result_origins import ResultOrigins
 from agent.features.learning.workers.shadow import DECLINED_BY_PERSON, WITHHELD_S_MAX, Shadow
 from agent.foundation.errors import UsageError

@@ -13,15 +13,15 @@ import numpy as np
 
 from agent.features.learning.logic.learning_messages import PERSONS_MAX, TappedRequest
 from agent.features.learning.logic.request_keys import keys_in
-from agent.features.learning.workers.pictures import Picture
+from agent.features.learning.workers.images import Picture
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.bundles.persons import written_key
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_answers import READABLE, Form, Result, answer_in, class_names, read_outputs
 from agent.logic.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature
+from agent.logic.serving.named.input_conversion import Question, read_question
 from agent.logic.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, Column, names_of
-from agent.logic.serving.named.questions import Question, read_question
 from agent.logic.serving.named.rows import EPOCH, Row
 from agent.logic.serving.onnx.ultralytics_signature import picture_signature, signature_for_body
 from agent.logic.serving.plain_input_conversion import infer_request

@@ -13,11 +13,11 @@ from typing import Any, Final, NamedTuple
 
 from agent.features.learning.drivers.sample_store import Sample
 from agent.features.learning.logic.answers import WorkerQuality
-from agent.features.learning.logic.changes import pooled
+from agent.features.learning.logic.change_detection import pooled
+from agent.features.learning.logic.label_outliers import find_mistyped
 from agent.features.learning.logic.labels import label_of
 from agent.features.learning.logic.learning_messages import Watched
 from agent.features.learning.logic.metrics import Totals, metric_for, recalls
-from agent.features.learning.logic.mistyped import find_mistyped
 from agent.features.learning.logic.quality_alerts import (
     WEEK,
     Alert,

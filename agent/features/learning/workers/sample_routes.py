@@ -21,7 +21,7 @@ from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.feedback import checked_feedback, copies_of, store_feedback
 from agent.features.learning.workers.forgetting import CONDITIONS, Forgetting
 from agent.features.learning.workers.logged_periods import LoggedPeriod, remember_periods
-from agent.features.learning.workers.waiting import SETTLED_BYTES_MAX, RecentRequests, end_wait, silent_label
+from agent.features.learning.workers.pending_feedback import SETTLED_BYTES_MAX, RecentRequests, end_wait, silent_label
 from agent.features.streams.logic.previews import LARGE, SMALL, preview
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.logic.bundles.column_kinds import column_name

@@ -21,20 +21,20 @@ from agent.features.learning.drivers.sample_store import RESERVE, Sample
 from agent.features.learning.logic.answers import Dispute, DisputedCases, Review
 from agent.features.learning.logic.class_veto import ROWS_ENOUGH
 from agent.features.learning.logic.decision import FEEDBACK_MIN, ROWS_MIN, Decision, decide
-from agent.features.learning.logic.disputes import OUTCOMES, THUMBNAIL_SIDE, Picks, Repeats, gain
+from agent.features.learning.logic.disagreements import OUTCOMES, THUMBNAIL_SIDE, Picks, Repeats, gain
 from agent.features.learning.logic.evidence import Case, Evidence, case_of
+from agent.features.learning.logic.label_outliers import find_mistyped
 from agent.features.learning.logic.labels import Label
 from agent.features.learning.logic.learning_messages import Candidate, TappedRequest
 from agent.features.learning.logic.metrics import metric_for
-from agent.features.learning.logic.mistyped import find_mistyped
 from agent.features.learning.logic.quality_alerts import shown_value
 from agent.features.learning.logic.sampling import DAY_S, Pause
 from agent.features.learning.workers.candidate_checks import CandidateChecks
 from agent.features.learning.workers.collector import BOOST, Collector
 from agent.features.learning.workers.failure_scoring import FailureScoring
+from agent.features.learning.workers.images import Picture
 from agent.features.learning.workers.local_models import LocalModels
 from agent.features.learning.workers.observations import Input, Observation
-from agent.features.learning.workers.pictures import Picture
 from agent.features.learning.workers.replay import NOT_NOW, Answers, BrokenContract, replay
 from agent.features.learning.workers.uptime import Uptime
 from agent.foundation.errors import AtollError, NotFound

@@ -13,7 +13,7 @@ from typing import Any, Final
 import orjson
 
 from agent.features.model_servers.drivers.model_server_client import LIST_TIMEOUT_S, ModelServer
-from agent.features.model_servers.workers.request_copies import ERROR_BYTES_MAX
+from agent.features.model_servers.workers.probe_requests import ERROR_BYTES_MAX
 from agent.features.model_servers.workers.stream_usage import REJECTIONS
 from agent.logic.serving.error_responses import SERVER_ERROR
 from agent.logic.serving.request_endings import TOO_MANY_REQUESTS

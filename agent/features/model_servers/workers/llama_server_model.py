@@ -14,7 +14,7 @@ from agent.features.model_servers.drivers.gguf_header import GgufHeader, read_he
 from agent.foundation.errors import Malformed, UsageError
 from agent.logic.serving.language_tasks import EMBED, GENERATE, RERANK, check_task
 from agent.wire.worker_settings import LlamaServerSettings
-from agent.workers.picture_conversion import converted
+from agent.workers.image_conversion import converted
 
 PROJECTOR: Final = "projector.gguf"
 CONTEXT: Final = "LLAMA_ARG_CTX_SIZE"

@@ -23,9 +23,9 @@ from typing import Final
 
 from agent.drivers.system.python_command import module_command
 from agent.features.model_servers.drivers.model_server_client import ModelServer, ServerConnection
+from agent.features.model_servers.workers.llama_server_dry_run import SANDBOX, Rehearsal, rehearse
 from agent.features.model_servers.workers.llama_server_model import CONTEXT, LlamaServerModel
 from agent.features.model_servers.workers.llama_server_placement import VERBOSITY, Placement
-from agent.features.model_servers.workers.llama_server_rehearsal import SANDBOX, Rehearsal, rehearse
 from agent.foundation.errors import AtollError, Unreachable
 from agent.wire.worker_settings import LlamaServerSettings
 from agent.workers.runtime.control_channel import start_thread

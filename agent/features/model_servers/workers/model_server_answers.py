@@ -29,7 +29,7 @@ from agent.features.model_servers.workers.exchanges import (
     ending_of_answer,
     measure_exchange,
 )
-from agent.features.model_servers.workers.hollow_answers import VectorLengths, expects_text, is_binary, is_hollow
+from agent.features.model_servers.workers.incomplete_answers import VectorLengths, expects_text, is_binary, is_hollow
 from agent.features.model_servers.workers.server_pool import ServerPool
 from agent.features.model_servers.workers.stop_sequences import StopSequences
 from agent.features.model_servers.workers.stream_loop import StreamLoop, is_held_back

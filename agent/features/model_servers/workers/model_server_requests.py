@@ -39,11 +39,11 @@ from agent.features.model_servers.workers.exchanges import (
     stats_of_failure,
 )
 from agent.features.model_servers.workers.idle_connections import IdleConnections
-from agent.features.model_servers.workers.llama_server_mistakes import find_mistake
+from agent.features.model_servers.workers.llama_server_errors import find_mistake
 from agent.features.model_servers.workers.llama_server_slots import Lease, LlamaServerSlots
 from agent.features.model_servers.workers.model_server_answers import NOT_TAKEN, PATHS, ServerAnswers, status_for_client
+from agent.features.model_servers.workers.probe_requests import ERROR_BYTES_MAX, NO_ROUTE, ServerRequest, start_trials
 from agent.features.model_servers.workers.progress import is_at_work, start_probe
-from agent.features.model_servers.workers.request_copies import ERROR_BYTES_MAX, NO_ROUTE, ServerRequest, start_trials
 from agent.features.model_servers.workers.request_watch import FEW_SLOTS, SERVERS_KNOWN_MAX, RequestWatch
 from agent.features.model_servers.workers.server_pool import ServerPool, Turn
 from agent.features.model_servers.workers.server_tokenizer import check_token_ids

@@ -15,6 +15,7 @@ from agent.features.model_servers.drivers.model_server_client import ModelServer
 from agent.features.model_servers.workers.exchanges import Exchange, ServerActivity
 from agent.features.model_servers.workers.idle_connections import IdleConnections
 from agent.features.model_servers.workers.model_server_answers import ServerAnswers
+from agent.features.model_servers.workers.probe_requests import hedge_if_late
 from agent.features.model_servers.workers.progress import (
     QUICK_S,
     check_liveness,
@@ -24,7 +25,6 @@ from agent.features.model_servers.workers.progress import (
     needs_probe,
     start_probe,
 )
-from agent.features.model_servers.workers.request_copies import hedge_if_late
 from agent.features.model_servers.workers.server_pool import ServerPool
 from agent.foundation.errors import AtollError
 from agent.wire.worker_settings import DEFAULT_TIMEOUTS

@@ -12,8 +12,8 @@ from agent.cli.models.push_documents import has_other_bytes
 from agent.cli.models.push_options import PushOptions
 from agent.cli.shared.reporting import note
 from agent.features.pipelines.cli.pipeline_conversion import converted_pipeline, pipeline_task
+from agent.features.pipelines.cli.sample_photos import trial_photos
 from agent.features.pipelines.cli.task_choice import needs_transformers
-from agent.features.pipelines.cli.trial_photos import trial_photos
 from agent.features.pipelines.logic.pipeline_tasks import REDUCIBLE, TASKS, UNSIGNED_INT8
 from agent.foundation.errors import UsageError
 from agent.wire.model_kinds import PIPELINE

@@ -14,7 +14,7 @@ from PIL import ExifTags, Image
 from agent.features.pipelines.workers.classification import best_labels, check_options
 from agent.features.pipelines.workers.pipeline import Pipeline, check_range, softmax
 from agent.foundation.errors import UsageError
-from agent.workers.pictures import PIXELS_MAX, decoded, plain
+from agent.workers.image_decoding import PIXELS_MAX, decoded, plain
 from agent.workers.runtime.code_values import Content, read_image_with
 from agent.workers.runtime.tensors import Array
 

@@ -23,10 +23,10 @@ from agent.wire.worker_settings import LanguageSettings
 from agent.workers.onnx.device_start import begin_gpu_duties, confine_with_devices
 from agent.workers.onnx.providers import check_required, open_session
 from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread, unexpected
-from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import GatewayConnection
 from agent.workers.runtime.session import RUNTIME, ModelSession
+from agent.workers.runtime.smoke_tests import check_golden
 
 
 class PipelineWorker:

@@ -1,15 +1,15 @@
 """Wires the reports and witnesses of privacy budgets, the trials of rows, and the statistics of data sets."""
 
-from agent.daemon.api.derived import answer_with, itemized, open_to_members
+from agent.daemon.api.data_provenance import answer_with, itemized, open_to_members
 from agent.daemon.api.roles import View
 from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.jobs.feature import JobsFeature
-from agent.features.privacy.daemon.budget_note import BudgetNote
+from agent.features.privacy.daemon.budget_record import BudgetNote
 from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
 from agent.features.privacy.daemon.privacy_ledgers import PrivacyLedgers
 from agent.features.privacy.daemon.privacy_report import AdminPrivacy
-from agent.features.privacy.daemon.row_trials import RowTrials
+from agent.features.privacy.daemon.row_dry_runs import RowTrials
 from agent.features.privacy.daemon.statistics_on_demand import StatisticsOnDemand
 from agent.wire.questions import PRIVACY_ACCOUNT, PRIVACY_SPENDING, PRIVACY_SUCCESSION
 

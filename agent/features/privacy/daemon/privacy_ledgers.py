@@ -33,7 +33,7 @@ from agent.foundation.ids import JobId, SiteId
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.restored_state import VOTING_BARRED_KEY
 from agent.logic.training.ledger_rows import ACCOUNT_KEY, FORMER_KEY, LOSS_KEY
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted, Plan
 from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import pack, unpack
@@ -125,7 +125,7 @@ class PrivacyLedgers(Ledgers):
         self.on_change: Callable[[], None] = lambda: None
         self.before_charge: Callable[[], None] = lambda: None
         self.after_charge: Callable[[], Awaitable[None]] | None = None
-        """These three are set by ``budget_note``. The last two may raise ``NotWitnessed``."""
+        """These three are set by ``budget_record``. The last two may raise ``NotWitnessed``."""
 
     async def load(self) -> None:
         """Read the accounts."""

@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from aiohttp import web
 
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.many_sites import ask_fleet
 from agent.daemon.api.roles import PageRoute

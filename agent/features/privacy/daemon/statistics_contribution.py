@@ -34,7 +34,7 @@ from agent.logic.identity.publisher_scope import check_kind
 from agent.logic.identity.publishers import holder_of
 from agent.logic.identity.submitters import author_of, key_of_submitter
 from agent.logic.training.column_lists import ALL
-from agent.logic.training.privacy_floor import grouping_refusal
+from agent.logic.training.minimum_privacy import grouping_refusal
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import REPLIES, Declined, Reply
 from agent.wire.residency_matching import is_within, stays_within

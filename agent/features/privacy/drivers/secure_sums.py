@@ -16,7 +16,7 @@ from statistics import mode
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
 from agent.drivers.training.aggregation_process import ROUND_SAMPLES_MAX, Aggregated, AggregationProcess, WeightedUpdate
-from agent.drivers.training.gate_process import RELEASE_S_MAX, Gate
+from agent.drivers.training.privacy_filter_process import RELEASE_S_MAX, Gate
 from agent.features.privacy.drivers.sum_secrets import Kept, SumSecrets
 from agent.features.privacy.logic.secure_sums.cohort import Cohort
 from agent.features.privacy.logic.secure_sums.envelopes import (
@@ -27,14 +27,14 @@ from agent.features.privacy.logic.secure_sums.envelopes import (
     opening_masks,
     tally_of,
 )
-from agent.features.privacy.logic.secure_sums.figures import Figures, RoundKey
 from agent.features.privacy.logic.secure_sums.masks import Stream, masked
+from agent.features.privacy.logic.secure_sums.metric_rows import Figures, RoundKey
 from agent.features.privacy.logic.secure_sums.site_secret import SiteSecret, usable_keys
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
 from agent.foundation.ids import SiteId
-from agent.logic.training.gate_messages import Released
 from agent.logic.training.masking_messages import AddWords, Mask, MaskUpdate, UnmaskSum
+from agent.logic.training.privacy_filter_messages import Released
 from agent.logic.training.trainer_messages import AttemptFailed, Metrics, UpdatesRejected
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import MetricCounts

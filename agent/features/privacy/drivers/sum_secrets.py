@@ -14,11 +14,11 @@ from typing import Annotated, Final, Literal
 
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.state_files import move_into_place, replace_file
-from agent.features.privacy.logic.secure_sums.figures import round_key
+from agent.features.privacy.logic.secure_sums.metric_rows import round_key
 from agent.features.privacy.logic.secure_sums.site_secret import SECRET_BYTES, public_key
 from agent.foundation.errors import Malformed
 from agent.foundation.frozen_struct import Struct
-from agent.logic.training.job_terms import sum_terms_digest
+from agent.logic.training.job_spec_fields import sum_terms_digest
 from agent.logic.training.trainer_messages import AttemptFailed, Metrics
 from agent.wire.catalog_documents import BlobDigest, Job
 from agent.wire.mesh_calls import MetricCounts

@@ -1,8 +1,8 @@
 """What the gate and the aggregation process call of this feature."""
 
 from agent.features.privacy.workers import clipped_noise, masked_files, masking
-from agent.logic.training.gate_messages import ReleaseUpdate
 from agent.logic.training.masking_messages import MaskUpdate, UnmaskSum
+from agent.logic.training.privacy_filter_messages import ReleaseUpdate
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.parameter_files import Parameters, Stored
 from agent.workers.aggregation.update_protection import UpdateProtection

@@ -53,7 +53,7 @@ def try_source(args: argparse.Namespace) -> int:
     asked = json.dumps(
         {"spec": asdict(spec), "seconds": seconds, "lines": part.lines, "zones": part.zones, "streams": streams}
     )
-    command = module_command("agent.features.streams.workers.sources.trial")
+    command = module_command("agent.features.streams.workers.sources.source_dry_run")
     outcome = run_process(command, START_S_MAX + 2 * seconds, stdin=asked.encode())
     if outcome.failure:
         raise UsageError(f"source {args.name} could not be tried", why=outcome.reason)

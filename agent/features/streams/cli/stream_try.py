@@ -49,7 +49,7 @@ def try_stream(args: argparse.Namespace) -> int:
     order["framing"] = asdict(part.framing)
     order |= {"lines": part.lines, "zones": part.zones, "residency": part.residency}
     order["counting"] = {"inside": part.inside, "stay_s_max": part.stay_s_max}
-    command = module_command("agent.features.streams.workers.stream_trial")
+    command = module_command("agent.features.streams.workers.stream_dry_run")
     outcome = run_process(command, TRIAL_S_MAX, stdin=json.dumps(order).encode(), watch=_show_progress)
     _show_progress(b"\r\x1b[K")
     if outcome.failure:

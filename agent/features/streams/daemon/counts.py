@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final, Literal, cast
 from zoneinfo import ZoneInfo
 
 from agent.config.settings import SiteSettings
-from agent.daemon.api.derived import RECIPIENT, derived, encode
+from agent.daemon.api.data_provenance import RECIPIENT, derived, encode
 from agent.daemon.core.findings import Finding, for_each
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.features.streams.drivers.totals_store import TotalsStore, existing_totals

@@ -5,7 +5,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.daemon.api.derived import answer_with, figures_of, itemized, no_data
+from agent.daemon.api.data_provenance import answer_with, figures_of, itemized, no_data
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import LoginRoute, PageRoute
 from agent.daemon.audit.access_log import AccessLog

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from agent.config.holding_kinds import DRAWINGS, EVENTS, SNAPSHOTS, STREAMS, TOTALS, HoldingKind
 from agent.config.sections.people import is_listed
-from agent.daemon.api.derived import figures_of
+from agent.daemon.api.data_provenance import figures_of
 from agent.daemon.core.called_models import affected_model
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, for_each

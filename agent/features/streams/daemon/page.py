@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from aiohttp import web
 
-from agent.daemon.api.derived import Answerer, answer_with, itemized
+from agent.daemon.api.data_provenance import Answerer, answer_with, itemized
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.many_sites import answer_within, ask_fleet
 from agent.daemon.api.requester import requester_of

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
-from agent.daemon.api.derived import answering
+from agent.daemon.api.data_provenance import answering
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, for_each

@@ -9,7 +9,7 @@ import orjson
 from aiohttp import ClientError, ClientSession, ClientTimeout, UnixConnector
 
 from agent.config.sections.people import is_listed
-from agent.daemon.api.derived import derived
+from agent.daemon.api.data_provenance import derived
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.requester import Requester
 from agent.daemon.audit.access_log import AccessLog

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 from typing import Final
 
-from agent.daemon.api.derived import derived
+from agent.daemon.api.data_provenance import derived
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, for_each
 from agent.drivers.telemetry.prometheus_format import metric_family

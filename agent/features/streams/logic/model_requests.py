@@ -13,7 +13,7 @@ import numpy as np
 import orjson
 from numpy.typing import NDArray
 
-from agent.features.streams.logic.picture_size import FRAME_BYTES_MAX, PIXELS_MAX, Fit
+from agent.features.streams.logic.image_size import FRAME_BYTES_MAX, PIXELS_MAX, Fit
 from agent.foundation.errors import UsageError
 from agent.logic.serving.json_with_nan import read_json
 from agent.logic.serving.model_answers import (

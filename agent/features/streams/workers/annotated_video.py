@@ -11,7 +11,7 @@ from PIL import Image, ImageDraw, ImageFont
 
 from agent.features.streams.logic.events import EventMachine, Tracks
 from agent.features.streams.workers.sources.source import Frame
-from agent.features.streams.workers.sources.trial import with_shapes
+from agent.features.streams.workers.sources.source_dry_run import with_shapes
 from agent.logic.serving.model_answers import SCORE_MIN, Result, scaled
 
 TICK_S: Final = Fraction(1, 1000)

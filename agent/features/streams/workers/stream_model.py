@@ -8,9 +8,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.drivers.processes.gateway_client import Answer, GatewayClient
+from agent.features.streams.logic.image_size import Fit
 from agent.features.streams.logic.model_requests import ModelRequest, frame_fit
-from agent.features.streams.logic.picture_size import Fit
-from agent.features.streams.logic.zone_pictures import zone_request
+from agent.features.streams.logic.zone_crops import zone_request
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused
 from agent.logic.serving.model_answers import Result, read_answer
 from agent.logic.serving.model_signature import Signature, signature_of_metadata

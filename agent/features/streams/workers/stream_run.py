@@ -19,18 +19,18 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.extras import site_advice
 from agent.features.streams.logic.device_watch import DeviceWatch
 from agent.features.streams.logic.events import Changes, Event, EventMachine, Tracks, event_machine
+from agent.features.streams.logic.image_size import Fit
 from agent.features.streams.logic.late_answers import QUIET_S
 from agent.features.streams.logic.liveness import NAME_CHARS_MAX, Devices
 from agent.features.streams.logic.model_fit import Misfit
 from agent.features.streams.logic.model_requests import ModelRequest, frame_request
-from agent.features.streams.logic.picture_size import Fit
 from agent.features.streams.logic.repeated_stays import RepeatedStays
-from agent.features.streams.logic.seams import Look, Seams
 from agent.features.streams.logic.source_spec import LOOK_EVERY_S, SourceSpec, finished_files_name
 from agent.features.streams.logic.stream_messages import RunState, RunStatus, StreamProblem
+from agent.features.streams.logic.video_boundaries import Look, Seams
 from agent.features.streams.logic.window_requests import window_request
 from agent.features.streams.settings.sections import SourcePart
-from agent.features.streams.workers.pictures import Pictures
+from agent.features.streams.workers.live_view import Pictures
 from agent.features.streams.workers.run_checks import RunChecks, input_problems, status_for_receivers
 from agent.features.streams.workers.sensor_windows import ERROR_CHARS_MAX, SEE_LIST, SensorWindows
 from agent.features.streams.workers.sinks.delivery import Delivery

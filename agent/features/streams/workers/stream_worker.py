@@ -41,7 +41,7 @@ from agent.features.streams.settings.sections import SinkPart, SourcePart
 from agent.features.streams.workers.device_states import DeviceStates
 from agent.features.streams.workers.inboxes import Condition, Inboxes, Readers
 from agent.features.streams.workers.known_devices import KnownDevices
-from agent.features.streams.workers.pictures import Pictures, current_picture
+from agent.features.streams.workers.live_view import Pictures, current_picture
 from agent.features.streams.workers.sinks.delivery import Delivery
 from agent.features.streams.workers.stream_run import StreamRun, source_spec
 from agent.features.streams.workers.totals_writer import TotalsWriter

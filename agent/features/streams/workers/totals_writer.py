@@ -15,9 +15,9 @@ from typing import Final, TypeVar
 from agent.features.streams.drivers.totals_store import Batch, DamagedTotals, TotalsStore
 from agent.features.streams.logic.events import Event, Tracks
 from agent.features.streams.logic.file_times import SEAM_S
-from agent.features.streams.logic.seams import Correction
 from agent.features.streams.logic.stream_messages import StreamProblem
 from agent.features.streams.logic.totals import KEPT_DAYS, Recording, Tally
+from agent.features.streams.logic.video_boundaries import Correction
 from agent.features.streams.workers.sources.source import Frame
 from agent.foundation.errors import StoreFault
 

@@ -59,7 +59,7 @@ from agent.logic.federation.rounds.evaluation import (
 )
 from agent.logic.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
 from agent.logic.federation.rounds.new_rows import RowPoll
-from agent.logic.federation.rounds.publication_gate import (
+from agent.logic.federation.rounds.publication_check import (
     Measurement,
     check_start,
     explain_hold,

@@ -288,7 +288,7 @@ class JobValue(Struct):
 
     @property
     def is_held_back(self) -> bool:
-        """Whether the last model was not published because of its metrics (``rounds/publication_gate``)."""
+        """Whether the last model was not published because of its metrics (``rounds/publication_check``)."""
         return self.reason.startswith(HELD_BACK)
 
     @property

@@ -1,7 +1,7 @@
 """Writes a started attempt into the log, and charges it to the budgets. The gateway and the simulator both do so."""
 
 from agent.logic.routing.decisions.attempt_log import Attempt, AttemptLog, Forward, Reason, Start, TryModel
-from agent.logic.routing.decisions.situation import Request, Situation
+from agent.logic.routing.decisions.routing_context import Request, Situation
 
 
 def record(request: Request, log: AttemptLog, situation: Situation, step: Start, now: float) -> Attempt:

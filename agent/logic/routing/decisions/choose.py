@@ -1,10 +1,10 @@
 """The one function that decides what to do next with a request."""
 
 from agent.logic.routing.decisions.attempt_log import AttemptLog, Errand, Step
-from agent.logic.routing.decisions.errand_rules import choose_loading_call, choose_lookup
 from agent.logic.routing.decisions.fallback_rules import choose_model
+from agent.logic.routing.decisions.internal_call_rules import choose_loading_call, choose_lookup
+from agent.logic.routing.decisions.routing_context import Request, Situation
 from agent.logic.routing.decisions.site_rules import choose_site
-from agent.logic.routing.decisions.situation import Request, Situation
 
 
 def choose(request: Request, log: AttemptLog, situation: Situation, now: float) -> Step:

@@ -23,7 +23,7 @@ from agent.logic.routing.decisions.attempt_log import (
     Wait,
 )
 from agent.logic.routing.decisions.replicas import is_ready
-from agent.logic.routing.decisions.situation import HELD_BACK_S_MAX, Request, Situation, extended_deadline
+from agent.logic.routing.decisions.routing_context import HELD_BACK_S_MAX, Request, Situation, extended_deadline
 from agent.logic.routing.decisions.version_rules import LOOK_S, begin_lane, continue_lane, find_stand_in
 from agent.logic.routing.text_length import TOKEN_BYTES, TextOutline
 from agent.logic.serving.error_responses import CALL_LIMITED, KeyReused

@@ -1,6 +1,6 @@
 """Says when a request that this site could answer should go to another one first."""
 
-from agent.logic.routing.decisions.situation import Request, Situation
+from agent.logic.routing.decisions.routing_context import Request, Situation
 from agent.logic.routing.score import Prediction, predict
 from agent.logic.routing.site_eligibility import Eligibility, RoutingRequest
 from agent.logic.routing.site_selection import is_text_better_away

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Final
 
 from agent.logic.routing.decisions.attempt_log import Attempt, Forward
-from agent.logic.routing.decisions.situation import Request, Situation, may_repeat
+from agent.logic.routing.decisions.routing_context import Request, Situation, may_repeat
 from agent.logic.routing.text_length import TextLength
 from agent.logic.serving.outlier_detection import PATIENCE_S_MIN
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from agent.foundation.ids import SiteId
-from agent.logic.routing.decisions.situation import Situation
+from agent.logic.routing.decisions.routing_context import Situation
 from agent.logic.routing.site_eligibility import HOPS_MAX, RoutingRequest, evaluate_local, is_allowed_in
 from agent.wire.placement_messages import NoHostFound
 

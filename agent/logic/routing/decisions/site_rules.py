@@ -34,7 +34,13 @@ from agent.logic.routing.decisions.attempt_log import (
 )
 from agent.logic.routing.decisions.first_site import is_ejected_here, is_faster_elsewhere, may_take_extra, rank_sites
 from agent.logic.routing.decisions.lateness import is_suspected, seems_hung
-from agent.logic.routing.decisions.situation import HELD_BACK_S_MAX, Request, Situation, extended_deadline, may_repeat
+from agent.logic.routing.decisions.routing_context import (
+    HELD_BACK_S_MAX,
+    Request,
+    Situation,
+    extended_deadline,
+    may_repeat,
+)
 from agent.logic.routing.site_eligibility import THROTTLED_S, Eligibility, RoutingRequest
 from agent.logic.serving.error_responses import deadline_exceeded
 

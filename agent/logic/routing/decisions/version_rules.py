@@ -1,8 +1,8 @@
 """Chooses the versions of one model for a request, one after the other.
 
-A request that names no version goes to this site's stand-in (``site.models.stand_ins``) if the sites with the default
-version fail, and to the next version if its own has just been replaced. Any request waits for a model that scales with
-demand and has no replica.
+A request that names no version goes to this site's stand-in (``site.models.interim_versions``) if the sites with the
+default version fail, and to the next version if its own has just been replaced. Any request waits for a model that
+scales with demand and has no replica.
 """
 
 from dataclasses import replace
@@ -23,7 +23,7 @@ from agent.logic.routing.decisions.attempt_log import (
     Wait,
 )
 from agent.logic.routing.decisions.replicas import has_replica, list_holders, may_be_loaded, refusal_since
-from agent.logic.routing.decisions.situation import Request, Situation, extended_deadline
+from agent.logic.routing.decisions.routing_context import Request, Situation, extended_deadline
 from agent.logic.routing.site_eligibility import RoutingRequest, resolve
 from agent.logic.serving.error_responses import DeadlineExceeded, KeyReused
 

@@ -25,8 +25,8 @@ from agent.logic.serving.named.column_tensors import (
     write_tensor,
 )
 from agent.logic.serving.named.columns import to_columns
+from agent.logic.serving.named.input_conversion import VALUES_MAX, ByColumn, Message, Question, check_count, check_rows
 from agent.logic.serving.named.model_names import ModelNames, names_of
-from agent.logic.serving.named.questions import VALUES_MAX, ByColumn, Message, Question, check_count, check_rows
 from agent.logic.serving.named.rows import RowReader
 from agent.logic.serving.plain_input_conversion import JSON_BYTES_MAX, parsed_json
 from agent.logic.serving.request import ID_CHARS_MAX

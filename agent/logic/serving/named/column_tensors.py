@@ -13,7 +13,7 @@ import orjson
 from agent.foundation.errors import UsageError
 from agent.logic.serving.datatypes import ARRAY_CODES, DATATYPES
 from agent.logic.serving.json_with_nan import read_json
-from agent.logic.serving.named.questions import Message
+from agent.logic.serving.named.input_conversion import Message
 from agent.logic.serving.plain_input_conversion import parsed_json
 from agent.logic.serving.plain_output_conversion import half_floats
 

@@ -18,7 +18,7 @@ from agent.foundation.ids import SiteId, short
 from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.identity.claims import Claims
-from agent.logic.membership.home_selection import HomeCandidate
+from agent.logic.membership.home_relay_selection import HomeCandidate
 from agent.logic.membership.member import REACHABLE, Member
 from agent.logic.membership.member_addresses import addresses_of, can_relay, has_one_port, is_hidden
 from agent.logic.site.mesh.relay_selection import ANYWHERE, RELAYS_MAX, relays, shortlist

@@ -2,7 +2,7 @@
 
 A site that finds a record of its own key that it did not make never votes or aggregates again. The
 other process may have made promises that this one does not know. One of the two leaves the mesh, only
-serves local applications, and asks to be enrolled (``agent.daemon.enrolment.copied_state``):
+serves local applications, and asks to be enrolled (``agent.daemon.enrolment.cloned_state``):
 
 1. the one whose folder has moved to another machine more often. It leaves once the other keeps outbidding its records,
    so this also works between hidden sites, which cannot call each other;

@@ -2,7 +2,7 @@
 
 A site behind address translation or a firewall can call others, so only others can tell that its
 ports are closed. The majority's finding goes into this site's record, and the site then keeps
-connections to homes (``membership.home_selection``). A wrong clock or certificate counts as closed too.
+connections to homes (``membership.home_relay_selection``). A wrong clock or certificate counts as closed too.
 
 Members with public addresses are asked if there are any: neighbours in the same LAN say nothing
 about the rest of the cluster. A site that has only private addresses presumes their answer.

@@ -20,7 +20,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.logic.distribution.retention import COPIES_MIN
 from agent.logic.membership.swim import Swim
-from agent.logic.site.models.file_places import FilePlaces
+from agent.logic.site.models.file_locations import FilePlaces
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.spare_files import SpareFiles
 from agent.logic.site.site_events_and_effects import AskSite, CallEnded

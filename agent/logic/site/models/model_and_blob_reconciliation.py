@@ -33,16 +33,16 @@ from agent.logic.site.model_load_overrides import (
     find_versions,
 )
 from agent.logic.site.models.blob_labels import BlobLabels
-from agent.logic.site.models.blob_leads import BlobLeads
+from agent.logic.site.models.blob_location_hints import BlobLeads
 from agent.logic.site.models.blob_search import BlobSearch
 from agent.logic.site.models.copy_repair import CopyRepair
-from agent.logic.site.models.file_places import FilePlaces
+from agent.logic.site.models.file_locations import FilePlaces
+from agent.logic.site.models.interim_versions import StandIns
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.rollouts import Rollouts
 from agent.logic.site.models.scaling_machine import ScalingHost, ScalingMachine
 from agent.logic.site.models.spare_files import SpareFiles
-from agent.logic.site.models.stand_ins import StandIns
 from agent.logic.site.models.trained_versions import DeployedCatalog, Published, load_versions
 from agent.logic.site.models.version_selection import ModelVersions
 from agent.logic.site.restored_state import SiteCapabilities

@@ -33,8 +33,8 @@ from agent.logic.catalog.rollout import (
     restored,
     rollout_id,
 )
+from agent.logic.catalog.rollout_checks import NO_COUNTS, Meter, RequestCounts
 from agent.logic.catalog.rollout_conditions import NO_CONDITIONS, infer_measured
-from agent.logic.catalog.rollout_gates import NO_COUNTS, Meter, RequestCounts
 from agent.logic.identity.claims import Claims
 from agent.logic.identity.known_identities import KnownIdentities
 from agent.logic.membership.swim import Swim

@@ -24,11 +24,11 @@ from agent.logic.serving.named.model_names import needs_code
 from agent.logic.site.jobs import SiteJobs
 from agent.logic.site.model_load_overrides import ModelOverrides
 from agent.logic.site.models.handovers import Handovers, Move
+from agent.logic.site.models.interim_versions import StandIns
 from agent.logic.site.models.lifecycle import SiteModels
 from agent.logic.site.models.member_index import MemberIndex
 from agent.logic.site.models.replica_shortlists import ReplicaShortlists
 from agent.logic.site.models.rollouts import RolloutCatalog, Rollouts
-from agent.logic.site.models.stand_ins import StandIns
 from agent.logic.site.models.trained_versions import (
     Published,
     load_versions,

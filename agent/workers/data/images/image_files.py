@@ -13,7 +13,7 @@ import torch
 from PIL import Image, UnidentifiedImageError
 from torch import Tensor
 
-from agent.workers import pictures
+from agent.workers import image_decoding
 from agent.workers.data.errors import DatasetUnreadable, ImagesUnsuitable
 from agent.workers.data.images.lazy_images import Column, LazyImages
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
@@ -139,8 +139,8 @@ class ImageFiles(LazyImages):
 def _decoded(source: Path | BinaryIO, channels: int, *, is_turned: bool) -> Image.Image:
     """An image of 16 bits stays grey."""
     with _opened(source) as image:
-        is_deep, found = _is_deep(image), pictures.decoded(image, is_turned=is_turned)
-        found = found if is_deep else pictures.plain(found, "L" if channels == GREY else "RGB")
+        is_deep, found = _is_deep(image), image_decoding.decoded(image, is_turned=is_turned)
+        found = found if is_deep else image_decoding.plain(found, "L" if channels == GREY else "RGB")
     found.info = {}  # so that no transform turns it again
     return found
 
@@ -152,11 +152,11 @@ def _is_deep(image: Image.Image) -> bool:
         ImagesUnsuitable: it has more, or negative values.
     """
     try:
-        pictures.check_range(image)
-    except pictures.UnknownRange as error:
+        image_decoding.check_range(image)
+    except image_decoding.UnknownRange as error:
         name = getattr(image, "filename", "") or "the image"
         raise ImagesUnsuitable(f"cannot train on {name}", why=error.why, mend=error.mend) from None
-    return pictures.is_deep(image)
+    return image_decoding.is_deep(image)
 
 
 @contextmanager

@@ -18,8 +18,8 @@ from torch import Tensor
 
 from agent.foundation.errors import UsageError
 from agent.logic.serving.named.answers import predicted_answer
+from agent.logic.serving.named.input_conversion import COUNT, LENGTHS
 from agent.logic.serving.named.model_names import IMAGE, ModelNames, read_names
-from agent.logic.serving.named.questions import COUNT, LENGTHS
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.answers.model_call import ModelCall, nested
 from agent.workers.training.answers.predict_function import returned_by, rows_of
@@ -51,7 +51,7 @@ def reply(
     image: bytes = b"",
     answered: bytes = b"",
 ) -> bytes:
-    """Answer ``agent.logic.serving.named.questions.Question.for_code``.
+    """Answer ``agent.logic.serving.named.input_conversion.Question.for_code``.
 
     ``function`` returns what the code defines under a name. ``run`` calls what runs the code, and reports its errors.
 

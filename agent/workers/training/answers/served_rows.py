@@ -24,8 +24,8 @@ from agent.foundation.errors import AtollError
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.bundles.column_kinds import column_name
 from agent.logic.serving.form_data import FormField
+from agent.logic.serving.named.input_conversion import Message, read_question
 from agent.logic.serving.named.model_names import CLASS, DATE, IMAGE, Column, ModelNames, Prediction
-from agent.logic.serving.named.questions import Message, read_question
 from agent.logic.serving.named.rows import EPOCH
 from agent.logic.serving.plain_output_conversion import JSON
 from agent.logic.serving.request import parse_request

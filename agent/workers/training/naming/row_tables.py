@@ -189,7 +189,7 @@ def decoded(content: bytes, column: Column) -> Tensor:
         UsageError: it is damaged, or has other bits a pixel.
     """
     from agent.workers.data.images.image_files import COLOUR, GREY, decode  # noqa: PLC0415 - Pillow
-    from agent.workers.pictures import add_decoder_for  # noqa: PLC0415 - the same
+    from agent.workers.image_decoding import add_decoder_for  # noqa: PLC0415 - the same
 
     add_decoder_for(content)
     try:

@@ -32,7 +32,7 @@ from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.loading import AdminModels
 from agent.daemon.trust import removed_key_checks
 from agent.daemon.trust.log_commands import AdminTrust
-from agent.drivers.mesh.home_connections import HomeConnections
+from agent.drivers.mesh.home_relay_connections import HomeConnections
 from agent.drivers.mesh.relay_server import RelayPlaces
 from agent.drivers.system.extras import install_advice
 from agent.logic.identity.trust_log_signing import sign_revocation

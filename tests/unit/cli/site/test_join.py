@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from agent.cli.site import join as joining
-from agent.cli.site import join_conversation
+from agent.cli.site import join_client
 from agent.cli.site.environment_proxy import VARIABLES
-from agent.cli.site.join_conversation import Route, Ways
+from agent.cli.site.join_client import Route, Ways
 from agent.config.read import load
 from agent.drivers.database.store import Store
 from agent.drivers.mesh import mdns
@@ -311,7 +311,7 @@ def test_the_request_never_travels_on_a_connection_that_was_not_proven(
     token = decode_token(listening.token())
     keys = keystore.prepare_join(tmp_path / "identity")
     request = make_request(token, keys.site_private, keys.gossip_private)
-    real = join_conversation._exchange
+    real = join_client._exchange
 
     def hang_up(connection: "object", method: str, path: str, body: bytes | None) -> bytes:
         answer = real(connection, method, path, body)  # type: ignore[arg-type]
@@ -319,9 +319,9 @@ def test_the_request_never_travels_on_a_connection_that_was_not_proven(
             connection.close()  # type: ignore[attr-defined]
         return answer
 
-    monkeypatch.setattr(join_conversation, "_exchange", hang_up)
+    monkeypatch.setattr(join_client, "_exchange", hang_up)
     with pytest.raises(Unreachable):
-        join_conversation.ask_seed(token, request, Route("127.0.0.1", listening.port), 5.0, 5.0)
+        join_client.ask_seed(token, request, Route("127.0.0.1", listening.port), 5.0, 5.0)
     assert listening.requests == 0
 
 
@@ -347,7 +347,7 @@ def test_an_answer_for_another_site_is_not_stored(
 ) -> None:
     own = JoinReply(listening.keys.chain, listening.keys.root, (), listening.keys.trust)
 
-    monkeypatch.setattr(join_conversation, "ask_seed", lambda *_: own)
+    monkeypatch.setattr(join_client, "ask_seed", lambda *_: own)
     found = join(listening.token())
     assert found.code == 1
     assert "certified another site than asked for" in found.err
@@ -488,7 +488,7 @@ def test_a_slow_address_gets_the_rest_of_its_time_after_the_others(listening, tm
             raise TimeoutError
         return connect(place, timeout_s)
 
-    monkeypatch.setattr(join_conversation, "connect_blocking", slowly)
+    monkeypatch.setattr(join_client, "connect_blocking", slowly)
     token = decode_token(listening.token(seeds=(slow, dead)))
     joining.admit(token, keystore.prepare_join(tmp_path / "identity"), 30.0, Ways())
     assert tried == [(slow, 5.0), (dead, 5.0), (slow, 25.0)]

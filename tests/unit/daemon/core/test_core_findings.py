@@ -3,7 +3,7 @@
 from functools import partial
 from types import SimpleNamespace
 
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.data_provenance import no_data
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.health import doctor, status

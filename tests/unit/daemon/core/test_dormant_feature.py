@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import make_mocked_request
 
 from agent.config.holding_kinds import TOTALS
-from agent.daemon.api.derived import answer_with, figures_of, no_data
+from agent.daemon.api.data_provenance import answer_with, figures_of, no_data
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core import dormant_feature
 from agent.daemon.core.dormant_feature import WAKE, Dormant, DormantFeature
@@ -18,7 +18,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.holdings import Change
 from agent.daemon.core.lifecycle import Lifecycle
-from agent.daemon.core.sealed_notes import NotePart
+from agent.daemon.core.witness_records import NotePart
 from agent.foundation.errors import Busy, Withheld
 from agent.wire.backup_messages import BackupsWanted
 from agent.wire.catalog_documents import Deployment

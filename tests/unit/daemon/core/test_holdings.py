@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from agent.config.holding_kinds import KINDS, LABELS
-from agent.daemon.api.derived import answering, figures_of, no_data
+from agent.daemon.api.data_provenance import answering, figures_of, no_data
 from agent.daemon.core.holdings import Change, Holdings
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.foundation.errors import Refused, Unreachable

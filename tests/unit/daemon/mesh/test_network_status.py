@@ -8,7 +8,7 @@ import pytest
 
 from agent.daemon.core.findings import Reader
 from agent.daemon.mesh.network_status import AdminNetwork
-from agent.drivers.mesh.home_connections import HomeConnections
+from agent.drivers.mesh.home_relay_connections import HomeConnections
 from agent.foundation.ids import SiteId
 from agent.logic.membership.gossip_paths import GossipPaths, Hop
 from agent.logic.membership.member import Member

@@ -11,7 +11,7 @@ from agent.daemon.models.cluster_request_stats import ClusterModelRequests, chec
 from agent.daemon.models.recent_requests import SAMPLES, RecentModelRequests
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
-from agent.logic.catalog.rollout_gates import BOUNDS_S, RequestCounts
+from agent.logic.catalog.rollout_checks import BOUNDS_S, RequestCounts
 from agent.wire.answers.models import ModelRequests
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.questions import MODEL_REQUESTS

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from agent.daemon.health.status import reasons_of
-from agent.daemon.models import health, late_driver, placer, shared_workers, workers
+from agent.daemon.models import gpu_driver_wait, health, placer, shared_workers, workers
 from agent.foundation.backoff import Backoff
 from agent.logic.site.site_events_and_effects import (
     BlobDamaged,
@@ -216,9 +216,9 @@ AWAITS_DRIVER = Pong(gpu=GpuReading(awaits="driver"))
 
 @pytest.fixture
 def driver(monkeypatch):
-    monkeypatch.setattr(late_driver, "PAUSE", Backoff(0.0))
-    monkeypatch.setattr(late_driver, "try_driver", AsyncMock(side_effect=[False, False, True]))
-    return late_driver.try_driver
+    monkeypatch.setattr(gpu_driver_wait, "PAUSE", Backoff(0.0))
+    monkeypatch.setattr(gpu_driver_wait, "try_driver", AsyncMock(side_effect=[False, False, True]))
+    return gpu_driver_wait.try_driver
 
 
 @EACH_GPU_KIND
@@ -262,7 +262,7 @@ async def test_workers_that_fail_although_the_driver_works_are_not_replaced_for_
     for _ in range(10):
         rig.shared[0].says(AWAITS_DRIVER, UP)
         await rig.settled()
-    assert rig.shared[0].restarts == late_driver.FUTILE_MAX
+    assert rig.shared[0].restarts == gpu_driver_wait.FUTILE_MAX
 
 
 async def test_a_gguf_model_that_lacked_room_beside_its_former_version_is_loaded_again(rig):

@@ -1,7 +1,7 @@
 """Requests of models in the last minutes."""
 
 from agent.daemon.models.recent_requests import MODELS_MAX, SAMPLE_S, SAMPLES, RecentModelRequests
-from agent.logic.catalog.rollout_gates import BOUNDS_S, NO_COUNTS, RequestCounts
+from agent.logic.catalog.rollout_checks import BOUNDS_S, NO_COUNTS, RequestCounts
 
 
 def answered(requests: int, errors: int = 0) -> RequestCounts:

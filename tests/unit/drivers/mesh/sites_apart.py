@@ -7,8 +7,8 @@ from pathlib import Path
 
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.dialer import Dialer
-from agent.drivers.mesh.home_connections import HOME_PATH, HomeConnections
-from agent.drivers.mesh.older_relay import OlderRelay
+from agent.drivers.mesh.home_relay_connections import HOME_PATH, HomeConnections
+from agent.drivers.mesh.legacy_relay import OlderRelay
 from agent.drivers.mesh.relay_server import RelayPlaces, RelayServer
 from agent.drivers.mesh.server import MeshServer
 from agent.drivers.network import tls

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from agent.drivers.mesh.dialer import ASK_PATH, COME_PATH, PUNCH_PATH, TO_PATH
-from agent.drivers.mesh.home_connections import HOME_PATH
+from agent.drivers.mesh.home_relay_connections import HOME_PATH
 from agent.drivers.network.tls_detach import Declined
 from agent.foundation.errors import Unreachable
 from agent.wire.membership_records import Feature

@@ -29,7 +29,7 @@ from tests.unit.damaged_files import each_damage, spoil
 from tests.unit.features.learning.drivers.test_erasure_record import backed_up, restore
 from tests.unit.features.learning.workers.test_collector import written
 from tests.unit.features.learning.workers.test_forgetting import visit
-from tests.unit.features.learning.workers.test_waiting import Site
+from tests.unit.features.learning.workers.test_pending_feedback import Site
 
 
 def alter(path, statement):

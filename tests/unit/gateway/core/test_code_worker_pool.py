@@ -11,7 +11,7 @@ import pytest
 from agent.foundation.errors import Busy, Unreachable
 from agent.gateway.core import code_worker_pool
 from agent.gateway.core.code_worker_pool import CodeEnded, CodeWorkerPool
-from agent.gateway.core.fair_places import ServerPlaces
+from agent.gateway.core.fair_slots import ServerPlaces
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.worker_link import Reply, WorkerChanged, WorkerGone
 from agent.logic.routing.site_eligibility import RoutingRequest

@@ -13,7 +13,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.request_recorder import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
 from agent.logic.catalog.rollout import LocalVersion, RolloutState, SiteRollout
-from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.routing.site_eligibility import RoutingRequest
 from agent.logic.serving.error_responses import RequestLost
 from agent.wire.catalog_documents import Rollout

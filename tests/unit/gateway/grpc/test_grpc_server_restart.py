@@ -18,8 +18,8 @@ import pytest
 import uvloop
 
 from agent.config.read import parse
-from agent.daemon.core import kept_listener
-from agent.daemon.core.kept_listener import GRPC
+from agent.daemon.core import persistent_listeners
+from agent.daemon.core.persistent_listeners import GRPC
 from agent.drivers.network import tls_handshake_limits
 from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.system.systemd import Notifier
@@ -87,7 +87,7 @@ def kept_socket(folder: Path, host: str) -> socket.socket:
         listen = parse(f'[listen]\nhttp_host = "{host}"\ngrpc_port = {port}\n').listen
         manager.bind(str(folder / "notify"))
         notifier = Notifier({"NOTIFY_SOCKET": str(folder / "notify")})
-        kept = kept_listener.opened(listen, notifier, GRPC)
+        kept = persistent_listeners.opened(listen, notifier, GRPC)
         notifier.close()
     assert kept is not None
     return kept
@@ -170,7 +170,7 @@ async def test_as_many_clients_may_wait_for_the_gateway_after_it(tmp_path: Path)
         await (await Gateway().start(kept, "127.0.0.1", None)).stop()
         # Of a listening socket, ``tcpi_sacked`` is the length of its queue.
         info = kept.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 32)
-    assert struct.unpack("=28xI", info) == (kept_listener.BACKLOG,)
+    assert struct.unpack("=28xI", info) == (persistent_listeners.BACKLOG,)
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"])

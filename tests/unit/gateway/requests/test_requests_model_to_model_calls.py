@@ -23,7 +23,7 @@ from agent.gateway.requests.headers import read_routing
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_to_model_calls import CHAIN_MAX, ModelCallServer
-from agent.logic.routing.decisions import errand_rules
+from agent.logic.routing.decisions import internal_call_rules
 from agent.logic.serving.error_responses import DeadlineExceeded
 from agent.logic.serving.fair_queue import Priority
 from agent.logic.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, unpack_ring
@@ -275,7 +275,7 @@ async def test_a_chain_of_models_is_limited(site: Site) -> None:
 async def test_code_that_is_loaded_calls_for_the_operator_and_waits_for_models(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(errand_rules, "CALL_EVERY_S", 0.01)
+    monkeypatch.setattr(internal_call_rules, "CALL_EVERY_S", 0.01)
     show(site.state, replace(VIEW, local=()))
     site.code.call("det", b"{}")
     await asyncio.sleep(0.02)
@@ -290,7 +290,7 @@ async def test_code_that_is_loaded_calls_for_the_operator_and_waits_for_models(
 
 
 async def test_code_that_is_loaded_gets_the_last_error_when_its_time_is_up(site, monkeypatch):
-    monkeypatch.setattr(errand_rules, "CALL_EVERY_S", 0.01)
+    monkeypatch.setattr(internal_call_rules, "CALL_EVERY_S", 0.01)
     monkeypatch.setattr(model_to_model_calls, "LOADING_S", 0.1)
     show(site.state, replace(VIEW, local=()))
     site.code.call("det", b"{}")

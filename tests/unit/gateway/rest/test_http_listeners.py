@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from agent.gateway.core.fair_places import add_count
+from agent.gateway.core.fair_slots import add_count
 from agent.gateway.requests import bodies as bodies_module
 from agent.gateway.requests import connection_limits
 from agent.gateway.requests.bodies import BodyReader

@@ -9,11 +9,11 @@ from agent.features.learning.cli.device_log import DeviceLog, LogFormat
 from agent.features.learning.cli.label_table import LabelTable
 from agent.foundation.errors import AtollError
 from agent.logic.bundles.notation import parse_notation
+from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.named.model_names import Column, ModelNames
-from agent.logic.serving.named.questions import read_question
 from agent.logic.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
-from tests.unit.logic.serving.named.test_questions import model
+from tests.unit.logic.serving.named.test_input_conversion import model
 
 DEVICES = ("a", "b", "c")
 DAYS = ("2024-01-02",) * 3

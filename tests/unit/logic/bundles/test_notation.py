@@ -7,8 +7,8 @@ import pytest
 from agent.features.streams.logic.window_requests import bindings
 from agent.foundation.errors import UsageError
 from agent.logic.bundles.notation import Notation, parse_notation
+from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.named.model_names import Column, ModelNames
-from agent.logic.serving.named.questions import read_question
 from agent.logic.training.data_report_filter import data_report
 from agent.logic.training.egress_policy import GUARDED, EgressPolicy
 from agent.logic.training.trainer_messages import LocalData, UseReply
@@ -18,7 +18,7 @@ from agent.workers.data.local_data import read_local_data
 from agent.workers.training.column_notations import add_notations
 from tests.unit.logic.federation.federated_site import ANNA, BERT
 from tests.unit.logic.federation.rounds.test_data_comparison import Rounds
-from tests.unit.logic.serving.named.test_questions import CURL, model
+from tests.unit.logic.serving.named.test_input_conversion import CURL, model
 
 GERMAN = "x;y\n12.500;1\n1.250.000;2"
 SMALL_GERMAN = "x;y\n1,5;1\n2;2"

@@ -21,7 +21,7 @@ from agent.logic.catalog.rollout import (
     rollout_id,
     waves,
 )
-from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.wire.catalog_documents import Deployment, Rollout
 from agent.wire.membership_records import Condition, Gate, RolloutProgress, Stage
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from agent.logic.catalog.rollout import LocalVersion, continued, rollout_id, with_waiver
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.catalog.rollout_conditions import KEYS, find_required
-from agent.logic.catalog.rollout_gates import RequestCounts
 from agent.logic.catalog.toml_format import read, write
 from agent.wire.catalog_documents import RESTART_P99_RATIO_MAX, Deployment
 from agent.wire.membership_records import Stage

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from agent.logic.catalog.rollout import LocalVersion, SiteRollout
-from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.upgrades.release_rollout import ReleasePart
 from agent.wire.membership_records import Stage
 from tests.unit.logic.catalog.test_rollout import FIRST, ID, READY, TERMS, VERSION, part, peers

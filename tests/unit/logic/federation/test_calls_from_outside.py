@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from agent.daemon.core.outlets import told_reply
+from agent.daemon.core.output_filtering import told_reply
 from agent.logic.federation.state.job_register_transitions import JobValue, decode, encode_value, evaluation
 from agent.wire import mesh_calls as calls
 from tests.unit.logic.federation.federated_site import job

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.logic.serving.named.questions import read_question
+from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.plain_input_conversion import JSON_BYTES_MAX, infer_request
-from tests.unit.logic.serving.named.test_questions import CURL, TEXTS, model
+from tests.unit.logic.serving.named.test_input_conversion import CURL, TEXTS, model
 from tests.unit.logic.serving.test_plain_input_conversion import code
 
 SINGLE = code(text="text")

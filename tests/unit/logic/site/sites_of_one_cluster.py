@@ -27,7 +27,7 @@ from agent.logic.identity.known_identities import KnownIdentities, SiteSigner
 from agent.logic.identity.trust_log import TrustLog
 from agent.logic.membership.events import Heard, SendGossip
 from agent.logic.membership.settings import Settings
-from agent.logic.site.models.stand_ins import LAST_SERVED_KEY
+from agent.logic.site.models.interim_versions import LAST_SERVED_KEY
 from agent.logic.site.restored_state import Program, SiteCapabilities, StoredState
 from agent.logic.site.site import Site
 from agent.logic.site.site_events_and_effects import (

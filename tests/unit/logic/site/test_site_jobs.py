@@ -27,7 +27,7 @@ from agent.logic.site.site_events_and_effects import (
     WallClock,
 )
 from agent.logic.site.transfer_hours import TransferHours
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.wire.catalog_documents import Job, Privacy, PrivacyUnit, Region
 from agent.wire.membership_records import Closed
 from agent.wire.mesh_calls import Buried, Push, Read

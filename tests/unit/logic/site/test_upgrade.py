@@ -9,7 +9,7 @@ import pytest
 from agent.daemon.upgrades.status import AdminUpgrade
 from agent.foundation.ids import Digest
 from agent.logic.catalog.rollout import in_order
-from agent.logic.catalog.rollout_gates import BOUNDS_S, RequestCounts
+from agent.logic.catalog.rollout_checks import BOUNDS_S, RequestCounts
 from agent.logic.membership.events import LocalChanged
 from agent.logic.site.restored_state import Program
 from agent.logic.site.site_events_and_effects import (

@@ -15,8 +15,8 @@ from agent.foundation.errors import UsageError
 from agent.logic.federation.job_spec import parse_job_spec
 from agent.logic.federation.rounds.aggregator_takeover import AggregatorClaim
 from agent.logic.federation.state.effect_queue import JobEnv
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.logic.training.missing_protection import NO_PRIVACY_FEATURE, ProtectionMissing
-from agent.logic.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import Privacy
 from agent.wire.mesh_calls import Declined
 from agent.workers.aggregation.update_protection import UpdateProtection

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.logic.catalog.rollout_gates import BOUNDS_S, RequestCounts, evaluate_gates
+from agent.logic.catalog.rollout_checks import BOUNDS_S, RequestCounts, evaluate_gates
 from agent.logic.upgrades.release_rollout import (
     AWAY_S_MAX,
     Neighbour,

@@ -21,7 +21,7 @@ from agent.workers.python_models.cancellation import Interruption
 from agent.workers.python_models.code_model import CodeModel
 from agent.workers.python_models.model_to_model_calls import ModelCallClient
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
-from agent.workers.runtime.golden import check_golden
+from agent.workers.runtime.smoke_tests import check_golden
 
 Load = Callable[[str], CodeModel]
 

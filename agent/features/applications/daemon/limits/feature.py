@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from agent.daemon.api.derived import itemized, open_to_members
+from agent.daemon.api.data_provenance import itemized, open_to_members
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.models.feature import ModelsFeature

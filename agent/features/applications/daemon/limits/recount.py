@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import tzinfo
 from typing import Final
 
-from agent.daemon.api.derived import answering
+from agent.daemon.api.data_provenance import answering
 from agent.daemon.core.site_names import living_names
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.applications.daemon.limits.exchange import Exchange

@@ -10,7 +10,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from agent.config.holding_kinds import USAGE
-from agent.daemon.api.derived import answer_with, answering, itemized, open_to_members
+from agent.daemon.api.data_provenance import answer_with, answering, itemized, open_to_members
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core, Feature
@@ -19,11 +19,11 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.models.feature import ModelsFeature
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.link_timeouts import link_timeout
-from agent.features.applications.daemon.usage.copies import UsageCopies
 from agent.features.applications.daemon.usage.fleet_report import FleetUsage
 from agent.features.applications.daemon.usage.gaps import UsageGaps
 from agent.features.applications.daemon.usage.gateway_usage import GatewayUsage
-from agent.features.applications.daemon.usage.shut_out import ShutOut
+from agent.features.applications.daemon.usage.replication import UsageCopies
+from agent.features.applications.daemon.usage.revocation_watch import ShutOut
 from agent.features.applications.daemon.usage.site_usage import SiteUsage
 from agent.features.applications.drivers.usage_store import UsageStore
 from agent.features.applications.logic.usage.query import read_query

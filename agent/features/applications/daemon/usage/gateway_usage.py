@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from agent.config.data_origins import dataset_origin
-from agent.daemon.api.derived import answering, encode
+from agent.daemon.api.data_provenance import answering, encode
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import monotonic_s, wall_s

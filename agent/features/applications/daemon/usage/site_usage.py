@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from agent.daemon.api.derived import RECIPIENT
+from agent.daemon.api.data_provenance import RECIPIENT
 from agent.daemon.core.findings import Finding
 from agent.drivers.database.sqlite_files import damaged_path
 from agent.drivers.system.clock import wall_s

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from agent.daemon.core.note_state import STATE_KEY as NOTE_STATE
 from agent.daemon.core.startup_state_loading import BOOT_EPOCH, JOIN_SEEDS, PAGE_SESSIONS, USAGE_EPOCH
 from agent.daemon.core.store_queries import read_meta, read_rows
+from agent.daemon.core.witness_record_state import STATE_KEY as NOTE_STATE
 from agent.drivers.database.audit_log import JOURNALED
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_opening import FINDING

@@ -15,8 +15,8 @@ from agent.cli.site.new_site_files import write_new_settings
 from agent.config.initial_config_file import render, with_values
 from agent.config.read import FILE_BYTES_MAX, parse
 from agent.config.settings import SiteSettings
-from agent.daemon.core.note_state import SECRET_FILE
 from agent.daemon.core.startup_state_loading import mark_restored
+from agent.daemon.core.witness_record_state import SECRET_FILE
 from agent.daemon.state.stores import RESTORED, get_dataset_store, list_backed_up_stores, require_readable
 from agent.drivers.database.former_audit_logs import keep_log, list_logs
 from agent.drivers.system import keystore
@@ -24,7 +24,7 @@ from agent.drivers.system.clock import wall_s
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.former_keys import keep_former_key
 from agent.drivers.system.state_files import read_owner, replace_file, sync_path
-from agent.drivers.system.tensor_memory import restore_memories
+from agent.drivers.system.tensor_meaning_files import restore_memories
 from agent.features.backups.cli.recovery.database import add_mesh, add_state, opened
 from agent.features.backups.cli.recovery.report import Report, list_changed_settings, listed
 from agent.features.backups.cli.recovery.sources import DAMAGED_DATABASES, Source, choose_secret

@@ -11,7 +11,7 @@ from tempfile import mkdtemp
 from agent.cli.shared.text_files import unreadable
 from agent.config.read import FILE_BYTES_MAX
 from agent.config.settings import SiteSettings
-from agent.daemon.core.note_state import SECRET_FILE, ensure_note_secret
+from agent.daemon.core.witness_record_state import SECRET_FILE, ensure_note_secret
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_schema import SCHEMA_VERSION
 from agent.drivers.system import keystore

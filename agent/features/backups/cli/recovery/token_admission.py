@@ -8,8 +8,8 @@ from dataclasses import replace
 from agent.cli.shared.config_lookup import config_path, own_config
 from agent.cli.site.environment_proxy import keep_proxy
 from agent.cli.site.join import announced, keep_seeds
-from agent.cli.site.join_conversation import IssuedCredentials, Ways, admit
-from agent.cli.site.returning_site import KeyIsGone, readmit
+from agent.cli.site.join_client import IssuedCredentials, Ways, admit
+from agent.cli.site.rejoin import KeyIsGone, readmit
 from agent.config.initial_config_file import render
 from agent.config.proxy_settings import proxy_of
 from agent.config.read import parse

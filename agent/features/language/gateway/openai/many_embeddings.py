@@ -29,7 +29,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.rest.gateway_parts import Gateway
-from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.serving.error_responses import OK, TooLarge
 from agent.logic.serving.language_tasks import EMBED
 

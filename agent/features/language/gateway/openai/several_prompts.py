@@ -25,7 +25,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.requests.inference import InferenceHandler
-from agent.logic.routing.decisions.situation import extended_deadline
+from agent.logic.routing.decisions.routing_context import extended_deadline
 from agent.logic.serving.error_responses import OK
 
 PROMPTS_MAX: Final = 256

@@ -8,7 +8,7 @@ from typing import Any
 
 from transformers import AutoTokenizer
 
-from agent.features.language.logic.decoder_notes import TokenizerFiles, decoder_notes
+from agent.features.language.logic.decoder_metadata import TokenizerFiles, decoder_notes
 from agent.features.language.workers.comparison.decoder_comparison import compare_prompts
 from agent.features.language.workers.convert import decoder_export, tokenizer_export
 from agent.features.language.workers.convert.graph_writer import DATA

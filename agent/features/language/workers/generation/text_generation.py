@@ -16,8 +16,8 @@ import numpy as np
 import numpy.typing as npt
 
 from agent.features.language.workers.generation.gpu_cache_pool import GpuCachePool
-from agent.features.language.workers.generation.kept_prefixes import TOKENS_MIN, KeptPrefixes, common_length
 from agent.features.language.workers.generation.kv_cache_storage import round_up
+from agent.features.language.workers.generation.prefix_cache import TOKENS_MIN, KeptPrefixes, common_length
 from agent.features.language.workers.generation.schedule import Move, Schedule, TokenSequence
 from agent.foundation.memory_shortage import shortage_of
 from agent.logic.serving.error_responses import MemoryShortage

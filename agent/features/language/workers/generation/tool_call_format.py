@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from agent.features.language.logic.requested_tools import Function, Tools, completed
 from agent.features.language.workers.generation.json_schema_integer_bounds import bounded
-from agent.features.language.workers.generation.kept_prefixes import common_length
+from agent.features.language.workers.generation.prefix_cache import common_length
 from agent.features.language.workers.generation.tagged_call_arguments import Tags, argument_rules, text_rule
 from agent.features.language.workers.generation.thinking_text import TAGS
 from agent.foundation.errors import UsageError

@@ -15,8 +15,8 @@ from agent.logic.serving.hugging_face_requests import CLIENT, JSON_STARTS, may_b
 from agent.logic.serving.json_size_limits import check_json_nesting
 from agent.logic.serving.json_with_nan import write_json
 from agent.logic.serving.model_signature import LANGUAGE, Signature
+from agent.logic.serving.named.input_conversion import ROWS_MAX
 from agent.logic.serving.named.model_names import INTEGER, NUMBER, TEXT, ModelNames, names_of
-from agent.logic.serving.named.questions import ROWS_MAX
 from agent.logic.serving.named.rows import RowReader
 from agent.logic.serving.onnx.ultralytics_signature import picture_signature
 from agent.logic.serving.plain_input_conversion import infer_request, is_json_type, json_if_any, only_input

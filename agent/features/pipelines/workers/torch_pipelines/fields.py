@@ -13,7 +13,7 @@ from PIL import Image
 from agent.features.pipelines.workers.pipeline import check_choice, check_range
 from agent.features.pipelines.workers.zero_shot import check_template, checked_labels
 from agent.foundation.errors import UsageError
-from agent.workers.pictures import plain
+from agent.workers.image_decoding import plain
 from agent.workers.runtime.code_values import write_value
 
 TEXT_CHARS_MAX: Final = 200_000

@@ -28,10 +28,10 @@ from agent.workers.onnx.providers import check_required
 from agent.workers.python_models.python_model_worker import make_folder
 from agent.workers.runtime.control_channel import ControlChannel
 from agent.workers.runtime.exceptions import LoadRefused
-from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.gpu_duties import DUTIES
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER
+from agent.workers.runtime.smoke_tests import check_golden
 from agent.workers.sandbox.cuda_driver import find_awaited_step
 from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.gpu_files import gpu_devices

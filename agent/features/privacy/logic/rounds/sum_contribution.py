@@ -32,7 +32,7 @@ from agent.logic.federation.state.events import (
 )
 from agent.logic.federation.state.job_register_transitions import JobValue
 from agent.logic.federation.state.sum_memory import SUM_KEY, OwnVector, StoredSums, SumMemory
-from agent.logic.training.job_terms import sum_terms_digest
+from agent.logic.training.job_spec_fields import sum_terms_digest
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Declined, Reply
 from agent.wire.messagepack_codec import pack

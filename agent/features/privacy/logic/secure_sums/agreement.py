@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from hashlib import sha256
 
-from agent.features.privacy.logic.secure_sums.figures import RoundKey
+from agent.features.privacy.logic.secure_sums.metric_rows import RoundKey
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.signer_interface import Signer

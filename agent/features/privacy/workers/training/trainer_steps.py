@@ -11,11 +11,11 @@ from torch import nn
 from agent.features.privacy.workers.training import shard_files
 from agent.features.privacy.workers.training.clipped_gradients import unchanged
 from agent.features.privacy.workers.training.dp_sgd import PrivateData, train_privately
-from agent.features.privacy.workers.training.made_up_tables import made_up_tables
 from agent.features.privacy.workers.training.model_check import check_model
 from agent.features.privacy.workers.training.row_counts import count_predicted_rows, count_rows
+from agent.features.privacy.workers.training.row_dry_run import RowTrial
 from agent.features.privacy.workers.training.row_samples import RowSamples
-from agent.features.privacy.workers.training.row_trial import RowTrial
+from agent.features.privacy.workers.training.synthetic_tables import made_up_tables
 from agent.logic.bundles.code_bundle import CodeBundle
 from agent.logic.training.trainer_messages import RowTrialReply, ShardRequest, TrainRequest
 from agent.wire.catalog_documents import Job, Privacy

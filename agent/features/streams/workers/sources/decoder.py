@@ -17,8 +17,8 @@ import numpy as np
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.clock import monotonic_s
+from agent.features.streams.logic.image_size import PIXELS_MAX, Fit
 from agent.features.streams.logic.motion_gate import MotionGate
-from agent.features.streams.logic.picture_size import PIXELS_MAX, Fit
 from agent.features.streams.workers.sources import faults
 from agent.features.streams.workers.sources.decoding import IntactFrames
 from agent.features.streams.workers.sources.file_probe import probe_picture, probe_video
@@ -255,12 +255,12 @@ def _decode_video(file: BinaryIO, request: DecodeFile, output: Output) -> bool:
 def _decode_picture(file: BinaryIO, request: DecodeFile, output: Output) -> bool:
     from PIL import Image  # noqa: PLC0415 - a camera's decoder saves the memory
 
-    from agent.workers import pictures  # noqa: PLC0415
+    from agent.workers import image_decoding  # noqa: PLC0415
 
     with Image.open(file, formats=("JPEG", "PNG", "BMP", "WEBP", "TIFF", "PPM")) as opened:
-        if opened.width * opened.height > pictures.PIXELS_MAX:
+        if opened.width * opened.height > image_decoding.PIXELS_MAX:
             return False
-        image, output.codec = pictures.plain(pictures.decoded(opened)), str(opened.format).lower()
+        image, output.codec = image_decoding.plain(image_decoding.decoded(opened)), str(opened.format).lower()
     if (scale := math.sqrt(PIXELS_MAX / (image.width * image.height))) < 1:
         image = image.resize((int(image.width * scale), int(image.height * scale)))
     output.counts["received"] += 1

@@ -5,7 +5,7 @@ from typing import Any, Final
 import av
 import av.logging
 
-from agent.features.streams.logic.picture_size import PIXELS_MAX
+from agent.features.streams.logic.image_size import PIXELS_MAX
 
 _DAMAGE: Final = (
     "Could not find ref",

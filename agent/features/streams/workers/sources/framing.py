@@ -10,8 +10,8 @@ import numpy as np
 from av.video.reformatter import VideoReformatter
 from numpy.typing import NDArray
 
+from agent.features.streams.logic.image_size import Fit, Size, picture_size
 from agent.features.streams.logic.motion_gate import COLUMNS, ROWS
-from agent.features.streams.logic.picture_size import Fit, Size, picture_size
 from agent.features.streams.logic.source_spec import Framing
 
 SCALERS_MAX: Final = 32

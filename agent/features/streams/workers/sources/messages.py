@@ -6,7 +6,7 @@ from typing import Annotated, Any, Final
 
 from agent.drivers.processes.blocking_channel import FRAME_BYTES_MAX, BlockingChannel
 from agent.features.streams.logic.access_units import PICTURE_BYTES_MAX
-from agent.features.streams.logic.picture_size import Fit
+from agent.features.streams.logic.image_size import Fit
 from agent.features.streams.logic.source_spec import Fault, Framing
 from agent.wire.messagepack_codec import AtMost, Range, Tagged
 

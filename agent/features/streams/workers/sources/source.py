@@ -13,10 +13,10 @@ from numpy.typing import NDArray
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.features.streams.logic.frozen_sensors import FrozenSensors
+from agent.features.streams.logic.image_size import Fit
 from agent.features.streams.logic.late_answers import LateAnswers
 from agent.features.streams.logic.liveness import Devices
 from agent.features.streams.logic.losses import Losses
-from agent.features.streams.logic.picture_size import Fit
 from agent.features.streams.logic.retries import Retries
 from agent.features.streams.logic.settings_check import SettingsCheck
 from agent.features.streams.logic.source_spec import Fault, SourceError, SourceSpec

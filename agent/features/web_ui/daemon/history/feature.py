@@ -1,7 +1,7 @@
 """Wires the site's history."""
 
 from agent.config.holding_kinds import HISTORY
-from agent.daemon.api.derived import answer_with, no_data
+from agent.daemon.api.data_provenance import answer_with, no_data
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.holdings import always

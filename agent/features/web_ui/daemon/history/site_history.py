@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from agent.daemon.api.derived import NO_DATA, RECIPIENT, Origins
+from agent.daemon.api.data_provenance import NO_DATA, RECIPIENT, Origins
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, Reader
 from agent.drivers.system.clock import wall_s

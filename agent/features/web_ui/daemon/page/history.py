@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 import orjson
 from aiohttp import web
 
-from agent.daemon.api.derived import itemized
+from agent.daemon.api.data_provenance import itemized
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.many_sites import answer_within, ask_fleet, sort_for_sample
 from agent.daemon.api.roles import PageRoute

@@ -12,7 +12,7 @@ from typing import Literal, Protocol, TypeAlias, cast, get_args
 
 from aiohttp import web
 
-from agent.daemon.api.derived import itemized
+from agent.daemon.api.data_provenance import itemized
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.features.web_ui.logic.model_answers import DeploymentDraft, FleetRequests, ModelDetails, ModelOverview

@@ -14,7 +14,7 @@ from agent.daemon.storage.catalog_listing import AdminCatalog
 def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: ModelsFeature) -> list[web.RouteDef]:
     """Return them. Called in a thread, as loading the modules takes a moment."""
     from agent.daemon.models.gateway_proxy import Gateway  # noqa: PLC0415
-    from agent.features.web_ui.daemon.page import commands, flows, history, model_trials, models, training  # noqa: PLC0415
+    from agent.features.web_ui.daemon.page import commands, flows, history, model_playground, models, training  # noqa: PLC0415
     from agent.features.web_ui.daemon.page.model_views import PageModels  # noqa: PLC0415
 
     site, applications = core.site, serving.applications
@@ -32,7 +32,7 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
         *commands.PageCommands(core.settings.admin_socket, core.settings.identity_dir / "admin.key").routes(),
         *curves.routes(),
         *models.routes(PageModels(site, serving.admin, AdminRollouts(site), catalog, serving.requests)),
-        *model_trials.routes(gateway, applications.for_page),
+        *model_playground.routes(gateway, applications.for_page),
         *training.routes(jobs.jobs.job, site.catalog, jobs.results),
         *flows.routes(audit.egress, site.identity.claims.cluster, site.identity.claims.name),
     ]

@@ -38,12 +38,12 @@ from aiohttp.hdrs import METH_GET, ORIGIN
 from aiohttp.typedefs import Handler
 
 from agent.config.sections.people import PagePart
-from agent.daemon.api.derived import itemized
+from agent.daemon.api.data_provenance import itemized
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.requester import REQUESTER, Requester
 from agent.daemon.api.roles import PageRoute, Role, View, may_use
-from agent.daemon.core.outlets import for_its_role
+from agent.daemon.core.output_filtering import for_its_role
 from agent.daemon.core.remote_admin import REMOTE_ADMIN, RemoteAdmin
 from agent.drivers.network.tls_handshake_limits import HandshakeGate
 from agent.features.web_ui.daemon.page.access import SESSION_S, PageAuthentication, Session, login_address

@@ -21,7 +21,7 @@ from typing import Any, Protocol
 
 from aiohttp import web
 
-from agent.daemon.api.derived import itemized, no_data
+from agent.daemon.api.data_provenance import itemized, no_data
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import answer_of, ask_each
 from agent.daemon.api.roles import PageRoute

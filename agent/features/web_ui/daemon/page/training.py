@@ -16,7 +16,7 @@ from typing import cast, get_args
 
 from aiohttp import web
 
-from agent.daemon.api.derived import itemized
+from agent.daemon.api.data_provenance import itemized
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.error_texts import without_error_texts

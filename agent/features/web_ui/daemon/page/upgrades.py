@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 
 from aiohttp import web
 
-from agent.daemon.api.derived import open_to_members
+from agent.daemon.api.data_provenance import open_to_members
 from agent.daemon.api.json_bodies import answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import SiteFilter, by_attention, shortened

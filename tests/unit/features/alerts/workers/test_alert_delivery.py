@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from agent.features.alerts.settings import ReceiverPart
 from agent.features.alerts.workers.alert_delivery import DeliveryResult, Order, deliver
-from agent.features.alerts.workers.alert_forms import Event
+from agent.features.alerts.workers.alert_formats import Event
 
 EVIL = "a\nBcc: x@y.z\r\n\x1b[2Jß"
 MESSAGE = {

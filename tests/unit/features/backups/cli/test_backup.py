@@ -23,7 +23,7 @@ from agent.daemon.state import stores
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
 from agent.drivers.system import age_encryption, keystore
-from agent.drivers.system.tensor_memory import TensorMemory, locate_memory, read_memory, write_memory
+from agent.drivers.system.tensor_meaning_files import TensorMemory, locate_memory, read_memory, write_memory
 from agent.features.backups.cli import backup, backup_file
 from agent.features.learning.drivers.sample_store import Sample, SampleStore
 from agent.features.streams.drivers.totals_store import Batch, TotalsStore

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.site.gateway_view import known_models
 from agent.logic.site.site_events_and_effects import (
     BlobStored,

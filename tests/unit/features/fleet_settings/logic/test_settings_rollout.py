@@ -9,9 +9,9 @@ import pytest
 
 from agent.config.layers import layered, parse_own
 from agent.config.protections import protected
-from agent.features.fleet_settings.daemon.trials import judge, stage_word
+from agent.features.fleet_settings.daemon.rollout_driver import judge, stage_word
 from agent.features.fleet_settings.logic.settings_rollout import Health, SettingsRollouts, SiteView
-from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.catalog.settings_documents import attempt_id, with_waiver
 from agent.logic.identity.claims import Claims
 from agent.logic.membership.member import Member

@@ -17,8 +17,8 @@ from agent.features.language.workers.encoders.tokenizer import EncoderTokenizer
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_interface import language_signature
 from agent.logic.serving.onnx.metadata_props import read_notes
-from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.session import ModelSession
+from agent.workers.runtime.smoke_tests import check_golden
 from tests.unit.workers.small_encoder import CONTEXT, encoder_folder, small_encoder
 
 

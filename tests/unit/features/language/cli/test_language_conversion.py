@@ -12,8 +12,8 @@ from agent.features.language.logic.attention_window import BEYOND_WINDOW
 from agent.foundation.errors import UsageError
 from agent.logic.serving.onnx.metadata_props import read_notes
 from agent.workers.runtime.exceptions import LoadRefused
-from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.session import ModelSession
+from agent.workers.runtime.smoke_tests import check_golden
 from tests.unit.workers.small_decoder import END, SIZE, TEMPLATE, language_folder, small_decoder
 
 HEADER = b'{"__metadata__": {}, "a": {"dtype": "F32", "shape": [1], "data_offsets": [0, 4]}}'

@@ -17,7 +17,7 @@ from agent.features.learning.daemon.admin_samples import AdminSamples
 from agent.features.learning.workers.sample_routes import SampleRoutes
 from agent.foundation.errors import Busy, StoreFault, UsageError
 from tests.unit.features.learning.workers.test_forgetting import visit
-from tests.unit.features.learning.workers.test_waiting import Site
+from tests.unit.features.learning.workers.test_pending_feedback import Site
 
 FULL = StoreFault("the disk is full")
 NOTES = Mock(publish=AsyncMock(return_value=""))

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from agent.config.read import parse
-from agent.daemon.api.derived import figures_of, itemized
-from agent.daemon.core.outlets import told_findings, told_metrics
+from agent.daemon.api.data_provenance import figures_of, itemized
+from agent.daemon.core.output_filtering import told_findings, told_metrics
 from agent.features.learning.cli import status as command
 from agent.features.learning.daemon.overview import LearningOverview, shown, shown_quality
 from agent.features.learning.logic.answers import WorkerQuality

@@ -11,7 +11,7 @@ from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.teacher import Teacher
 from tests.unit.features.learning.workers.test_collector import written
 from tests.unit.features.learning.workers.test_forgetting import forget, visit
-from tests.unit.features.learning.workers.test_waiting import Site
+from tests.unit.features.learning.workers.test_pending_feedback import Site
 
 
 def started(state):

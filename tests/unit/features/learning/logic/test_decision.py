@@ -7,7 +7,7 @@ from agent.features.learning.logic.decision import DISPUTES_MAX, PICKS_MAX, PICK
 from agent.features.learning.logic.evidence import RISK, Evidence, boundary, case_of
 from agent.features.learning.logic.metrics import value
 from agent.wire.membership_records import Comparison
-from tests.unit.features.learning.logic.test_disputes import boxes
+from tests.unit.features.learning.logic.test_disagreements import boxes
 
 BETTER, RUNNING, DECLINED = Comparison.BETTER, Comparison.RUNNING, Comparison.NOT_BETTER
 

@@ -5,7 +5,7 @@ import pytest
 from sklearn import metrics as sklearn
 
 from agent.features.learning.logic.metrics import added, metric_for, precisions, recalls, totals_of, value
-from tests.unit.features.learning.logic.test_disputes import boxes
+from tests.unit.features.learning.logic.test_disagreements import boxes
 
 
 def test_weighted_classes_agree_with_scikit_learn():

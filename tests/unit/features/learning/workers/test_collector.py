@@ -15,8 +15,8 @@ from agent.features.learning.logic.learning_messages import TappedRequest
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
 from agent.features.learning.workers.feedback import RecentRequests, take_feedback
+from agent.features.learning.workers.images import Picture
 from agent.features.learning.workers.observations import Observation, read_observations
-from agent.features.learning.workers.pictures import Picture
 from agent.features.learning.workers.teacher import Teacher
 from agent.foundation.errors import Busy, ConfigError, UsageError
 from agent.logic.serving.datatypes import DATATYPES

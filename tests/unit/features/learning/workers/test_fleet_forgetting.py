@@ -10,7 +10,7 @@ from agent.features.learning.workers.fleet_forgetting import FleetForgetting
 from agent.features.streams.workers.person_search import PersonSearch
 from agent.wire.erasure_messages import SearchTerms
 from tests.unit.features.learning.workers.test_forgetting import forget, visit
-from tests.unit.features.learning.workers.test_waiting import Site
+from tests.unit.features.learning.workers.test_pending_feedback import Site
 
 
 def erase(site, *keys, until=None, **terms):

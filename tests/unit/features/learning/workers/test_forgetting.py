@@ -20,7 +20,7 @@ from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group
 from agent.workers.data.local_data import read_local_data
 from tests.unit.features.learning.workers.test_collector import TENSORS, label, picture, written
-from tests.unit.features.learning.workers.test_waiting import Site
+from tests.unit.features.learning.workers.test_pending_feedback import Site
 
 NAMES = ModelNames((Column("age", "number"),), code="c", prediction=Prediction(0, classes=("no", "yes")))
 TRAINED = replace(TENSORS, notes=((NOTE, NAMES.written()),))

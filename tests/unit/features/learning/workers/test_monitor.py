@@ -9,9 +9,9 @@ from agent.drivers.system.clock import wall_s
 from agent.features.learning.logic.learning_messages import Candidate, TappedRequest, Watched
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.collector import Collector
+from agent.features.learning.workers.images import Picture
 from agent.features.learning.workers.monitor import RESULTS_MAX, Monitor
 from agent.features.learning.workers.observations import Observation
-from agent.features.learning.workers.pictures import Picture
 from agent.features.learning.workers.shadow import QUIET_S, UNLABELLED_MAX
 from agent.foundation.errors import AtollError, Busy, UsageError
 from agent.logic.serving.model_answers import Result

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from agent.features.learning.logic.learning_messages import TappedRequest
+from agent.features.learning.workers.images import Picture
 from agent.features.learning.workers.observations import read_observations
-from agent.features.learning.workers.pictures import Picture
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_interface import language_signature
 from agent.logic.serving.model_signature import PYTHON, Signature, signature_of_metadata

@@ -9,7 +9,7 @@ from agent.features.learning.logic.learning_messages import LearningSettings
 from agent.features.learning.logic.sampling import DAY_S
 from agent.features.learning.workers.removed_datasets import expire, open_removed
 from tests.unit.features.learning.workers.test_forgetting import visit
-from tests.unit.features.learning.workers.test_waiting import Site
+from tests.unit.features.learning.workers.test_pending_feedback import Site
 
 
 @pytest.mark.parametrize(("has_terms", "left_by_day"), [(True, {1: 2, 3: 1, 10: 0}), (False, {40: 2, 71: 1, 366: 0})])

@@ -11,7 +11,7 @@ from agent.features.privacy.daemon.budget_witnesses import BudgetWitnesses
 from agent.features.privacy.logic.budget.accountant import gaussian, noise_for
 from agent.foundation.errors import NotFound, Refused, Unreachable
 from agent.foundation.ids import short
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.wire.capability_levels import OWN_LEVEL
 from tests.unit.daemon.played_ledgers import PlayedStore, played_ledgers
 

@@ -22,7 +22,7 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import UsageError
 from agent.logic.federation.state.region import regional
 from agent.logic.training.ledger_rows import ACCOUNT_KEY
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.logic.training.trainer_messages import AttemptFailed, EvaluateReply, Interrupted
 from agent.wire.catalog_documents import Job, Privacy, Region
 from agent.wire.mesh_calls import MetricCounts

@@ -16,7 +16,7 @@ from agent.features.privacy.logic.budget import ledger as ledger_module
 from agent.features.privacy.logic.budget.ledger import OverBudget
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Unreachable
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.wire.catalog_documents import NO_PRIVACY, Privacy
 from tests.unit.daemon.played_ledgers import played_ledgers
 from tests.unit.features.privacy.daemon.test_privacy_ledgers import DATASETS, attempt, job, run, spent

@@ -21,7 +21,7 @@ from agent.features.privacy.logic.data_statistics.worker_messages import SumsFai
 from agent.foundation.errors import StoreFault
 from agent.logic.identity.certificates import key_id
 from agent.logic.identity.publishers import new_publisher
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import Declined
 from agent.wire.residency_matching import Group

@@ -9,7 +9,7 @@ import orjson
 import pytest
 
 from agent.config.sections.maintenance import MaintenancePart
-from agent.daemon.api.derived import answering, encode
+from agent.daemon.api.data_provenance import answering, encode
 from agent.features.streams.daemon import counts
 from agent.features.streams.drivers.totals_store import Batch, TotalsStore
 from agent.features.streams.logic.events import Tracks

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from agent.config.read import parse
-from agent.daemon.api.derived import encode
+from agent.daemon.api.data_provenance import encode
 from agent.features.streams.daemon.plan import RUNS_MAX, plan_runs
 from agent.features.streams.daemon.status import POINT_S, POINTS_MAX, StreamStatus
 from agent.features.streams.logic.stream_messages import RunStatus, StreamProblem, StreamReport

@@ -7,8 +7,8 @@ import pytest
 from numpy.typing import NDArray
 from PIL.Image import Image
 
+from agent.features.streams.logic.image_size import Fit
 from agent.features.streams.logic.model_requests import frame_fit, frame_request
-from agent.features.streams.logic.picture_size import Fit
 from agent.features.streams.logic.window_requests import window_request
 from agent.foundation.errors import UsageError
 from agent.logic.serving.datatypes import DATATYPES

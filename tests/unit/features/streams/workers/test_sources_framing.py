@@ -4,7 +4,7 @@ import av
 import numpy as np
 import pytest
 
-from agent.features.streams.logic.picture_size import Fit
+from agent.features.streams.logic.image_size import Fit
 from agent.features.streams.settings.sections import SourcePart
 from agent.features.streams.workers.sources.framing import Picture
 

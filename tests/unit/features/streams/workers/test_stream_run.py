@@ -7,7 +7,7 @@ import pytest
 
 from agent.drivers.processes.gateway_client import Answer
 from agent.drivers.system.clock import monotonic_s
-from agent.features.streams.logic.picture_size import Fit
+from agent.features.streams.logic.image_size import Fit
 from agent.features.streams.settings.sections import SourcePart
 from agent.features.streams.workers import stream_run
 from agent.features.streams.workers.sinks.delivery import Delivery

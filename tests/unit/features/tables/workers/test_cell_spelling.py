@@ -11,7 +11,7 @@ from sklearn.compose import make_column_transformer
 from sklearn.pipeline import make_pipeline
 
 from agent.foundation.errors import UsageError
-from agent.logic.serving.named.questions import read_question
+from agent.logic.serving.named.input_conversion import read_question
 from tests.served_tables import ask_library, check_answers, push
 from tests.unit.features.tables.workers.example_rows import AMOUNT, CAT, GRADE, LGB, NUMBERS, ROWS, encode, random
 

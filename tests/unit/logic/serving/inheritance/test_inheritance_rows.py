@@ -15,8 +15,8 @@ from agent.logic.serving.inheritance.probing import PATTERNS, Probe
 from agent.logic.serving.inheritance.rows import displaced_keys, inherited_names
 from agent.logic.serving.model_signature import Signature, TensorSpec
 from agent.logic.serving.named.answers import with_own_keys
+from agent.logic.serving.named.input_conversion import Message, read_question
 from agent.logic.serving.named.model_names import NOTE, Column, Entry, ModelNames, Prediction, Term, read_names
-from agent.logic.serving.named.questions import Message, read_question
 from agent.logic.serving.named.schemas import answer_schema
 from agent.logic.serving.plain_output_conversion import JSON, Converted
 from agent.logic.serving.python_function_signature import read_signature

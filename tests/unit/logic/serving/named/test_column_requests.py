@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 import pandas as pd
 import pytest
-from test_questions import JSON, ROW, TABLE, TEXTS, model
+from test_input_conversion import JSON, ROW, TABLE, TEXTS, model
 from tritonclient.http import InferenceServerClient, InferInput, InferResult
 from tritonclient.utils import np_to_triton_dtype
 
@@ -16,7 +16,7 @@ from agent.client.column_batches import read_frame, write_frame
 from agent.foundation.errors import UsageError
 from agent.logic.serving.named.column_requests import read_column_request
 from agent.logic.serving.named.column_tensors import read_outputs
-from agent.logic.serving.named.questions import Message, read_question
+from agent.logic.serving.named.input_conversion import Message, read_question
 
 ROWS = [ROW, ROW | {"bmi": None, "ward": "1"}]
 TENSOR = read_question(json.dumps(ROWS).encode(), JSON, model(TABLE)).request()

@@ -8,9 +8,9 @@ from urllib3 import encode_multipart_formdata
 
 from agent.features.learning.logic.request_keys import keys_in
 from agent.foundation.errors import AtollError
+from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.named.model_names import Column, ModelNames, Term
-from agent.logic.serving.named.questions import read_question
-from tests.unit.logic.serving.named.test_questions import CURL, ROW, TEXTS, model, numbers
+from tests.unit.logic.serving.named.test_input_conversion import CURL, ROW, TEXTS, model, numbers
 
 TABLE = 'Ward,age,bmi,day\r\n"east",61,,1970-01-03\r\n1,2,3.5,1970-01-04\r\n\r\n'
 

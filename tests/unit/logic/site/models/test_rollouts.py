@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from agent.daemon.models.rollout_status import AdminRollouts
-from agent.logic.catalog.rollout_gates import RequestCounts
+from agent.logic.catalog.rollout_checks import RequestCounts
 from agent.logic.site.gateway_view import view_of
 from agent.logic.site.site_events_and_effects import DrainRequested, Judged, LoadMeasured, ModelFailed, ModelOverridden
 from agent.wire.catalog_documents import Deployment, Rollout

@@ -6,8 +6,8 @@ import pytest
 
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.logic.catalog.rollout import SiteRollout, with_waiver
+from agent.logic.catalog.rollout_checks import BOUNDS_S, RequestCounts
 from agent.logic.catalog.rollout_conditions import NO_CONDITIONS
-from agent.logic.catalog.rollout_gates import BOUNDS_S, RequestCounts
 from agent.logic.catalog.rollout_observation import NO_OBSERVATION
 from agent.logic.site.models.rollouts import Rollouts
 from agent.logic.site.site_events_and_effects import DrainRequested, LoadMeasured, ModelFailed, Reconfigured

@@ -16,8 +16,8 @@ from agent.foundation.errors import UsageError
 from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.logic.serving.datatypes import DATATYPES
 from agent.logic.serving.model_signature import Signature, TensorSpec
+from agent.logic.serving.named.input_conversion import read_question
 from agent.logic.serving.named.model_names import NOTE, read_names
-from agent.logic.serving.named.questions import read_question
 from agent.logic.training.trainer_messages import LocalData
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.data.data_use import read_for_job

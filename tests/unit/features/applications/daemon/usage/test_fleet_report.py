@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.daemon.api.derived import answering
+from agent.daemon.api.data_provenance import answering
 from agent.features.applications.daemon.limits import recount
 from agent.features.applications.daemon.usage import fleet_report, site_usage
 from agent.features.applications.daemon.usage.fleet_report import FleetUsage

@@ -9,7 +9,7 @@ from agent.features.pipelines.logic.hugging_face.tasks import translate
 from agent.foundation.errors import UsageError
 from agent.logic.serving.language_interface import UPSTREAM, language_signature
 from agent.logic.serving.plain_output_conversion import JSON, Converted
-from tests.unit.logic.serving.named.test_questions import TABLE, TEXTS, model
+from tests.unit.logic.serving.named.test_input_conversion import TABLE, TEXTS, model
 from tests.unit.logic.serving.test_plain_input_conversion import JPEG, classifier, code, converted, onnx
 
 OF_A_SERVER = language_signature("m", "1", [(UPSTREAM, "vllm")])

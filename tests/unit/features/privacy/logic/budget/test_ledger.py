@@ -10,7 +10,7 @@ from dp_accounting import GaussianDpEvent, PoissonSampledDpEvent, rdp
 from agent.features.privacy.logic.budget.accountant import ORDERS, epsilon_of, gaussian, noise_for
 from agent.features.privacy.logic.budget.ledger import Account, Ledger, OverBudget
 from agent.features.privacy.logic.budget.plan import metrics_noise, plan_for
-from agent.logic.training.privacy_floor import PrivacyFloor
+from agent.logic.training.minimum_privacy import PrivacyFloor
 from tests.unit.features.privacy.logic.budget.test_plan import private
 
 

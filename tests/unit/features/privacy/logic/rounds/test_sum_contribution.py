@@ -8,7 +8,7 @@ import pytest
 from agent.features.privacy.logic.protections import PrivacyProtections
 from agent.features.privacy.logic.rounds.sum_contribution import terms_of
 from agent.features.privacy.logic.secure_sums.agreement import SumMember
-from agent.features.privacy.logic.secure_sums.figures import RoundKey
+from agent.features.privacy.logic.secure_sums.metric_rows import RoundKey
 from agent.foundation.ids import BOOT_EPOCH_JUMP, SiteId
 from agent.logic.federation.job_state_machine import JobMachine, Restored
 from agent.logic.federation.rounds.job_protections import SumLinks
@@ -30,7 +30,7 @@ from agent.logic.federation.state.events import (
 )
 from agent.logic.federation.state.job_register_transitions import JobValue, blob_digest
 from agent.logic.federation.state.sum_memory import OTHER_TERMS, OwnVector, StoredSums, SumMemory
-from agent.logic.training.job_terms import terms_digest
+from agent.logic.training.job_spec_fields import terms_digest
 from agent.wire.catalog_documents import Privacy, Region
 from agent.wire.mesh_calls import Call, Declined, MetricCounts, Notice, NoticeReply, Offer
 from agent.wire.messagepack_codec import pack, unpack

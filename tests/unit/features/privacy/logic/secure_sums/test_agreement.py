@@ -7,7 +7,7 @@ import pytest
 
 from agent.features.privacy.logic.secure_sums.agreement import REPEATED, SumMember, Terms
 from agent.features.privacy.logic.secure_sums.cohort import threshold_of
-from agent.features.privacy.logic.secure_sums.figures import RoundKey
+from agent.features.privacy.logic.secure_sums.metric_rows import RoundKey
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.logic.federation.state.sum_memory import OTHER_TERMS, OwnVector, SumMemory

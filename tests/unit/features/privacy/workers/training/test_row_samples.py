@@ -6,8 +6,8 @@ import pytest
 import torch
 from PIL import Image
 
-from agent.features.privacy.workers.training.made_up_tables import made_up_tables
 from agent.features.privacy.workers.training.row_samples import RowSamples
+from agent.features.privacy.workers.training.synthetic_tables import made_up_tables
 from agent.logic.bundles.code_bundle import Classes, CodeBundle, SourceFile
 from agent.logic.training.code_report_filter import ACROSS_ROWS, KEEPS_ITERATOR, MORE_SAMPLES, ONE_ROW
 from agent.logic.training.trainer_messages import AttemptFailed, LocalData

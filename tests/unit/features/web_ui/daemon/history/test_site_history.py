@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from agent.daemon.api.derived import answering
+from agent.daemon.api.data_provenance import answering
 from agent.drivers.mesh.traffic import TrafficBytes
 from agent.features.web_ui.daemon.history import site_history
 from agent.features.web_ui.daemon.history.machine_readings import Reading, read_machine

@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from agent.daemon.api.derived import no_data
+from agent.daemon.api.data_provenance import no_data
 from agent.daemon.api.json_bodies import answer, read_object
 from agent.daemon.api.roles import PageRoute, View
 from agent.features.web_ui.daemon.page import models, server, shared_answers, training

@@ -1,0 +1,360 @@
+"""``atoll job try``: the whole job on this machine, before it is submitted.
+
+Errors and output of the job's code are shown in full, because the data is the author's own.
+"""
+
+import argparse
+import asyncio
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from agent.cli.bundles.wheel_locking import LockedWheels, locked_wheels, wheels_folder
+from agent.cli.jobs.base_model_checks import prepared_base
+from agent.cli.jobs.checks_without_data import LOGS
+from agent.cli.jobs.code_bundling import make_bundle
+from agent.cli.jobs.detector_jobs import lost_classes
+from agent.cli.jobs.dry_run_simulation import JobTrial, SiteFailed, TriedRound
+from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
+from agent.cli.jobs.metrics_formatting import listed, note_on, number
+from agent.cli.jobs.model_use import about_answers, model_use, names_in
+from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
+from agent.cli.jobs.privacy_steps import NoiseReport, PrivacySteps
+from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
+from agent.cli.jobs.result import ABOUT
+from agent.cli.jobs.start_matching import match_start
+from agent.cli.jobs.start_parameters import prepared_start
+from agent.cli.jobs.submit import FILE_BYTES_MAX
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import print_json, size
+from agent.cli.shared.text_files import read_text
+from agent.drivers.system.extras import require
+from agent.drivers.system.feature_registry import load_part
+from agent.drivers.system.installed_packages import version_of
+from agent.drivers.training.job_files import parse_job_file
+from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.ids import JobId
+from agent.foundation.toml_reading import parse_toml
+from agent.logic.bundles.code_bundle import CodeBundle
+from agent.logic.bundles.column_kinds import caveat_warnings
+from agent.logic.bundles.missing_packages import lacking
+from agent.logic.bundles.notation import parse_notation
+from agent.logic.federation.job_spec import JobSpec
+from agent.logic.federation.state.job_register_transitions import blob_digest
+from agent.logic.federation.state.metric_averaging import measured
+from agent.logic.training.trainer_messages import LocalData
+from agent.wire.catalog_documents import Job
+
+PRINTED_CHARS_MAX = 20_000
+"""If the code has printed more, only the end is shown."""
+COLUMN = 10
+SERVED = {"language": "merged language model with 8 bits", "pipeline": "merged text classifier"}
+ACROSS_ROWS = (
+    "computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
+    " cells, or codes for the values that occur. That differs at each site and on the held-out rows, "
+    "and it is missing in"
+    " the model, which will do worse than reported. Instead, "
+    "use the statistics of all sites (docs/train/statistics.md),"
+    " nn.BatchNorm1d as the model's first layer or constants, list categories under classes in the job file, "
+    "and give texts a fixed tokenizer."
+)
+MIXES_ROWS = (
+    "the model's prediction for a row depends on the other rows of its batch, so single requests may get worse"
+    " predictions than reported. Look for a mean over dimension 0 in forward, BatchNorm with"
+    " track_running_stats=False, and an RNN or transformer layer without batch_first=True."
+)
+REFUTED = (
+    "requests would not get the predictions that evaluate has, so the model is published without their names. "
+    "Move what load and"
+    " evaluate do around the model into predict(model, inputs) (docs/train/predict.md)."
+)
+LOAD_UNCHECKED = (
+    "could not find out whether load computes across rows; make sure that it converts each row by itself"
+    " (docs/train/datasets.md, Preprocessing)"
+)
+
+
+@dataclass(slots=True)
+class _Results:
+    """What the command has found out."""
+
+    replaced: ReplacedVersion = field(default_factory=ReplacedVersion)
+    is_detector: bool = False
+    samples: list[int] = field(default_factory=list)
+    rounds: list[TriedRound] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    cost: NoiseReport | None = None
+
+
+def try_job(args: argparse.Namespace) -> int:
+    """Run the job at simulated sites; 1 if it fails, or would fail in a cluster."""
+    file = Path(args.file)
+    text = read_text(file, FILE_BYTES_MAX)
+    raw = parse_toml(text, args.file)
+    spec = parse_job_file(raw, text)
+    if args.rounds and not spec.evaluate_only:
+        spec = replace(spec, rounds=args.rounds)
+    if not args.data.exists():
+        raise UsageError(f"there is no {args.data}", mend="name a file or directory with sample data")
+    code = make_bundle(spec, file) if spec.code else None
+    require("train", "a job cannot be tried here", ("torch", "safetensors"))
+    notation = int(parse_notation(args.decimal or "", args.dates or ""))
+    sample = LocalData(str(args.data.resolve()), args.query, args.holdout, notation=notation)
+    if code is not None and spec.statistics:
+        code = load_part(PrivacySteps)().add_statistics_of_sample(code, spec, file, sample)
+    # The simulated sites have the packages of this machine.
+    needs = spec.needs if lacking(spec.needs, version_of) else ()
+    with (
+        prepared_start(spec, file, lambda: admin_client(args)) as start,
+        prepared_base(spec, file, code) as (packed, base),
+        locked_wheels(needs, wheels_folder(spec, file)) as wheels,
+    ):
+        if start is not None:
+            match_start(start, packed, base, lambda: admin_client(args))
+        bundle = packed and replace(packed, wheels=wheels.lock)
+        if bundle is not None:
+            spec = spec.with_code(blob_digest(bundle.packed()))
+        if spec.regions and spec.privacy.secure_sum:  # the sites of a region share their noise
+            spec = replace(spec, sites_min=spec.region_sites_min)
+        if spec.regions and not args.json:
+            print("regions are not simulated: all sites are averaged together")
+        job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
+        replaced = _replaced(args, spec, raw, has_predict=code is not None and code.has_predict)
+        job = replace(job, contract=replaced.contract)
+        return asyncio.run(_try(job, bundle, base, wheels, sample, args, start.path if start else None, replaced))
+
+
+def _replaced(args: argparse.Namespace, spec: JobSpec, raw: dict[str, Any], *, has_predict: bool) -> ReplacedVersion:
+    try:
+        return replaced_version(admin_client(args), spec, raw, has_predict=has_predict)
+    except AtollError as error:  # a trial needs no site
+        if spec.publish and (spec.repeat or args.config or args.socket):
+            print(f"atoll: not compared with a served version of {spec.publish!r}: {error.what}", file=sys.stderr)
+        return ReplacedVersion()
+
+
+async def _try(
+    job: Job,
+    bundle: CodeBundle | None,
+    base: Path | None,
+    wheels: LockedWheels,
+    sample: LocalData,
+    args: argparse.Namespace,
+    start: Path | None,
+    replaced: ReplacedVersion,
+) -> int:
+    results = _Results(replaced, bundle is not None and bundle.is_detector)
+    with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
+        trial = JobTrial(
+            job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, 0 if args.gpu else -1
+        )
+        try:
+            await _train(trial, results, job, getattr(args, "on_round", lambda *_: None), as_json=args.json)
+            _show_printed(trial, 0)
+            results.warnings = await _warnings(trial) + lost_classes(bundle, replaced)
+            if job.privacy.epsilon and not job.evaluate_only:
+                await _compare_without_noise(trial, results, job, as_json=args.json)
+            if not job.evaluate_only:
+                if job.publish or not trial.kind:
+                    await _export(trial, results, publish=job.publish, as_json=args.json)
+                if args.out is not None or (trial.kind and not job.publish):
+                    await _export_folder(trial)
+            if args.out is not None and trial.files:
+                _copy_results(trial, args.out)
+        except SiteFailed as failed:
+            _show_printed(trial, failed.site)
+            problems = [] if bundle is None else column_problems(await read_columns(sample), bundle)
+            reason = str(failed.error).removesuffix(LOGS)
+            raise UsageError(
+                f"the job fails at site {failed.site + 1} of {args.sites}", why="\n".join([reason, *problems])
+            ) from None
+        finally:
+            await trial.close()
+        if bundle is not None:
+            columns = await read_columns(sample)
+            results.problems += [*unnamed_packages(bundle), *column_problems(columns, bundle)]
+            if hint := time_series_hint(columns, bundle):
+                print(f"atoll: {hint}", file=sys.stderr)
+        _conclude(trial, job, results, args)
+    return 1 if results.problems else 0
+
+
+async def _train(
+    trial: JobTrial, results: _Results, job: Job, on_round: Callable[[int, int, str], None], *, as_json: bool
+) -> None:
+    """``on_round`` draws the progress bar of ``agent.client``."""
+    on_round(0, job.rounds, "")
+    results.samples = [*await trial.samples()]
+    if not as_json and job.evaluate_only:
+        print(f"{len(results.samples)} sites evaluate on their held-out samples")
+    elif not as_json:
+        units = "persons" if job.privacy.group_column else "samples"
+        print(f"{len(results.samples)} sites train on {', '.join(map(str, results.samples))} {units}")
+        if sampled := _sampling(job.sites_per_round, len(results.samples)):
+            print(sampled)
+        if too_few := _too_few_sites(job, len(results.samples)):
+            print(too_few)
+    async for tried in trial.rounds():
+        results.rounds.append(tried)
+        on_round(tried.round, job.rounds, listed(dict([*measured(tried.metrics).items()][:1])))
+        if not as_json:
+            _show_round(tried, is_first=len(results.rounds) == 1)
+    if trial.means and not as_json:
+        print(note_on([*trial.means]))
+
+
+async def _compare_without_noise(trial: JobTrial, results: _Results, job: Job, *, as_json: bool) -> None:
+    reached, exact = results.rounds[-1].metrics, await trial.without_noise(len(results.rounds))
+    privacy = load_part(PrivacySteps)()
+    results.cost = privacy.report_noise(job, min(results.samples), measured(reached), measured(exact))
+    if not as_json:
+        print(*results.cost.lines(), sep="\n")
+    results.warnings += privacy.list_warnings(job)
+
+
+def _sampling(sites_per_round: int, sites: int) -> str:
+    """What ``sites_per_round`` means for this trial; empty if the job has none."""
+    if sites_per_round >= sites:
+        return f"all train in each round, as sites_per_round is {sites_per_round}; --sites adds more"
+    return f"each round samples {sites_per_round} of them, and all evaluate it" if sites_per_round else ""
+
+
+def _too_few_sites(job: Job, sites: int) -> str:
+    """Say why a trial with so few sites gives another result than a cluster; empty if their number does not matter."""
+    shares_noise = job.privacy.secure_sum and job.privacy.is_enforced
+    if sites >= job.sites_min or not (job.robust_rule or shares_noise):
+        return ""
+    what = "the rule" if job.robust_rule else "each site's share of the noise"
+    return f"{what} is made for at least {job.sites_min} sites; add --sites {job.sites_min}"
+
+
+def _show_round(one: TriedRound, *, is_first: bool) -> None:
+    known = measured(one.metrics)
+    if is_first:
+        print("round", *(f"{name:>{COLUMN}}" for name in known), f"{'time':>{COLUMN}}")
+    values = (f"{number(value):>{max(COLUMN, len(name))}}" for name, value in known.items())
+    print(f"{one.round:>5}", *values, f"{one.took_s:>{COLUMN - 2}.1f} s", flush=True)
+
+
+async def _warnings(trial: JobTrial) -> list[str]:
+    """What may make the model wrong although the job runs."""
+    report, verdict = await trial.report(), await trial.check_load()
+    found = [*caveat_warnings(report.columns)] if report is not None else []
+    if verdict == "unknown":
+        print(f"atoll: {LOAD_UNCHECKED}", file=sys.stderr)
+    function = {"dependent": "load", "in evaluate": "evaluate"}.get(verdict)
+    return [f"{function} {ACROSS_ROWS}", *found] if function else found
+
+
+async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: bool) -> None:
+    try:
+        made = await trial.export()
+    except SiteFailed as failed:
+        if publish:
+            results.problems.append(f"the result has no ONNX model, and cannot be published: {failed.error}")
+        else:
+            print(f"atoll: no model.onnx: {failed.error}", file=sys.stderr)
+        return
+    names = None if trial.kind else names_in(made.path)
+    results.warnings += (differences := results.replaced.warnings(names, trial.kind))
+    results.warnings += results.replaced.route_warnings(names) + [MIXES_ROWS] * made.mixes_rows
+    if trial.kind and not as_json:
+        served = "detector" if results.is_detector else SERVED[trial.kind]
+        print(f"{served}: {size(made.path.stat().st_size)}, and agrees with the trained one at each site")
+    elif not as_json:
+        model_size = size(trial.files["model.onnx"].stat().st_size)
+        original = "the trees" if trial.has_trees else "PyTorch"
+        print(
+            f"ONNX model: {model_size}, differs from {original} by {made.error_max:.0e} of its outputs, "
+            "and reaches these metrics"
+        )
+        if names is not None:
+            print(model_use(names))
+        if results.replaced.contract and not differences:
+            print(results.replaced.kept(names), *results.replaced.choices(names), sep="\n")
+    if trial.is_refuted:
+        results.warnings.append(REFUTED)
+    if not as_json:
+        for line in about_answers(made.answers, made.rows, trial.answered_by):
+            print(line)
+
+
+async def _export_folder(trial: JobTrial) -> None:
+    try:
+        await trial.export_folder()
+    except SiteFailed as failed:
+        print(f"atoll: no {FINE_TUNED}: {failed.error}", file=sys.stderr)
+
+
+def _copy_results(trial: JobTrial, folder: Path) -> None:
+    """Copy the results.
+
+    Raises:
+        UsageError: the folder cannot be written, or has the result of a real job.
+    """
+    if (folder / ABOUT).exists():
+        raise UsageError(f"{folder} holds the result of a job", mend="name another directory")
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        for name, path in trial.files.items():
+            (unpack_folder if name == FINE_TUNED else shutil.copyfile)(path, folder / name)
+    except OSError as error:
+        raise UsageError(f"cannot write to {folder}", why=str(error), mend="name another directory") from None
+
+
+def _show_printed(trial: JobTrial, site: int) -> None:
+    if text := trial.printed(site)[-PRINTED_CHARS_MAX:].strip():
+        print(f"--- printed at site {site + 1}\n{text}\n---", file=sys.stderr)
+
+
+def _describe_criterion(best_by: str, metrics: list[str]) -> str:
+    """Say what selects the best round, such as ``highest auc``. ``best_by``: the job's ``best``."""
+    best_by = best_by or ("accuracy" if "accuracy" in metrics else "-loss" if "loss" in metrics else "-mse")
+    return f"lowest {best_by[1:]}" if best_by.startswith("-") else f"highest {best_by}"
+
+
+def _conclude(trial: JobTrial, job: Job, results: _Results, args: argparse.Namespace) -> None:
+    best, best_by = trial.best, "" if job.evaluate_only else job.best
+    if args.json:
+        print_json(
+            {
+                "samples": results.samples,
+                "rounds": [
+                    {
+                        "round": tried.round,
+                        "metrics": measured(tried.metrics),
+                        "took_s": tried.took_s,
+                        "sites": [site + 1 for site in tried.sites],
+                    }
+                    for tried in results.rounds
+                ],
+                "best": None if best is None else best.round,
+                "problems": results.problems,
+                "mean_over_sites": [*trial.means],
+                "warnings": results.warnings,
+                **({} if results.cost is None else {"privacy": results.cost.as_json()}),
+            }
+        )
+        return
+    if len(results.rounds) < job.rounds:
+        print(f"stopped early after round {len(results.rounds)} of {job.rounds} (patience = {job.patience})")
+    if best is not None:
+        criterion = _describe_criterion(job.best, [name for name, _ in best.all_metrics])
+        print(f"the best round is {best.round}, with the {criterion}" + "; it is the result" * bool(job.patience))
+    elif best_by:
+        print(f"no round is the best: {best_by.removeprefix('-')!r} has no value; perhaps too few samples are held out")
+    if args.out is not None and trial.files:
+        print(f"{', '.join(trial.files)} are in {args.out}")
+    for warning in results.warnings:
+        print(f"\nWARNING: {warning}")
+    if results.problems:
+        print("\nThis will fail in a cluster:")
+        for problem in results.problems:
+            print(f"- {problem}")
+    else:
+        print(f"\nReady for a cluster: atoll job submit {args.file} --watch")
